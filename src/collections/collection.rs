@@ -1,16 +1,17 @@
-//! Executes one operation on a working copy of a collection.
-//!
-//! An operation either returns all of its changes or stops without any. A caller that lacks pages
-//! loads those that `Stop::MissingPages` names, and executes the operation again.
+//! The working copy of a collection, and the inputs and results of an operation on it.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use crate::event::KeyEvent;
 use crate::header::{CollectionHeader, CollectionId, TREES_MAX, ValueKind};
-use crate::operation::{Operation, OperationAccess, OperationReply};
+use crate::operation::{Operation, OperationReply};
+use crate::part::{FIRST, Part, cost};
+use crate::random::RankDraws;
 use crate::tree::Tree;
 use crate::tree::node::{PageNumber, Subtree, TreeNode};
-use crate::tree::pages::WorkingPages;
+use crate::tree::pages::{PageCache, WorkingPages};
 
 /// The pages that the caller has.
 pub trait PageSource {
@@ -88,69 +89,81 @@ pub struct CollectionChange {
     pub pages: Vec<(PageNumber, Option<Bytes>)>,
     /// No tree refers to these pages any more.
     pub detached: Vec<Subtree>,
-    /// A cheaper operation that makes the same change to the same state, if there is one.
+    /// A cheaper operation that makes the same change to the same state, if there is one. An
+    /// operation that ran in several parts names none.
     pub replay: Option<Operation>,
     /// An event that follows `Operation::events`, and depends on the state of the collection.
     pub further_event: Option<KeyEvent>,
 }
 
-/// The working copy on which the types implement their operations. An absent key is an empty
-/// collection.
-pub(crate) struct Collection<'a> {
+/// What an operation keeps between its parts. An absent key is an empty collection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkingCopy {
+    header: WorkingHeader,
+    pub pages: PageCache,
+    draws: RankDraws,
+}
+
+/// The working copy apart from its pages.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkingHeader {
     kind: Option<ValueKind>,
     metadata: Bytes,
     roots: Vec<TreeNode>,
-    pages: WorkingPages<'a>,
     replay: Option<Operation>,
     further_event: Option<KeyEvent>,
 }
 
-impl<'a> Collection<'a> {
-    /// The type of the key before the operation, or `None` if it did not exist.
-    pub fn kind(&self) -> Option<ValueKind> {
-        self.kind
+/// The working copy as one part sees it. The types implement their operations on this.
+pub(crate) struct Collection<'a> {
+    header: &'a mut WorkingHeader,
+    pages: WorkingPages<'a>,
+    pub draws: &'a mut RankDraws,
+    pub part: Part,
+}
+
+impl WorkingCopy {
+    pub fn open(stored: Option<(ValueKind, &Bytes)>) -> Result<WorkingCopy, Stop> {
+        let Some((kind, header)) = stored else { return Ok(WorkingCopy::default()) };
+        let CollectionHeader { id, next_page, metadata, roots } = CollectionHeader::decode(header)?;
+        Ok(WorkingCopy {
+            header: WorkingHeader { kind: Some(kind), metadata, roots, ..Default::default() },
+            pages: PageCache::new(id, next_page),
+            draws: RankDraws::default(),
+        })
     }
 
-    /// Tree 0 has one entry for each element. What the others hold depends on the type.
-    pub fn tree(&mut self, index: usize) -> Tree<'_, 'a> {
-        assert!(index < TREES_MAX);
-        if self.roots.len() <= index {
-            self.roots.resize_with(index + 1, TreeNode::default);
+    pub fn checkpoint(&self) -> WorkingHeader {
+        self.header.clone()
+    }
+
+    /// Returns to `checkpoint`, or without one to the header that is `stored`.
+    pub fn undo_part(
+        &mut self,
+        checkpoint: Option<WorkingHeader>,
+        stored: Option<(ValueKind, &Bytes)>,
+    ) -> Result<(), Stop> {
+        if self.pages.is_changed() {
+            self.header = match checkpoint {
+                Some(header) => header,
+                None => WorkingCopy::open(stored)?.header,
+            };
         }
-        Tree::new(&mut self.roots[index], &mut self.pages)
+        self.pages.undo_part();
+        Ok(())
     }
 
-    pub fn metadata(&self) -> &Bytes {
-        &self.metadata
+    pub fn set_kind(&mut self, kind: Option<ValueKind>) {
+        self.header.kind = kind;
     }
 
-    /// A stream exists as long as it has metadata. Other types exist while they have elements.
-    pub fn set_metadata(&mut self, metadata: Bytes) {
-        if metadata != self.metadata {
-            self.metadata = metadata;
-            self.pages.mark_changed();
-        }
+    pub fn forget_replay(&mut self) {
+        self.header.replay = None;
     }
 
-    /// Counts entries that the operation returns without reading them by rank, such as repeated
-    /// random members, against its limits.
-    pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
-        self.pages.charge(entries, bytes)
-    }
-
-    /// Names an operation that makes the same change without a search. A client transaction sends
-    /// that one, because the search may be too large for a primary.
-    pub fn replay_as(&mut self, operation: Operation) {
-        self.replay = Some(operation);
-    }
-
-    pub fn report(&mut self, event: KeyEvent) {
-        self.further_event = Some(event);
-    }
-
-    fn into_change(self, kind: ValueKind) -> CollectionChange {
-        let Collection { metadata, mut roots, pages, replay, further_event, .. } = self;
-        let mut changed = pages.finish();
+    pub fn into_change(self, kind: ValueKind) -> CollectionChange {
+        let WorkingHeader { metadata, mut roots, replay, further_event, .. } = self.header;
+        let mut changed = self.pages.finish();
         while roots.last().is_some_and(|root| root.len() == 0) {
             roots.pop();
         }
@@ -172,33 +185,88 @@ impl<'a> Collection<'a> {
     }
 }
 
-/// Executes an operation on a key, whose type and value are `stored`.
-///
-/// # Errors
-/// See [`Stop`].
-pub fn execute(
-    operation: &Operation,
-    stored: Option<(ValueKind, &Bytes)>,
-    context: ExecutionContext<'_>,
-) -> Result<Executed, Stop> {
-    let CollectionHeader { id, next_page, metadata, roots } = match stored {
-        Some((kind, _))
-            if !kind.is_collection() || operation.kind().is_some_and(|it| it != kind) =>
-        {
-            return Err(Stop::WrongKind(kind));
+impl<'a> Collection<'a> {
+    pub fn new(
+        copy: &'a mut WorkingCopy,
+        context: ExecutionContext<'a>,
+        part: Part,
+    ) -> Collection<'a> {
+        let WorkingCopy { header, pages, draws } = copy;
+        Collection { header, pages: WorkingPages::new(context, pages), draws, part }
+    }
+
+    /// The type of the key before this part, or `None` if it did not exist.
+    pub fn kind(&self) -> Option<ValueKind> {
+        self.header.kind
+    }
+
+    /// Tree 0 has one entry for each element. What the others hold depends on the type.
+    pub fn tree(&mut self, index: usize) -> Tree<'_, 'a> {
+        assert!(index < TREES_MAX);
+        if self.header.roots.len() <= index {
+            self.header.roots.resize_with(index + 1, TreeNode::default);
         }
-        Some((_, header)) => CollectionHeader::decode(header)?,
-        None => CollectionHeader::default(),
-    };
-    let (kind, pages) = (stored.map(|it| it.0), WorkingPages::new(context, id, next_page));
-    let mut collection =
-        Collection { kind, metadata, roots, pages, replay: None, further_event: None };
-    let reply = operation.run(&mut collection)?;
-    let read_entries = collection.pages.read_entries();
-    let change = operation.kind().filter(|_| collection.pages.is_changed());
-    debug_assert!(change.is_none() || operation.access() != OperationAccess::Read);
-    let change = change.map(|kind| collection.into_change(kind));
-    let is_effective =
-        |it: &CollectionChange| stored.is_some() || it.header.is_some() || !it.detached.is_empty();
-    Ok(Executed { reply, change: change.filter(is_effective), read_entries })
+        Tree::new(&mut self.header.roots[index], &mut self.pages)
+    }
+
+    /// This part's share of the elements that the operation names.
+    pub fn elements<'o, T>(&mut self, elements: &'o [T]) -> &'o [T] {
+        self.part.items(FIRST, elements)
+    }
+
+    /// This part's share of existing ranks that the operation reads, from the end if
+    /// `is_reversed`. Too many ranks are refused before the first is read.
+    pub fn ranks_to_read(
+        &mut self,
+        ranks: Range<u64>,
+        is_reversed: bool,
+    ) -> Result<Range<u64>, Stop> {
+        let len = ranks.end.saturating_sub(ranks.start);
+        let Some(share) = self.part.enter(FIRST, 0..len, cost::RANGE_ENTRY) else {
+            return Ok(0..0);
+        };
+        self.check_entries(len - share.start)?;
+        Ok(match is_reversed {
+            true => ranks.end - share.end..ranks.end - share.start,
+            false => ranks.start + share.start..ranks.start + share.end,
+        })
+    }
+
+    /// Checks that the operation may read this many more entries.
+    pub fn check_entries(&self, entries: u64) -> Result<(), Stop> {
+        self.pages.check_read(entries, 0)
+    }
+
+    pub fn metadata(&self) -> &Bytes {
+        &self.header.metadata
+    }
+
+    /// A stream exists as long as it has metadata. Other types exist while they have elements.
+    pub fn set_metadata(&mut self, metadata: Bytes) {
+        if metadata != self.header.metadata {
+            self.header.metadata = metadata;
+            self.pages.mark_changed();
+        }
+    }
+
+    /// Counts entries that the operation returns without reading them by rank, such as repeated
+    /// random members, against its limits.
+    pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
+        self.pages.charge(entries, bytes)
+    }
+
+    /// Counts work that the trees do not see.
+    pub fn spend(&mut self, work: u64) {
+        self.pages.spend(work);
+    }
+
+    /// Names an operation that makes the same change without a search. A client transaction sends
+    /// that one, because the search may be too large for a primary.
+    pub fn replay_as(&mut self, operation: Operation) {
+        self.header.replay = Some(operation);
+    }
+
+    pub fn report(&mut self, event: KeyEvent) {
+        self.header.further_event = Some(event);
+    }
 }

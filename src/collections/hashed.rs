@@ -30,6 +30,7 @@ const SCAN_BYTES_MAX: u64 = 1 << 20;
 
 /// This many steps of matching a pattern are charged like reading one byte.
 const COMPARISONS_PER_READ_BYTE: u64 = 4;
+const COMPARISONS_PER_WORK_UNIT: u64 = 64;
 
 /// One call of a scan. A scan returns each element that exists throughout it exactly once.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -46,8 +47,13 @@ impl ElementScan {
         self.cursor == 0 && tree.len() <= SMALL_LEN_MAX && tree.bytes() <= SCAN_BYTES_MAX
     }
 
-    /// The next cursor, and the entries of this call.
-    pub(crate) fn read(self, tree: &mut Tree<'_, '_>) -> Result<(u64, Vec<TreeEntry>), Stop> {
+    /// The next cursor, and this part's share of the entries of this call.
+    pub(crate) fn read(
+        self,
+        collection: &mut Collection<'_>,
+        tree_index: usize,
+    ) -> Result<(u64, Vec<TreeEntry>), Stop> {
+        let tree = &mut collection.tree(tree_index);
         let start = rank_of_hash(tree, self.cursor)?;
         let wanted = start..start.saturating_add(self.count.clamp(1, SCAN_ENTRIES_MAX));
         let ranks = tree.shorten(wanted, SCAN_BYTES_MAX)?;
@@ -58,7 +64,9 @@ impl ElementScan {
         let cursor =
             u64::from(u32::from_be_bytes(*last.key.first_chunk().ok_or(Stop::Corrupt)?)) + 1;
         let end = rank_of_hash(tree, cursor)?;
-        Ok((if end < tree.len() { cursor } else { 0 }, tree.range(start..end)?))
+        let cursor = if end < tree.len() { cursor } else { 0 };
+        let ranks = collection.ranks_to_read(start..end, false)?;
+        Ok((cursor, collection.tree(tree_index).range(ranks)?))
     }
 }
 
@@ -71,9 +79,20 @@ pub(crate) fn retain_matching<T>(
     element: impl Fn(&T) -> &Bytes,
 ) -> Result<(), Stop> {
     let bytes: u64 = items.iter().map(|it| element(it).len() as u64 + 1).sum();
-    collection.charge(0, bytes.saturating_mul(pattern.len() as u64) / COMPARISONS_PER_READ_BYTE)?;
+    let comparisons = bytes.saturating_mul(pattern.len() as u64);
+    collection.charge(0, comparisons / COMPARISONS_PER_READ_BYTE)?;
+    collection.spend(comparisons / COMPARISONS_PER_WORK_UNIT);
     items.retain(|it| glob::matches(pattern, element(it)));
     Ok(())
+}
+
+/// This part's share of all entries of tree 0. A small collection is one part, so that the caller
+/// can sort it.
+pub(crate) fn read_all(collection: &mut Collection<'_>) -> Result<Vec<TreeEntry>, Stop> {
+    let len = collection.tree(0).len();
+    let ranks =
+        if len <= SMALL_LEN_MAX { 0..len } else { collection.ranks_to_read(0..len, false)? };
+    collection.tree(0).range(ranks)
 }
 
 /// The number of entries with a lower hash.

@@ -8,21 +8,24 @@
 //!
 //! A collection is a few counted B+ trees, whose roots are in the header. A small collection has no
 //! pages. [`execute`] is a pure function from an [`Operation`], a header and pages to a reply and
-//! the changed rows. Primaries, client transactions and the simulator all call it.
+//! the changed rows. An [`Execution`] computes the same in slices of bounded work, for primaries.
 //!
 //! Invariant: a reply depends only on the entries of the trees, never on how they are divided into
 //! pages. No stored or received bytes can cause a panic.
 
 mod collection;
 mod event;
+mod execution;
 pub mod glob;
 pub mod hash;
 mod hashed;
 mod header;
 pub mod list;
 mod memory;
+mod merge;
 pub mod number;
 mod operation;
+mod part;
 mod random;
 pub mod raw;
 pub mod set;
@@ -33,9 +36,10 @@ mod test_elements;
 mod tree;
 
 pub use collection::{
-    CollectionChange, CollectionLimits, Executed, ExecutionContext, PageSource, Stop, execute,
+    CollectionChange, CollectionLimits, Executed, ExecutionContext, PageSource, Stop,
 };
 pub use event::{KeyEvent, KeyEventClass};
+pub use execution::{Execution, WorkSlice, execute};
 pub use hashed::ElementScan;
 pub use header::{CollectionId, CollectionSummary, ValueKind};
 pub use memory::MemoryCollection;

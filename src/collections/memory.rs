@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::collection::{
-    CollectionChange, CollectionLimits, ExecutionContext, PageSource, Stop, execute,
-};
+use crate::collection::{CollectionChange, CollectionLimits, ExecutionContext, PageSource, Stop};
+use crate::execution::execute;
 use crate::header::{CollectionId, CollectionSummary, ValueKind};
 use crate::operation::{Operation, OperationReply};
 use crate::tree::node::{PageNumber, Subtree};
@@ -97,7 +96,10 @@ impl MemoryCollection {
         ExecutionContext { pages, unused_id: CollectionId::default(), limits: self.limits }
     }
 
-    fn apply(&mut self, CollectionChange { header, pages, mut detached, .. }: CollectionChange) {
+    pub(crate) fn apply(
+        &mut self,
+        CollectionChange { header, pages, mut detached, .. }: CollectionChange,
+    ) {
         self.header = header;
         for (number, page) in pages {
             match page {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::collection::{Collection, Stop};
+use crate::part::FIRST;
 use crate::tree::node::TreeEntry;
 
 /// The most elements that a pick with repeats returns, even without limits on the operation.
@@ -29,6 +30,27 @@ pub(crate) struct SeededNumbers {
     counter: u64,
 }
 
+/// The distinct numbers that a sparse Fisher-Yates shuffle has drawn so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RankDraws {
+    moved: BTreeMap<u64, u64>,
+    drawn: Vec<u64>,
+}
+
+impl RankDraws {
+    /// The first `count` distinct numbers below `end`. All calls must have the same seed and end.
+    pub fn first(&mut self, seed: u64, count: u64, end: u64) -> &[u64] {
+        let count = count.min(end);
+        let mut numbers = SeededNumbers { seed, counter: self.drawn.len() as u64 };
+        for index in self.drawn.len() as u64..count {
+            let displaced = self.moved.get(&index).copied().unwrap_or(index);
+            let chosen = index + numbers.below(end - index);
+            self.drawn.push(self.moved.insert(chosen, displaced).unwrap_or(chosen));
+        }
+        &self.drawn[..count as usize]
+    }
+}
+
 impl SeededNumbers {
     pub fn new(seed: u64) -> SeededNumbers {
         SeededNumbers { seed, counter: 0 }
@@ -40,17 +62,6 @@ impl SeededNumbers {
         let bits = xxh3_64_with_seed(&self.counter.to_le_bytes(), self.seed);
         ((u128::from(bits) * u128::from(end)) >> 64) as u64
     }
-
-    /// Up to `count` distinct numbers below `end`, from a sparse Fisher-Yates shuffle.
-    pub fn distinct(&mut self, count: u64, end: u64) -> Vec<u64> {
-        let mut moved = BTreeMap::<u64, u64>::new();
-        let draw = |index: u64| {
-            let displaced = moved.get(&index).copied().unwrap_or(index);
-            let chosen = index + self.below(end - index);
-            moved.insert(chosen, displaced).unwrap_or(chosen)
-        };
-        (0..count.min(end)).map(draw).collect()
-    }
 }
 
 impl RandomPick {
@@ -59,16 +70,20 @@ impl RandomPick {
         len == 0 || !self.allows_repeats && self.count >= len
     }
 
-    /// Reads the entries from tree 0, unless the pick `is_whole`.
+    /// Reads this part's share of the entries from tree 0, unless the pick `is_whole`.
     pub(crate) fn read(self, collection: &mut Collection<'_>) -> Result<Vec<TreeEntry>, Stop> {
         if self.allows_repeats && self.count > REPEATED_ELEMENTS_MAX {
             return Err(Stop::TooLarge);
         }
-        collection.charge(self.count, 0)?;
-        let (len, mut numbers) = (collection.tree(0).len(), SeededNumbers::new(self.seed));
+        let (len, share) = (collection.tree(0).len(), collection.part.ranks(FIRST, 0..self.count));
+        collection.check_entries(self.count - share.start)?;
+        collection.charge(share.end - share.start, 0)?;
+        let mut numbers = SeededNumbers { seed: self.seed, counter: share.start };
         let ranks: Vec<u64> = match self.allows_repeats {
-            true => (0..self.count).map(|_| numbers.below(len)).collect(),
-            false => numbers.distinct(self.count, len),
+            true => share.map(|_| numbers.below(len)).collect(),
+            false => {
+                collection.draws.first(self.seed, share.end, len)[share.start as usize..].into()
+            }
         };
         read_ranks(collection, &ranks)
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::collection::{Collection, Stop};
 use crate::header::{TREES_MAX, ValueKind};
 use crate::operation::OperationAccess;
+use crate::part::cost;
 use crate::tree::node::TreeEntry;
 
 /// A chunk ends after this many entries.
@@ -102,7 +103,8 @@ fn read(
     }
     let mut entries = Vec::new();
     for (index, ranks) in ranges {
-        let read = collection.tree(index.into()).range(ranks)?;
+        let share = collection.part.enter((index.into(), 0), ranks, cost::RANGE_ENTRY);
+        let read = collection.tree(index.into()).range(share.unwrap_or_default())?;
         entries.extend(read.into_iter().map(|entry| (index, entry)));
     }
     let metadata = collection.metadata().clone();
@@ -110,12 +112,12 @@ fn read(
 }
 
 fn append(collection: &mut Collection<'_>, chunk: &RawChunk) -> Result<RawReply, Stop> {
-    if !chunk.kind.is_collection() || chunk.entries.iter().any(|it| usize::from(it.0) >= TREES_MAX)
-    {
+    let entries = collection.elements(&chunk.entries);
+    if !chunk.kind.is_collection() || entries.iter().any(|it| usize::from(it.0) >= TREES_MAX) {
         return Ok(RawReply::Invalid);
     }
     collection.set_metadata(chunk.metadata.clone());
-    for (tree, entry) in &chunk.entries {
+    for (tree, entry) in entries {
         collection.tree((*tree).into()).insert_at(u64::MAX, entry.clone())?;
     }
     Ok(RawReply::Appended)

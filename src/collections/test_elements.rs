@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::collection::{CollectionLimits, ExecutionContext, execute};
+use crate::collection::{CollectionLimits, ExecutionContext};
+use crate::execution::execute;
 use crate::header::CollectionId;
 use crate::memory::MemoryCollection;
 use crate::operation::Operation;

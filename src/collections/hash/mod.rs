@@ -107,7 +107,8 @@ pub(crate) fn run(
     Ok(match operation {
         HashOperation::Len => HashReply::Count(collection.tree(0).len()),
         HashOperation::Get(fields) => {
-            HashReply::Values(get_all(collection, &hashed::keys(fields))?)
+            let keys = hashed::keys(collection.elements(fields));
+            HashReply::Values(get_all(collection, &keys)?)
         }
         HashOperation::ValueLen(field) => {
             HashReply::ValueLen(get(collection, field)?.map(|it| it.len() as u64))
@@ -131,7 +132,7 @@ pub(crate) fn run(
             HashReply::Page { cursor: 0, entries: read_all(collection)? }
         }
         HashOperation::Scan(scan) => {
-            let (cursor, entries) = scan.read(&mut collection.tree(0))?;
+            let (cursor, entries) = scan.read(collection, 0)?;
             HashReply::Page { cursor, entries: pairs(&entries)? }
         }
         HashOperation::Set(pairs) => HashReply::Count(set_all(collection, pairs)?),
@@ -140,7 +141,8 @@ pub(crate) fn run(
             HashReply::Count(u64::from(is_new && set(collection, hashed::key(field), value)?))
         }
         HashOperation::Remove(fields) => {
-            HashReply::Count(hashed::remove_all(&mut collection.tree(0), &hashed::keys(fields))?)
+            let keys = hashed::keys(collection.elements(fields));
+            HashReply::Count(hashed::remove_all(&mut collection.tree(0), &keys)?)
         }
         HashOperation::Take(fields) => HashReply::Values(take(collection, fields)?),
         HashOperation::Increment { field, by } => increment(collection, field, *by)?,
@@ -175,7 +177,7 @@ fn get_all(collection: &mut Collection<'_>, keys: &[Bytes]) -> Result<Vec<Option
 }
 
 fn read_all(collection: &mut Collection<'_>) -> Result<Vec<(Bytes, Bytes)>, Stop> {
-    let mut entries = collection.tree(0).range(0..u64::MAX)?;
+    let mut entries = hashed::read_all(collection)?;
     if !collection.metadata().is_empty() {
         entries.sort_by_cached_key(|it| decode(&it.value).ok().map(|(sequence, _)| sequence));
     }
@@ -183,6 +185,7 @@ fn read_all(collection: &mut Collection<'_>) -> Result<Vec<(Bytes, Bytes)>, Stop
 }
 
 fn set_all(collection: &mut Collection<'_>, pairs: &[(Bytes, Bytes)]) -> Result<u64, Stop> {
+    let pairs = collection.elements(pairs);
     let keys = hashed::keys(pairs.iter().map(|it| &it.0));
     collection.tree(0).prefetch(&keys)?;
     let mut added = 0;
@@ -215,6 +218,7 @@ fn next_sequence(collection: &mut Collection<'_>) -> Result<u64, Stop> {
 }
 
 fn take(collection: &mut Collection<'_>, fields: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
+    let fields = collection.elements(fields);
     let (keys, mut seen) = (hashed::keys(fields), BTreeSet::new());
     let values = get_all(collection, &keys)?.into_iter().zip(fields);
     let values = values.map(|(value, field)| value.filter(|_| seen.insert(field))).collect();

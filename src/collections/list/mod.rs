@@ -115,8 +115,11 @@ pub(crate) fn run(
         ListOperation::Len => ListReply::Count(len),
         ListOperation::Push { only_if_exists: true, .. } if len == 0 => ListReply::Count(0),
         ListOperation::Push { end, elements, .. } => {
+            let elements = collection.elements(elements);
+            let mut list = collection.tree(0);
             elements.iter().try_for_each(|element| push(&mut list, *end, element))?;
-            ListReply::Count(list.len())
+            let len = list.len();
+            ListReply::Count(collection.part.count_once(len))
         }
         ListOperation::Pop { .. }
         | ListOperation::Rotate { .. }
@@ -150,7 +153,8 @@ pub(crate) fn run(
             None => ListReply::OutOfRange,
         },
         ListOperation::Range { start, stop } => {
-            ListReply::Elements(elements(&mut list, ranks_of(*start, *stop, len))?)
+            let ranks = collection.ranks_to_read(ranks_of(*start, *stop, len), false)?;
+            ListReply::Elements(elements(&mut collection.tree(0), ranks)?)
         }
         ListOperation::Trim { start, stop } => {
             let kept = ranks_of(*start, *stop, len);
@@ -169,7 +173,7 @@ pub(crate) fn run(
         ListOperation::Remove { element, from, count } => {
             search::remove(collection, element, *from, *count)?
         }
-        ListOperation::RemoveRuns(runs) => search::remove_runs(&mut list, runs)?,
+        ListOperation::RemoveRuns(runs) => search::remove_runs(collection, runs)?,
         ListOperation::Find { element, from, skipped, count, compared_max } => {
             let query = search::ListQuery {
                 element,
@@ -178,7 +182,7 @@ pub(crate) fn run(
                 count: *count,
                 compared_max: *compared_max,
             };
-            ListReply::Positions(query.find(&mut list)?)
+            ListReply::Positions(query.find(collection)?)
         }
     })
 }
@@ -197,10 +201,12 @@ fn push(list: &mut Tree<'_, '_>, end: ListEnd, element: &Bytes) -> Result<(), St
 }
 
 fn pop(collection: &mut Collection<'_>, end: ListEnd, count: u64) -> Result<ListReply, Stop> {
-    let mut list = collection.tree(0);
-    let ranks = nearest(end, count, list.len());
-    let mut popped = elements(&mut list, ranks.clone())?;
-    list.remove_range(ranks.clone())?;
+    let ranks = nearest(end, count, collection.tree(0).len());
+    let share = collection.ranks_to_read(ranks.clone(), end == ListEnd::Right)?;
+    let mut popped = elements(&mut collection.tree(0), share)?;
+    if collection.part.is_last() {
+        collection.tree(0).remove_range(ranks.clone())?;
+    }
     if end == ListEnd::Right {
         popped.reverse();
     }

@@ -7,9 +7,10 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
-use super::{ListEnd, ListOperation, ListReply, ListRun, entry, nearest};
+use super::{ListEnd, ListOperation, ListReply, ListRun, entry};
 use crate::collection::{Collection, Stop};
 use crate::operation::Operation;
+use crate::part::{FIRST, cost};
 use crate::tree::Tree;
 
 /// The fields of `ListOperation::Find`.
@@ -26,21 +27,33 @@ impl<'a> ListQuery<'a> {
         ListQuery { element, from, skipped: 0, count, compared_max: u64::MAX }
     }
 
-    /// The ranks of the matches, in the order in which they were found.
-    pub fn find(mut self, list: &mut Tree<'_, '_>) -> Result<Vec<u64>, Stop> {
-        let mut found = Vec::new();
+    /// The ranks of the matches in this part, in the order in which they were found.
+    pub fn find(self, collection: &mut Collection<'_>) -> Result<Vec<u64>, Stop> {
+        self.search(collection, cost::RANGE_ENTRY)
+    }
+
+    fn search(self, collection: &mut Collection<'_>, entry_cost: u64) -> Result<Vec<u64>, Stop> {
+        let (len, mut totals) = (collection.tree(0).len(), collection.part.totals);
         let compared = if self.count == 0 { 0 } else { self.compared_max };
-        let ranks = nearest(self.from, compared, list.len());
-        list.visit(ranks, self.from == ListEnd::Right, |rank, entry| {
+        // Distances from the end of the list as it was before the operation.
+        let distances = 0..compared.min(len.saturating_add(totals.removed));
+        let share = collection.part.enter(FIRST, distances, entry_cost).unwrap_or_default();
+        let (near, far) =
+            (share.start.saturating_sub(totals.removed), share.end.saturating_sub(totals.removed));
+        let is_reversed = self.from == ListEnd::Right;
+        let ranks = if is_reversed { len - far..len - near } else { near..far };
+        let (mut found, wanted) = (Vec::new(), self.skipped.saturating_add(self.count));
+        collection.tree(0).visit(ranks, is_reversed, |rank, entry| {
             if entry.value == *self.element {
-                match self.skipped.checked_sub(1) {
-                    Some(skipped) => self.skipped = skipped,
-                    None => found.push(rank),
-                }
+                found.extend((totals.found >= self.skipped).then_some(rank));
+                totals.found += 1;
             }
-            let is_complete = found.len() as u64 >= self.count;
-            if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if totals.found >= wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+        collection.part.totals = totals;
+        if totals.found >= wanted {
+            collection.part.skip_rest();
+        }
         Ok(found)
     }
 }
@@ -51,11 +64,11 @@ pub(super) fn insert(
     pivot: &Bytes,
     element: &Bytes,
 ) -> Result<ListReply, Stop> {
-    let mut list = collection.tree(0);
-    let Some(pivot) = ListQuery::first(1, pivot, ListEnd::Left).find(&mut list)?.pop() else {
+    let Some(pivot) = ListQuery::first(1, pivot, ListEnd::Left).find(collection)?.pop() else {
         return Ok(ListReply::NoPivot);
     };
     let rank = pivot + u64::from(side == ListEnd::Right);
+    let mut list = collection.tree(0);
     list.insert_at(rank, entry(element))?;
     let len = list.len();
     let replay = ListOperation::InsertAt { rank, element: element.clone() };
@@ -69,8 +82,8 @@ pub(super) fn remove(
     from: ListEnd,
     count: u64,
 ) -> Result<ListReply, Stop> {
-    let mut list = collection.tree(0);
-    let mut ranks = ListQuery::first(count, element, from).find(&mut list)?;
+    let mut ranks = ListQuery::first(count, element, from).search(collection, cost::EDIT)?;
+    collection.part.totals.removed += ranks.len() as u64;
     if from == ListEnd::Right {
         ranks.reverse();
     }
@@ -82,14 +95,24 @@ pub(super) fn remove(
         }
         end = rank + 1;
     }
-    let reply = remove_runs(&mut list, &runs)?;
+    let reply = remove_after(&mut collection.tree(0), 0, &runs)?;
     collection.replay_as(Operation::List(ListOperation::RemoveRuns(runs)));
     Ok(reply)
 }
 
-pub(super) fn remove_runs(list: &mut Tree<'_, '_>, runs: &[ListRun]) -> Result<ListReply, Stop> {
+pub(super) fn remove_runs(
+    collection: &mut Collection<'_>,
+    runs: &[ListRun],
+) -> Result<ListReply, Stop> {
+    let (runs, kept) = (collection.elements(runs), collection.part.totals.found);
+    collection.part.totals.found = runs.iter().map(|it| it.kept).fold(kept, u64::saturating_add);
+    remove_after(&mut collection.tree(0), kept, runs)
+}
+
+/// Removes runs that follow the first `kept` elements.
+fn remove_after(list: &mut Tree<'_, '_>, kept: u64, runs: &[ListRun]) -> Result<ListReply, Stop> {
     let len = list.len();
-    let Some(ranges) = removed_ranks(runs, len) else { return Ok(ListReply::OutOfRange) };
+    let Some(ranges) = removed_ranks(kept, runs, len) else { return Ok(ListReply::OutOfRange) };
     list.prefetch_ranks(ranges.iter().flat_map(|ranks| [ranks.start, ranks.end - 1]))?;
     // From the tail, so that the remaining ranks stay valid.
     ranges.into_iter().rev().try_for_each(|ranks| list.remove_range(ranks))?;
@@ -97,8 +120,8 @@ pub(super) fn remove_runs(list: &mut Tree<'_, '_>, runs: &[ListRun]) -> Result<L
 }
 
 /// The non-empty ranges that the runs remove, or `None` if the runs are longer than the list.
-fn removed_ranks(runs: &[ListRun], len: u64) -> Option<Vec<Range<u64>>> {
-    let (mut ranges, mut end) = (Vec::new(), 0_u64);
+fn removed_ranks(kept: u64, runs: &[ListRun], len: u64) -> Option<Vec<Range<u64>>> {
+    let (mut ranges, mut end) = (Vec::new(), kept);
     for run in runs {
         let start = end.checked_add(run.kept)?;
         end = start.checked_add(run.removed).filter(|end| *end <= len)?;

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 
 use super::ListEnd::{Left, Right};
 use super::*;
-use crate::collection::{CollectionLimits, ExecutionContext, execute};
+use crate::collection::{CollectionLimits, ExecutionContext};
+use crate::execution::execute;
 use crate::header::CollectionId;
 use crate::memory::MemoryCollection;
 use crate::operation::OperationReply;

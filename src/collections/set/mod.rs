@@ -6,8 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +13,7 @@ use crate::collection::{Collection, Stop};
 use crate::hashed::{self, ElementScan, SMALL_LEN_MAX};
 use crate::number::canonical_integer;
 use crate::operation::{Operation, OperationAccess};
+use crate::part::FIRST;
 use crate::random::{RandomPick, SeededNumbers, read_ranks};
 use crate::tree::node::TreeEntry;
 
@@ -59,12 +58,6 @@ pub enum SetReply {
     },
 }
 
-/// The ranks that a pop removes.
-enum PoppedRanks {
-    Scattered(Vec<u64>),
-    Consecutive(Range<u64>),
-}
-
 impl SetOperation {
     pub(crate) fn access(&self) -> OperationAccess {
         match self {
@@ -90,7 +83,8 @@ pub(crate) fn run(
     Ok(match operation {
         SetOperation::Len => SetReply::Count(len),
         SetOperation::Contains(members) => {
-            let found = hashed::get_all(&mut collection.tree(0), &hashed::keys(members))?;
+            let keys = hashed::keys(collection.elements(members));
+            let found = hashed::get_all(&mut collection.tree(0), &keys)?;
             SetReply::Contained(found.iter().map(Option::is_some).collect())
         }
         SetOperation::Members => SetReply::Members(read_all(collection)?),
@@ -109,23 +103,23 @@ pub(crate) fn run(
             SetReply::Page { cursor: 0, members: read_all(collection)? }
         }
         SetOperation::Scan(scan) => {
-            let (cursor, entries) = scan.read(&mut collection.tree(0))?;
+            let (cursor, entries) = scan.read(collection, 0)?;
             SetReply::Page { cursor, members: members(&entries)? }
         }
         SetOperation::Add(members) => SetReply::Count(add(collection, members)?),
         SetOperation::Remove(members) => {
-            SetReply::Count(hashed::remove_all(&mut collection.tree(0), &hashed::keys(members))?)
+            let keys = hashed::keys(collection.elements(members));
+            SetReply::Count(hashed::remove_all(&mut collection.tree(0), &keys)?)
         }
         &SetOperation::Pop { count, seed } => {
-            let ranks = PoppedRanks::choose(len, count, seed);
-            let popped = ranks.read(collection)?;
-            ranks.remove(collection)?;
+            let popped = pop(collection, count, seed, true)?;
             collection.replay_as(Operation::Set(SetOperation::Discard { count, seed }));
             SetReply::Members(popped)
         }
         &SetOperation::Discard { count, seed } => {
-            PoppedRanks::choose(len, count, seed).remove(collection)?;
-            SetReply::Count(count.min(len))
+            let count = count.min(len.saturating_add(collection.part.totals.removed));
+            pop(collection, count, seed, false)?;
+            SetReply::Count(collection.part.count_once(count))
         }
     })
 }
@@ -144,13 +138,16 @@ fn members(entries: &[TreeEntry]) -> Result<Vec<Bytes>, Stop> {
 }
 
 fn read_all(collection: &mut Collection<'_>) -> Result<Vec<Bytes>, Stop> {
-    let mut members = members(&collection.tree(0).range(0..u64::MAX)?)?;
-    sort_small_integers(&mut members);
+    let mut members = members(&hashed::read_all(collection)?)?;
+    if collection.tree(0).len() <= SMALL_LEN_MAX {
+        sort_small_integers(&mut members);
+    }
     Ok(members)
 }
 
 fn add(collection: &mut Collection<'_>, members: &[Bytes]) -> Result<u64, Stop> {
-    let (keys, mut tree, mut added) = (hashed::keys(members), collection.tree(0), 0);
+    let keys = hashed::keys(collection.elements(members));
+    let (mut tree, mut added) = (collection.tree(0), 0);
     tree.prefetch(&keys)?;
     for key in keys {
         added += u64::from(tree.insert(key, Bytes::new())?.is_none());
@@ -158,37 +155,48 @@ fn add(collection: &mut Collection<'_>, members: &[Bytes]) -> Result<u64, Stop> 
     Ok(added)
 }
 
-impl PoppedRanks {
-    fn choose(len: u64, count: u64, seed: u64) -> PoppedRanks {
-        let mut numbers = SeededNumbers::new(seed);
-        if count < len && count <= SCATTERED_POP_MAX {
-            return PoppedRanks::Scattered(numbers.distinct(count, len));
-        }
-        let count = count.min(len);
-        let start = numbers.below((len - count).saturating_add(1));
-        PoppedRanks::Consecutive(start..start + count)
+/// Removes random members, and returns them if it `reads`.
+fn pop(
+    collection: &mut Collection<'_>,
+    count: u64,
+    seed: u64,
+    reads: bool,
+) -> Result<Vec<Bytes>, Stop> {
+    let len = collection.tree(0).len().saturating_add(collection.part.totals.removed);
+    if count < len && count <= SCATTERED_POP_MAX {
+        let ranks = collection.draws.first(seed, count, len).to_vec();
+        return pop_scattered(collection, ranks, reads);
     }
+    let count = count.min(len);
+    let start = SeededNumbers::new(seed).below((len - count).saturating_add(1));
+    let ranks = start..start + count;
+    let mut popped = Vec::new();
+    if reads && count <= SMALL_LEN_MAX {
+        popped = members(&collection.tree(0).range(ranks.clone())?)?;
+        sort_small_integers(&mut popped);
+    } else if reads {
+        let share = collection.ranks_to_read(ranks.clone(), false)?;
+        popped = members(&collection.tree(0).range(share)?)?;
+    }
+    if collection.part.is_last() {
+        collection.tree(0).remove_range(ranks)?;
+    }
+    Ok(popped)
+}
 
-    fn read(&self, collection: &mut Collection<'_>) -> Result<Vec<Bytes>, Stop> {
-        match self {
-            PoppedRanks::Scattered(ranks) => members(&read_ranks(collection, ranks)?),
-            PoppedRanks::Consecutive(ranks) => {
-                let mut members = members(&collection.tree(0).range(ranks.clone())?)?;
-                sort_small_integers(&mut members);
-                Ok(members)
-            }
-        }
-    }
-
-    fn remove(self, collection: &mut Collection<'_>) -> Result<(), Stop> {
-        let mut tree = collection.tree(0);
-        match self {
-            PoppedRanks::Scattered(mut ranks) => {
-                tree.prefetch_ranks(ranks.iter().copied())?;
-                ranks.sort_unstable();
-                ranks.into_iter().rev().try_for_each(|rank| tree.remove_range(rank..rank + 1))
-            }
-            PoppedRanks::Consecutive(ranks) => tree.remove_range(ranks),
-        }
-    }
+fn pop_scattered(
+    collection: &mut Collection<'_>,
+    mut ranks: Vec<u64>,
+    reads: bool,
+) -> Result<Vec<Bytes>, Stop> {
+    let read = if reads { collection.part.items(FIRST, &ranks) } else { &[] };
+    let popped = members(&read_ranks(collection, read)?)?;
+    // From the highest rank, so that the remaining ranks stay valid.
+    ranks.sort_unstable_by(|one, other| other.cmp(one));
+    let removed = collection.part.items((1, 0), &ranks);
+    collection.part.totals.removed += removed.len() as u64;
+    let mut tree = collection.tree(0);
+    tree.prefetch_ranks(removed.iter().copied())?;
+    removed.iter().try_for_each(|&rank| tree.remove_range(rank..rank + 1))?;
+    Ok(popped)
 }

@@ -51,7 +51,7 @@ pub(super) fn scan(
     collection: &mut Collection<'_>,
     scan: ElementScan,
 ) -> Result<SortedSetReply, Stop> {
-    let (cursor, entries) = scan.read(&mut collection.tree(INDEX_TREE))?;
+    let (cursor, entries) = scan.read(collection, INDEX_TREE)?;
     let members = live_members(collection, &entries)?.into_iter().flatten().collect();
     Ok(SortedSetReply::Page { cursor, members })
 }

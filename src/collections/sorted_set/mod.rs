@@ -117,7 +117,6 @@ impl SortedSetOperation {
             SortedSetOperation::Count(range)
             | SortedSetOperation::Range { range, .. }
             | SortedSetOperation::RemoveRange(range) => range.has_nan(),
-            SortedSetOperation::Add { members, .. } => members.iter().any(|it| it.score.is_nan()),
             SortedSetOperation::Increment { by, .. } => by.is_nan(),
             _ => false,
         }
@@ -135,6 +134,7 @@ pub(crate) fn run(
     Ok(match operation {
         SortedSetOperation::Len => SortedSetReply::Count(len),
         SortedSetOperation::Scores(members) => {
+            let members = collection.elements(members);
             SortedSetReply::Scores(index::scores(collection, members)?)
         }
         SortedSetOperation::Rank { member, is_reversed } => {
@@ -173,12 +173,13 @@ pub(crate) fn run(
             write::increment(collection, member, *by, *condition)?
         }
         SortedSetOperation::Remove(members) => {
+            let members = collection.elements(members);
             SortedSetReply::Count(write::remove(collection, members)?)
         }
         SortedSetOperation::RemoveRange(range) => {
             let ranks = range.ranks(&mut collection.tree(ORDER_TREE), false)?;
             write::remove_ranks(collection, ranks.clone())?;
-            SortedSetReply::Count(ranks.end - ranks.start)
+            SortedSetReply::Count(collection.part.count_once(ranks.end - ranks.start))
         }
         SortedSetOperation::Pop { count, is_reversed } => {
             let ranks = ranges::window(0..len, *is_reversed, 0, *count);
@@ -204,6 +205,7 @@ fn read(
     ranks: Range<u64>,
     is_reversed: bool,
 ) -> Result<Vec<ScoredMember>, Stop> {
+    let ranks = collection.ranks_to_read(ranks, is_reversed)?;
     let mut members = scored_members(&collection.tree(ORDER_TREE).range(ranks)?)?;
     if is_reversed {
         members.reverse();

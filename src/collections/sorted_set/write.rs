@@ -48,6 +48,10 @@ pub(super) fn add(
     members: &[ScoredMember],
     condition: ScoreCondition,
 ) -> Result<SortedSetReply, Stop> {
+    let members = collection.elements(members);
+    if members.iter().any(|it| it.score.is_nan()) {
+        return Ok(SortedSetReply::NotANumber);
+    }
     let names: Vec<Bytes> = members.iter().map(|it| it.member.clone()).collect();
     let (mut changes, mut added, mut updated) = (BTreeMap::new(), 0, 0);
     for (it, old) in members.iter().zip(index::scores(collection, &names)?) {
@@ -132,27 +136,40 @@ pub(super) fn is_few(count: u64, bytes: u64) -> bool {
 
 /// Removes existing ranks, and rewrites a bounded number of pages. If few members are removed, so
 /// are their index entries. If few remain, the index is rebuilt. Otherwise it keeps stale entries.
+///
+/// The order tree changes last, so that all parts see the same ranks. Section 0 is the caller's.
 pub(super) fn remove_ranks(collection: &mut Collection<'_>, ranks: Range<u64>) -> Result<(), Stop> {
-    if ranks.is_empty() {
+    if ranks.is_empty() || !collection.part.is_last() {
         return Ok(());
     }
     let mut order = collection.tree(ORDER_TREE);
-    if is_few(ranks.end - ranks.start, order.range_bytes(ranks.clone())?) {
-        let removed = scored_members(&order.range(ranks.clone())?)?;
-        order.remove_range(ranks)?;
+    let (len, count, bytes) =
+        (order.len(), ranks.end - ranks.start, order.range_bytes(ranks.clone())?);
+    if is_few(count, bytes) {
+        let share = collection.part.ranks((1, 0), ranks.clone());
+        let removed = scored_members(&collection.tree(ORDER_TREE).range(share)?)?;
         let keys = hashed::keys(removed.iter().map(|it| &it.member));
         hashed::remove_all(&mut collection.tree(INDEX_TREE), &keys)?;
-        return index::sweep(collection);
+    } else if is_few(len.saturating_sub(count), order.bytes().saturating_sub(bytes)) {
+        rebuild_index(collection, [0..ranks.start, ranks.end..len])?;
     }
-    order.remove_range(ranks)?;
-    if !is_few(order.len(), order.bytes()) {
-        return index::sweep(collection);
+    if collection.part.is_last() {
+        collection.tree(ORDER_TREE).remove_range(ranks)?;
+        index::sweep(collection)?;
     }
-    let remaining = scored_members(&order.range(0..u64::MAX)?)?;
-    let mut index = collection.tree(INDEX_TREE);
-    index.remove_range(0..u64::MAX)?;
-    for it in remaining {
-        index.insert(hashed::key(&it.member), index_value(it.score))?;
+    Ok(())
+}
+
+/// Replaces the index by one of the members with these ranks.
+fn rebuild_index(collection: &mut Collection<'_>, kept: [Range<u64>; 2]) -> Result<(), Stop> {
+    if !collection.part.ranks((1, 0), 0..1).is_empty() {
+        collection.tree(INDEX_TREE).remove_range(0..u64::MAX)?;
+    }
+    for (section, ranks) in (2..).zip(kept) {
+        let share = collection.part.ranks((section, 0), ranks);
+        for it in scored_members(&collection.tree(ORDER_TREE).range(share)?)? {
+            collection.tree(INDEX_TREE).insert(hashed::key(&it.member), index_value(it.score))?;
+        }
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use super::reply::{PendingEntry, StreamEntry, StreamReply};
 use super::state::{OpenStream, StreamResult, field_bytes, first_ranks, id_ranks, rank_count};
 use crate::collection::Stop;
 use crate::event::KeyEvent;
+use crate::part::FIRST;
 
 /// The most new entries that one read delivers.
 const NEW_ENTRIES_MAX: u64 = 10_000;
@@ -36,17 +37,19 @@ const ATTEMPTS_PER_CLAIM: u64 = 10;
 /// milliseconds. Each update is a replicated write, and wakes all blocked readers.
 const SEEN_TIME_RESOLUTION: u64 = 1_000;
 
-/// The entries that an operation has given to one consumer so far.
+/// The entries that this part has given to one consumer so far.
 struct EntryDelivery<'o> {
     consumer: &'o Bytes,
     entries: Vec<StreamEntry>,
     changes: PendingChanges,
+    /// Includes the earlier parts.
     bytes: u64,
 }
 
 impl<'o> EntryDelivery<'o> {
-    fn new(consumer: &'o Bytes) -> EntryDelivery<'o> {
-        EntryDelivery { consumer, entries: Vec::new(), changes: PendingChanges::new(), bytes: 0 }
+    fn new(stream: &mut OpenStream<'_, '_>, consumer: &'o Bytes) -> EntryDelivery<'o> {
+        let bytes = stream.part().totals.bytes;
+        EntryDelivery { consumer, entries: Vec::new(), changes: PendingChanges::new(), bytes }
     }
 
     fn push(&mut self, entry: StreamEntry) {
@@ -72,6 +75,7 @@ impl<'o> EntryDelivery<'o> {
         now: u64,
         is_active: bool,
     ) -> Result<Vec<StreamEntry>, Stop> {
+        stream.part().totals.bytes = self.bytes;
         let old = group.consumer(stream, self.consumer)?;
         if old.is_none() {
             stream.report(KeyEvent::ConsumerCreate);
@@ -102,6 +106,7 @@ pub(super) fn read_group(stream: &mut OpenStream<'_, '_>, read: &StreamGroupRead
         return Ok(StreamReply::Entries(Vec::new()));
     }
     if delivery.is_full() {
+        stream.part().skip_rest();
         let count = delivery.entries.len() as u64;
         stream.replay_as(StreamOperation::ReadGroup(StreamGroupRead { count, ..read.clone() }));
     }
@@ -114,9 +119,12 @@ fn read_new<'o>(
     group: &mut ConsumerGroup,
     read: &'o StreamGroupRead,
 ) -> Result<EntryDelivery<'o>, Stop> {
-    let mut delivery = EntryDelivery::new(&read.consumer);
-    let ranks = entries::ranks_after(stream, group.last_delivered_id)?;
-    let ranks = first_ranks(ranks, read.count.min(NEW_ENTRIES_MAX));
+    let mut delivery = EntryDelivery::new(stream, &read.consumer);
+    // The group has already advanced past the entries of earlier parts.
+    let mut ranks = entries::ranks_after(stream, group.last_delivered_id)?;
+    ranks.start = ranks.start.saturating_sub(stream.part().totals.found);
+    let ranks = stream.part().ranks(FIRST, first_ranks(ranks, read.count.min(NEW_ENTRIES_MAX)));
+    stream.part().totals.found += rank_count(&ranks);
     if ranks.is_empty() {
         return Ok(delivery);
     }
@@ -144,10 +152,10 @@ fn read_pending<'o>(
     read: &'o StreamGroupRead,
     after: StreamId,
 ) -> Result<EntryDelivery<'o>, Stop> {
-    let mut delivery = EntryDelivery::new(&read.consumer);
+    let mut delivery = EntryDelivery::new(stream, &read.consumer);
     let ranks =
         pending::consumer_ranks(stream, group, &read.consumer, StreamIdRange::after(after))?;
-    let ranks = first_ranks(ranks, read.count.min(PENDING_ENTRIES_MAX));
+    let ranks = stream.part().ranks(FIRST, first_ranks(ranks, read.count.min(PENDING_ENTRIES_MAX)));
     in_growing_batches(ranks, FIRST_BATCH_ENTRIES, |ranks| {
         let ids = pending::consumer_ids(stream, group, &read.consumer, ranks)?;
         stream.entries().prefetch(ids.iter().map(|id| id.key(&[])))?;
@@ -197,11 +205,12 @@ pub(super) fn claim(stream: &mut OpenStream<'_, '_>, claim: &StreamClaim) -> Str
         group.save(stream, &claim.group)?;
     }
     let time = claim.delivery_time.map_or(claim.now, |time| time.min(claim.now));
-    stream.entries().prefetch(claim.ids.iter().map(|id| id.key(&[])))?;
-    let stored = pending::look_up(stream, &group, &claim.ids)?;
+    let ids = stream.elements(&claim.ids);
+    stream.entries().prefetch(ids.iter().map(|id| id.key(&[])))?;
+    let stored = pending::look_up(stream, &group, ids)?;
     let stored: PendingChanges = stored.into_iter().map(|it| (it.id, Some(it))).collect();
-    let mut delivery = EntryDelivery::new(&claim.consumer);
-    for &id in &claim.ids {
+    let mut delivery = EntryDelivery::new(stream, &claim.consumer);
+    for &id in ids {
         let Some(value) = stream.entries().get(&id.key(&[]))? else {
             delivery.changes.insert(id, None);
             continue;
@@ -216,7 +225,7 @@ pub(super) fn claim(stream: &mut OpenStream<'_, '_>, claim: &StreamClaim) -> Str
         delivery.set_pending(id, time, count);
         delivery.push(output(stream, id, &value, claim.output)?);
     }
-    if delivery.is_full() && claim.output == ClaimOutput::Entries {
+    if delivery.is_full() && claim.output == ClaimOutput::Entries && ids.len() == claim.ids.len() {
         let output = ClaimOutput::DeliveredIds;
         stream.replay_as(StreamOperation::Claim(StreamClaim { output, ..claim.clone() }));
     }
@@ -229,8 +238,13 @@ pub(super) fn auto_claim(stream: &mut OpenStream<'_, '_>, claim: &StreamAutoClai
     let ids = StreamIdRange { first: claim.start, last: StreamId::MAX };
     let mut rest = id_ranks(&mut stream.pending(), &group.prefix(), ids)?;
     let count = claim.count.min(PENDING_ENTRIES_MAX);
-    let attempts = first_ranks(rest.clone(), count * ATTEMPTS_PER_CLAIM);
-    let (mut delivery, mut deleted) = (EntryDelivery::new(&claim.consumer), Vec::new());
+    // The entries that earlier parts have examined are skipped, except for those that are gone.
+    let earlier = stream.part().totals;
+    let candidates = rank_count(&rest).saturating_add(earlier.removed);
+    let share = stream.part().ranks(FIRST, 0..candidates.min(count * ATTEMPTS_PER_CLAIM));
+    rest.start += share.start.saturating_sub(earlier.removed);
+    let (attempts, count) = (first_ranks(rest.clone(), rank_count(&share)), count - earlier.found);
+    let (mut delivery, mut deleted) = (EntryDelivery::new(stream, &claim.consumer), Vec::new());
     in_growing_batches(attempts, FIRST_BATCH_ENTRIES, |ranks| {
         let candidates = pending::at_ranks(stream, &group, ranks)?;
         stream.entries().prefetch(candidates.iter().map(|it| it.id.key(&[])))?;
@@ -254,7 +268,14 @@ pub(super) fn auto_claim(stream: &mut OpenStream<'_, '_>, claim: &StreamAutoClai
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    let next = pending::at_ranks(stream, &group, first_ranks(rest, 1))?;
+    let part = stream.part();
+    part.totals.found += delivery.changes.len() as u64;
+    part.totals.removed += deleted.len() as u64;
+    if delivery.is_full() || delivery.changes.len() as u64 == count {
+        part.skip_rest();
+    }
+    let next = first_ranks(rest, part.count_once(1));
+    let next = pending::at_ranks(stream, &group, next)?;
     let next = next.first().map_or(StreamId::ZERO, |it| it.id);
     let is_active = !delivery.entries.is_empty();
     let entries = delivery.finish(stream, &group, claim.now, is_active)?;

@@ -46,7 +46,7 @@ pub(super) fn add(
 }
 
 pub(super) fn restore(stream: &mut OpenStream<'_, '_>, entries: &[StreamEntry]) -> StreamResult {
-    let mut last = stream.metadata.last_id;
+    let (entries, mut last) = (stream.elements(entries), stream.metadata.last_id);
     for entry in entries {
         check_new(last, entry.id, &entry.fields)?;
         last = entry.id;
@@ -93,12 +93,15 @@ pub(super) fn range(
 ) -> StreamResult {
     stream.require()?;
     let ranks = id_ranks(&mut stream.entries(), &[], ids)?;
-    if !is_reversed {
-        return Ok(StreamReply::Entries(at_ranks(stream, first_ranks(ranks, count))?));
+    let ranks = match is_reversed {
+        true => ranks.start.max(ranks.end.saturating_sub(count))..ranks.end,
+        false => first_ranks(ranks, count),
+    };
+    let share = stream.ranks_to_read(ranks, is_reversed)?;
+    let mut entries = at_ranks(stream, share)?;
+    if is_reversed {
+        entries.reverse();
     }
-    let mut entries =
-        at_ranks(stream, ranks.start.max(ranks.end.saturating_sub(count))..ranks.end)?;
-    entries.reverse();
     Ok(StreamReply::Entries(entries))
 }
 
@@ -114,7 +117,8 @@ pub(super) fn read(
         StreamReadStart::LastId => last.previous().unwrap_or(last),
     };
     let ranks = ranks_after(stream, after)?;
-    Ok(StreamReply::Read { after, entries: at_ranks(stream, first_ranks(ranks, count))? })
+    let share = stream.ranks_to_read(first_ranks(ranks, count), false)?;
+    Ok(StreamReply::Read { after, entries: at_ranks(stream, share)? })
 }
 
 /// The ranks of the entries above `id`. A reader that has caught up needs no page.
@@ -139,6 +143,7 @@ pub(super) fn at_ranks(
 }
 
 pub(super) fn delete(stream: &mut OpenStream<'_, '_>, ids: &[StreamId]) -> StreamResult {
+    let ids = stream.elements(ids);
     let mut entries = stream.entries();
     entries.prefetch(ids.iter().map(|id| id.key(&[])))?;
     // After a deletion, the search for an absent ID could lead to a page that is not loaded.

@@ -186,6 +186,7 @@ pub(super) fn restore_consumers(
     consumers: &[StreamConsumer],
 ) -> StreamResult {
     let group = open(stream, group)?;
+    let consumers = stream.elements(consumers);
     stream.consumers().prefetch(consumers.iter().map(|it| group.consumer_key(&it.name)))?;
     for consumer in consumers {
         let times = ConsumerTimes { seen: consumer.seen_time, active: consumer.active_time };

@@ -12,7 +12,9 @@ use super::reply::{
 use super::state::{OpenStream, StreamResult, decode, first_ranks, rank_count};
 use super::{entries, pending};
 use crate::collection::Stop;
+use crate::part::{FIRST, cost};
 use crate::tree::Tree;
+use crate::tree::node::TreeEntry;
 
 /// What is known about the position of IDs among all entries that a stream ever had. The rules are
 /// those that Redis documents for `XINFO GROUPS`.
@@ -92,28 +94,62 @@ pub(super) fn summary(stream: &mut OpenStream<'_, '_>) -> StreamResult {
     Ok(StreamReply::Info(info))
 }
 
+/// Section `(g + 1, 0)` has the pending entries of group `g`, and `(g + 1, c + 1)` those of its
+/// consumer `c`.
 pub(super) fn full(stream: &mut OpenStream<'_, '_>, count: u64) -> StreamResult {
     let mut info = describe(stream)?;
-    info.entries = entries::at_ranks(stream, 0..count)?;
-    let groups = groups_at(stream, 0..u64::MAX)?;
-    let lists = all_loaded(groups.iter().map(|(group, _)| {
-        let ranks = group.ranks(&mut stream.pending())?;
-        let pending = pending::at_ranks(stream, group, first_ranks(ranks, count))?;
-        let ranks = group.ranks(&mut stream.consumers())?;
-        let mut consumers = consumers_at(stream, group, ranks)?;
-        all_loaded(consumers.iter_mut().map(|it| {
-            let name = &it.consumer.name;
-            let ranks = pending::consumer_ranks(stream, group, name, StreamIdRange::ALL)?;
-            let ids = pending::consumer_ids(stream, group, name, first_ranks(ranks, count))?;
-            it.pending = pending::look_up(stream, group, &ids)?;
-            Ok(())
-        }))?;
-        Ok((pending, consumers))
+    let share = stream.ranks_to_read(0..count.min(info.len), false)?;
+    info.entries = entries::at_ranks(stream, share)?;
+    let (extent, part) = (StreamExtent::of(stream)?, stream.part());
+    let ranks = part.first_section().0.saturating_sub(1)..info.group_count;
+    // One more than fit, which ends the part.
+    let ranks = first_ranks(ranks, part.sections_left().saturating_add(1));
+    let groups = all_loaded(ranks.map_while(|rank| {
+        stream.part().is_last().then(|| full_group(stream, &extent, rank, count))
     }))?;
-    for ((_, group), (pending, consumers)) in groups.into_iter().zip(lists) {
-        info.groups.push(StreamGroupInfo { pending, consumers, ..group });
-    }
+    info.groups = groups.into_iter().flatten().collect();
     Ok(StreamReply::Info(info))
+}
+
+/// This part's share of the group with this rank.
+fn full_group(
+    stream: &mut OpenStream<'_, '_>,
+    extent: &StreamExtent,
+    rank: u64,
+    count: u64,
+) -> Result<Option<StreamGroupInfo>, Stop> {
+    let stored = stream.groups().at(rank)?.ok_or(Stop::Corrupt)?;
+    let (group, mut info) = describe_group(stream, extent, stored)?;
+    let pending = first_ranks(group.ranks(&mut stream.pending())?, count);
+    match stream.part().enter((rank + 1, 0), pending.clone(), cost::ELEMENT) {
+        Some(share) => {
+            stream.charge((share.start == pending.start).into(), 0)?;
+            info.pending = pending::at_ranks(stream, &group, share)?;
+        }
+        None if !stream.part().is_last() => return Ok(None),
+        None => {}
+    }
+    let (first_rank, part) = (group.ranks(&mut stream.consumers())?.start, stream.part());
+    let (first_group, first_consumer) = part.first_section();
+    let skipped = if first_group == rank + 1 { first_consumer.saturating_sub(1) } else { 0 };
+    let indexes = first_ranks(skipped..info.consumer_count, part.sections_left().saturating_add(1));
+    let mut read_consumer = |stream: &mut OpenStream<'_, '_>, index: u64| {
+        let stored = stream.consumers().at(first_rank + index)?.ok_or(Stop::Corrupt)?;
+        let (ranks, mut consumer) = describe_consumer(stream, &group, stored)?;
+        let ranks = first_ranks(ranks, count);
+        let section = (rank + 1, index + 1);
+        if let Some(share) = stream.part().enter(section, ranks.clone(), cost::ELEMENT) {
+            stream.charge((share.start == ranks.start).into(), 0)?;
+            let ids = pending::consumer_ids(stream, &group, &consumer.consumer.name, share)?;
+            consumer.pending = pending::look_up(stream, &group, &ids)?;
+            info.consumers.push(consumer);
+        }
+        Ok(())
+    };
+    all_loaded(
+        indexes.map_while(|index| stream.part().is_last().then(|| read_consumer(stream, index))),
+    )?;
+    Ok(Some(info))
 }
 
 /// Collects the results of independent reads. It continues past missing pages, to request them all
@@ -148,29 +184,30 @@ pub(super) fn list_groups(
 ) -> StreamResult {
     stream.require()?;
     let start = after.map_or(Ok(0), |name| rank_after(&mut stream.groups(), name))?;
-    let groups = groups_at(stream, first_ranks(start..u64::MAX, count))?;
-    Ok(StreamReply::Groups(groups.into_iter().map(|it| it.1).collect()))
+    let ranks = first_ranks(start..stream.groups().len(), count);
+    let (extent, share) = (StreamExtent::of(stream)?, stream.part().ranks(FIRST, ranks));
+    let stored = stream.groups().range(share)?.into_iter();
+    let groups = all_loaded(stored.map(|it| Ok(describe_group(stream, &extent, it)?.1)))?;
+    Ok(StreamReply::Groups(groups))
 }
 
-fn groups_at(
+fn describe_group(
     stream: &mut OpenStream<'_, '_>,
-    ranks: Range<u64>,
-) -> Result<Vec<(ConsumerGroup, StreamGroupInfo)>, Stop> {
-    let (extent, stored) = (StreamExtent::of(stream)?, stream.groups().range(ranks)?);
-    all_loaded(stored.into_iter().map(|stored| {
-        let group: ConsumerGroup = decode(&stored.value)?;
-        let info = StreamGroupInfo {
-            name: stored.key,
-            last_delivered_id: group.last_delivered_id,
-            entries_read: group.entries_read,
-            lag: extent.lag(&group),
-            consumer_count: rank_count(&group.ranks(&mut stream.consumers())?),
-            pending_count: rank_count(&group.ranks(&mut stream.pending())?),
-            pending: Vec::new(),
-            consumers: Vec::new(),
-        };
-        Ok((group, info))
-    }))
+    extent: &StreamExtent,
+    stored: TreeEntry,
+) -> Result<(ConsumerGroup, StreamGroupInfo), Stop> {
+    let group: ConsumerGroup = decode(&stored.value)?;
+    let info = StreamGroupInfo {
+        name: stored.key,
+        last_delivered_id: group.last_delivered_id,
+        entries_read: group.entries_read,
+        lag: extent.lag(&group),
+        consumer_count: rank_count(&group.ranks(&mut stream.consumers())?),
+        pending_count: rank_count(&group.ranks(&mut stream.pending())?),
+        pending: Vec::new(),
+        consumers: Vec::new(),
+    };
+    Ok((group, info))
 }
 
 pub(super) fn list_consumers(
@@ -187,22 +224,33 @@ pub(super) fn list_consumers(
     Ok(StreamReply::Consumers(consumers_at(stream, &group, first_ranks(ranks, count))?))
 }
 
+/// This part's share of the consumers with these ranks.
 fn consumers_at(
     stream: &mut OpenStream<'_, '_>,
     group: &ConsumerGroup,
     ranks: Range<u64>,
 ) -> Result<Vec<StreamConsumerInfo>, Stop> {
-    let (prefix, stored) = (group.prefix(), stream.consumers().range(ranks)?);
-    all_loaded(stored.into_iter().map(|stored| {
-        let name = stored.key.slice_ref(stored.key.strip_prefix(&*prefix).ok_or(Stop::Corrupt)?);
-        let ConsumerTimes { seen, active } = decode(&stored.value)?;
-        let ranks = pending::consumer_ranks(stream, group, &name, StreamIdRange::ALL)?;
-        Ok(StreamConsumerInfo {
-            consumer: StreamConsumer { name, seen_time: seen, active_time: active },
-            pending_count: rank_count(&ranks),
-            pending: Vec::new(),
-        })
-    }))
+    let share = stream.part().ranks(FIRST, ranks);
+    let stored = stream.consumers().range(share)?.into_iter();
+    all_loaded(stored.map(|it| Ok(describe_consumer(stream, group, it)?.1)))
+}
+
+/// Also returns the consumer's `pending::consumer_ranks`.
+fn describe_consumer(
+    stream: &mut OpenStream<'_, '_>,
+    group: &ConsumerGroup,
+    stored: TreeEntry,
+) -> Result<(Range<u64>, StreamConsumerInfo), Stop> {
+    let name = stored.key.strip_prefix(&*group.prefix()).ok_or(Stop::Corrupt)?;
+    let ConsumerTimes { seen, active } = decode(&stored.value)?;
+    let ranks = pending::consumer_ranks(stream, group, name, StreamIdRange::ALL)?;
+    let name = stored.key.slice_ref(name);
+    let info = StreamConsumerInfo {
+        consumer: StreamConsumer { name, seen_time: seen, active_time: active },
+        pending_count: rank_count(&ranks),
+        pending: Vec::new(),
+    };
+    Ok((ranks, info))
 }
 
 pub(super) fn pending_summary(stream: &mut OpenStream<'_, '_>, group: &Bytes) -> StreamResult {

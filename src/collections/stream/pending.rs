@@ -12,6 +12,7 @@ use super::reply::{PendingEntry, StreamFailure, StreamReply};
 use super::state::{OpenStream, StreamResult, decode, first_ranks, id_ranks, rank_count};
 use crate::collection::Stop;
 use crate::operation::encode;
+use crate::part::FIRST;
 use crate::tree::node::TreeEntry;
 
 /// The new state of pending entries. `None` stands for an entry that is not pending.
@@ -77,7 +78,7 @@ pub(super) fn acknowledge(
     group: &Bytes,
     ids: &[StreamId],
 ) -> StreamResult {
-    let group = groups::open(stream, group)?;
+    let (group, ids) = (groups::open(stream, group)?, stream.elements(ids));
     Ok(StreamReply::Count(update(stream, &group, &ids.iter().map(|&id| (id, None)).collect())?))
 }
 
@@ -86,7 +87,7 @@ pub(super) fn restore(
     group: &Bytes,
     entries: &[PendingEntry],
 ) -> StreamResult {
-    let group = groups::open(stream, group)?;
+    let (group, entries) = (groups::open(stream, group)?, stream.elements(entries));
     stream.consumers().prefetch(entries.iter().map(|it| group.consumer_key(&it.consumer)))?;
     for entry in entries {
         group.consumer(stream, &entry.consumer)?.ok_or(StreamFailure::NoConsumer)?;
@@ -95,7 +96,7 @@ pub(super) fn restore(
     Ok(StreamReply::Done)
 }
 
-/// Removes all pending entries of a consumer, and returns their number.
+/// Removes all pending entries of a consumer, and returns their number in the last part.
 pub(super) fn remove_consumer(
     stream: &mut OpenStream<'_, '_>,
     group: &ConsumerGroup,
@@ -103,17 +104,21 @@ pub(super) fn remove_consumer(
 ) -> Result<u64, Stop> {
     let own = consumer_ranks(stream, group, consumer, StreamIdRange::ALL)?;
     let (all, count) = (group.ranks(&mut stream.pending())?, rank_count(&own));
-    if count == rank_count(&all) {
+    if count == rank_count(&all).saturating_add(stream.part().totals.removed) {
         stream.pending().remove_range(all)?;
     } else {
-        let (prefix, ids) = (group.prefix(), consumer_ids(stream, group, consumer, own.clone())?);
+        let share = stream.part().ranks(FIRST, own.clone());
+        let (prefix, ids) = (group.prefix(), consumer_ids(stream, group, consumer, share)?);
+        stream.part().totals.removed += ids.len() as u64;
         stream.pending().prefetch(ids.iter().map(|id| id.key(&prefix)))?;
         for id in ids {
             stream.pending().remove(&id.key(&prefix))?;
         }
     }
-    stream.pending_by_consumer().remove_range(own)?;
-    Ok(count)
+    if stream.part().is_last() {
+        stream.pending_by_consumer().remove_range(own)?;
+    }
+    Ok(stream.part().count_once(count))
 }
 
 /// The group's pending entries with these ranks.
@@ -154,8 +159,8 @@ pub(super) fn query(stream: &mut OpenStream<'_, '_>, query: &StreamPendingQuery)
         Some(consumer) => consumer_ranks(stream, &group, consumer, query.ids)?,
         None => id_ranks(&mut stream.pending(), &group.prefix(), query.ids)?,
     };
-    let mut selected = Vec::new();
-    in_growing_batches(ranks, query.count, |ranks| {
+    let (mut selected, wanted) = (Vec::new(), query.count - stream.part().totals.found);
+    in_growing_batches(stream.part().ranks(FIRST, ranks), wanted, |ranks| {
         let entries = match &query.consumer {
             Some(consumer) => {
                 let ids = consumer_ids(stream, &group, consumer, ranks)?;
@@ -167,12 +172,16 @@ pub(super) fn query(stream: &mut OpenStream<'_, '_>, query: &StreamPendingQuery)
             if query.delivered_until.is_none_or(|until| entry.delivery_time <= until) {
                 selected.push(entry);
             }
-            if selected.len() as u64 == query.count {
+            if selected.len() as u64 == wanted {
                 return Ok(ControlFlow::Break(()));
             }
         }
         Ok(ControlFlow::Continue(()))
     })?;
+    stream.part().totals.found += selected.len() as u64;
+    if selected.len() as u64 == wanted {
+        stream.part().skip_rest();
+    }
     Ok(StreamReply::Pending(selected))
 }
 

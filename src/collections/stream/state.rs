@@ -14,6 +14,7 @@ use super::trim::LastBlock;
 use crate::collection::{Collection, Stop};
 use crate::event::KeyEvent;
 use crate::operation::{Operation, encode};
+use crate::part::Part;
 use crate::tree::Tree;
 
 /// Ends an operation early. A failure must precede the operation's first change.
@@ -93,6 +94,24 @@ impl<'c, 'a> OpenStream<'c, 'a> {
         self.collection.tree(4)
     }
 
+    pub fn part(&mut self) -> &mut Part {
+        &mut self.collection.part
+    }
+
+    /// See `Collection::elements`.
+    pub fn elements<'o, T>(&mut self, elements: &'o [T]) -> &'o [T] {
+        self.collection.elements(elements)
+    }
+
+    /// See `Collection::ranks_to_read`.
+    pub fn ranks_to_read(
+        &mut self,
+        ranks: Range<u64>,
+        is_reversed: bool,
+    ) -> Result<Range<u64>, Stop> {
+        self.collection.ranks_to_read(ranks, is_reversed)
+    }
+
     pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
         self.collection.charge(entries, bytes)
     }
@@ -108,6 +127,7 @@ impl<'c, 'a> OpenStream<'c, 'a> {
     /// Decodes an entry. Its shared names count against the read limits.
     pub fn decode_entry(&mut self, id: StreamId, value: &Bytes) -> Result<StreamEntry, Stop> {
         let entry = StreamEntry { id, fields: self.metadata.names.decode(value)? };
+        self.collection.spend(entry.fields.len() as u64);
         self.charge(0, field_bytes(&entry).saturating_sub(value.len() as u64))?;
         Ok(entry)
     }

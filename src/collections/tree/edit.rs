@@ -8,6 +8,7 @@ use super::node::{ChildPage, Subtree, TreeEntry, TreeNode};
 use super::pages::WorkingPages;
 use super::{Target, Tree, overlaps};
 use crate::collection::{CollectionLimits, Stop};
+use crate::part::cost;
 
 /// Where an edit is. A full node at an end of the tree stays full when it splits, so that lists and
 /// streams fill their pages.
@@ -64,6 +65,7 @@ impl Tree<'_, '_> {
             return Ok(());
         }
         self.pages.mark_changed();
+        self.pages.spend(cost::EDIT);
         let is_single = ranks.end - ranks.start == 1;
         remove_from(self.pages, self.root, ranks, is_single)?;
         self.shrink_root()
@@ -92,6 +94,7 @@ impl Tree<'_, '_> {
             _ => EditPlace::Inner,
         };
         self.pages.mark_changed();
+        self.pages.spend(cost::EDIT);
         edit_below(self.pages, self.root, target, place, edit)?;
         // A large entry leaves the header even if it is the only one, because every write of the
         // collection rewrites the header.
@@ -144,8 +147,13 @@ fn edit_below(
             let (index, skipped) = target.child(children)?;
             let mut node = pages.take(&children[index], *child_height)?;
             edit_below(pages, &mut node, target.after(skipped), place, edit)?;
-            let ChildPage { page, separator, .. } = children[index].clone();
-            children.splice(index..=index, store(pages, page, separator, node, place));
+            let child = &mut children[index];
+            let (page, separator) = (child.page, std::mem::take(&mut child.separator));
+            if is_overfull(&node, pages.limits()) {
+                children.splice(index..=index, store(pages, page, separator, node, place));
+            } else {
+                *child = pages.put(page, separator, node);
+            }
         }
     }
     Ok(())

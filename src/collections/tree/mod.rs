@@ -20,6 +20,7 @@ use bytes::Bytes;
 use self::node::{ChildPage, PageNumber, TreeEntry, TreeNode};
 use self::pages::WorkingPages;
 use crate::collection::Stop;
+use crate::part::cost;
 
 /// `Tree::visit` reads this many entries first, and then twice as many each time.
 const FIRST_VISIT_ENTRIES: u64 = 16;
@@ -142,6 +143,7 @@ impl<'c, 'a> Tree<'c, 'a> {
 
     /// The rank of the target, and the entry with that rank if it is in the target's leaf.
     fn descend(&mut self, mut target: Target<'_>) -> Result<(u64, Option<TreeEntry>), Stop> {
+        self.pages.spend(cost::DESCENT);
         let (mut page, mut rank): (Option<Rc<TreeNode>>, u64) = (None, 0);
         loop {
             match page.as_deref().unwrap_or(self.root) {
@@ -240,7 +242,7 @@ impl RangeRead {
                 }
             }
         }
-        pages.check_read(self.bytes)
+        pages.check_read(0, self.bytes)
     }
 }
 

@@ -1,30 +1,62 @@
-//! The pages that one operation has decoded, changed or released.
+//! The pages that one operation has decoded, changed or released, and the work that it has done.
+//!
+//! The decoded pages outlast the parts of the operation. The changes of the current part can be
+//! undone, so that it can run again once its missing pages are loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::node::{ChildPage, PageNumber, Subtree, TreeNode};
 use crate::collection::{CollectionLimits, ExecutionContext, Stop};
+use crate::execution::WorkSlice;
 use crate::header::CollectionId;
+use crate::part::cost;
 
-pub(crate) struct WorkingPages<'a> {
-    context: ExecutionContext<'a>,
-    id: Option<CollectionId>,
+/// The state of an operation's pages between its parts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PageCache {
     /// Pages from this number on were created by the operation.
     first_new_page: PageNumber,
-    next_page: PageNumber,
-    decoded: BTreeMap<PageNumber, Rc<TreeNode>>,
-    /// A changed page that is not in `decoded` is deleted.
-    changed: BTreeSet<PageNumber>,
+    decoded: BTreeMap<PageNumber, DecodedPage>,
+    encoded: Vec<(PageNumber, Option<Bytes>)>,
     detached: Vec<Subtree>,
+    counters: PageCounters,
+    /// The number of the current part.
+    part: u64,
+    /// The counters and the number of detached subtrees when the part started.
+    before_part: (PageCounters, usize),
+    /// The pages that the part has changed. `None` stands for a page that is new, or as stored.
+    undo: Vec<(PageNumber, Option<DecodedPage>)>,
+    work: u64,
+}
+
+#[derive(Clone, Debug)]
+struct DecodedPage {
+    /// `None` if the page is deleted.
+    node: Option<Rc<TreeNode>>,
+    /// The last part that has changed the page.
+    changed_in: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PageCounters {
+    id: Option<CollectionId>,
+    next_page: PageNumber,
     is_changed: bool,
     read_entries: u64,
     read_bytes: u64,
 }
 
-/// What remains of `WorkingPages` after an operation.
+/// The pages as one part of an operation uses them.
+pub(crate) struct WorkingPages<'a> {
+    context: ExecutionContext<'a>,
+    cache: &'a mut PageCache,
+}
+
+/// What remains of the pages after an operation.
 pub(crate) struct ChangedPages {
     pub id: Option<CollectionId>,
     pub next_page: PageNumber,
@@ -32,24 +64,79 @@ pub(crate) struct ChangedPages {
     pub detached: Vec<Subtree>,
 }
 
-impl<'a> WorkingPages<'a> {
-    pub fn new(
-        context: ExecutionContext<'a>,
-        id: Option<CollectionId>,
-        next_page: PageNumber,
-    ) -> WorkingPages<'a> {
-        WorkingPages {
-            context,
-            id,
-            first_new_page: next_page,
-            next_page,
-            decoded: BTreeMap::new(),
-            changed: BTreeSet::new(),
-            detached: Vec::new(),
-            is_changed: false,
-            read_entries: 0,
-            read_bytes: 0,
+impl PageCache {
+    pub fn new(id: Option<CollectionId>, next_page: PageNumber) -> PageCache {
+        let counters = PageCounters { id, next_page, ..PageCounters::default() };
+        PageCache { first_new_page: next_page, counters, ..PageCache::default() }
+    }
+
+    pub fn is_changed(&self) -> bool {
+        self.counters.is_changed
+    }
+
+    pub fn read_entries(&self) -> u64 {
+        self.counters.read_entries
+    }
+
+    pub fn decoded_count(&self) -> usize {
+        self.decoded.len()
+    }
+
+    /// The work since the previous call.
+    pub fn take_work(&mut self) -> u64 {
+        std::mem::take(&mut self.work)
+    }
+
+    pub fn start_part(&mut self) {
+        self.part += 1;
+        self.before_part = (self.counters, self.detached.len());
+        self.undo.clear();
+    }
+
+    pub fn undo_part(&mut self) {
+        self.counters = self.before_part.0;
+        self.detached.truncate(self.before_part.1);
+        for (number, page) in self.undo.drain(..) {
+            match page {
+                Some(page) => self.decoded.insert(number, page),
+                None => self.decoded.remove(&number),
+            };
         }
+    }
+
+    pub fn discard_changes(&mut self) {
+        self.counters.is_changed = false;
+    }
+
+    /// Encodes the changed pages and frees the others, until `slice` is used up. Returns true once
+    /// none is left.
+    pub fn encode_some(&mut self, slice: &mut WorkSlice) -> bool {
+        while let Some((number, DecodedPage { node, changed_in })) = self.decoded.pop_first() {
+            slice.spend(cost::DESCENT);
+            let is_stored = node.is_some() || number < self.first_new_page;
+            if changed_in.is_some() && is_stored && self.counters.is_changed {
+                let page = node.map(|it| it.encode());
+                let bytes = page.as_ref().map_or(0, Bytes::len) as u64;
+                slice.spend(cost::PAGE + bytes / cost::BYTES_PER_UNIT);
+                self.encoded.push((number, page));
+            }
+            if slice.is_used_up() {
+                break;
+            }
+        }
+        self.decoded.is_empty()
+    }
+
+    /// Must follow `encode_some`.
+    pub fn finish(self) -> ChangedPages {
+        let PageCounters { id, next_page, .. } = self.counters;
+        ChangedPages { id, next_page, pages: self.encoded, detached: self.detached }
+    }
+}
+
+impl<'a> WorkingPages<'a> {
+    pub fn new(context: ExecutionContext<'a>, cache: &'a mut PageCache) -> WorkingPages<'a> {
+        WorkingPages { context, cache }
     }
 
     pub fn limits(&self) -> CollectionLimits {
@@ -57,41 +144,42 @@ impl<'a> WorkingPages<'a> {
     }
 
     pub fn mark_changed(&mut self) {
-        self.is_changed = true;
+        self.cache.counters.is_changed = true;
     }
 
-    pub fn is_changed(&self) -> bool {
-        self.is_changed
-    }
-
-    pub fn read_entries(&self) -> u64 {
-        self.read_entries
+    pub fn spend(&mut self, work: u64) {
+        self.cache.work = self.cache.work.saturating_add(work);
     }
 
     pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
-        self.read_entries = self.read_entries.saturating_add(entries);
-        self.read_bytes = self.read_bytes.saturating_add(bytes);
-        self.check_read(0)
+        let counters = &mut self.cache.counters;
+        counters.read_entries = counters.read_entries.saturating_add(entries);
+        counters.read_bytes = counters.read_bytes.saturating_add(bytes);
+        self.check_read(0, 0)?;
+        self.spend(entries.saturating_add(bytes / cost::BYTES_PER_UNIT));
+        Ok(())
     }
 
-    /// Checks that the operation may read `bytes` more.
-    pub fn check_read(&self, bytes: u64) -> Result<(), Stop> {
+    /// Checks that the operation may read this much more.
+    pub fn check_read(&self, entries: u64, bytes: u64) -> Result<(), Stop> {
         let CollectionLimits { read_entries_max, read_bytes_max, .. } = self.context.limits;
-        let is_within = self.read_entries <= read_entries_max
-            && self.read_bytes.saturating_add(bytes) <= read_bytes_max;
+        let PageCounters { read_entries, read_bytes, .. } = self.cache.counters;
+        let is_within = read_entries.saturating_add(entries) <= read_entries_max
+            && read_bytes.saturating_add(bytes) <= read_bytes_max;
         if is_within { Ok(()) } else { Err(Stop::TooLarge) }
     }
 
     /// The node that `child` refers to, or `None` if its page is not loaded. The checks make every
     /// traversal finite, and every rank below a node's length valid.
     pub fn try_get(&mut self, child: &ChildPage, height: u8) -> Result<Option<Rc<TreeNode>>, Stop> {
-        let node = match self.decoded.get(&child.page) {
-            Some(node) => node.clone(),
-            None => {
-                let id = self.id.ok_or(Stop::Corrupt)?;
+        let node = match self.cache.decoded.entry(child.page) {
+            Entry::Occupied(page) => page.get().node.clone().ok_or(Stop::Corrupt)?,
+            Entry::Vacant(slot) => {
+                let id = self.cache.counters.id.ok_or(Stop::Corrupt)?;
                 let Some(page) = self.context.pages.page(id, child.page) else { return Ok(None) };
                 let node = Rc::new(TreeNode::decode(&page)?);
-                self.decoded.insert(child.page, node.clone());
+                slot.insert(DecodedPage { node: Some(node.clone()), changed_in: None });
+                self.spend(cost::PAGE);
                 node
             }
         };
@@ -104,42 +192,41 @@ impl<'a> WorkingPages<'a> {
     }
 
     pub fn missing(&self, pages: Vec<PageNumber>) -> Stop {
-        Stop::MissingPages(self.id.unwrap_or_default(), pages)
+        Stop::MissingPages(self.cache.counters.id.unwrap_or_default(), pages)
     }
 
     /// Removes a page. It is deleted unless `put` stores it again.
     pub fn take(&mut self, child: &ChildPage, height: u8) -> Result<TreeNode, Stop> {
         let node = self.get(child, height)?;
-        self.decoded.remove(&child.page);
-        self.changed.insert(child.page);
+        self.replace(child.page, None);
         Ok(Rc::unwrap_or_clone(node))
     }
 
     pub fn put(&mut self, page: PageNumber, separator: Bytes, node: TreeNode) -> ChildPage {
         let child = ChildPage { separator, page, len: node.len(), bytes: node.data_bytes() };
-        self.decoded.insert(page, Rc::new(node));
-        self.changed.insert(page);
+        self.replace(page, Some(Rc::new(node)));
         child
     }
 
+    fn replace(&mut self, number: PageNumber, node: Option<Rc<TreeNode>>) {
+        let cache = &mut *self.cache;
+        let changed_in = Some(cache.part);
+        let old = cache.decoded.insert(number, DecodedPage { node, changed_in });
+        // An operation on a collection without stored pages cannot lack any.
+        if cache.first_new_page > 0 && old.as_ref().is_none_or(|it| it.changed_in != changed_in) {
+            cache.undo.push((number, old.filter(|it| it.changed_in.is_some())));
+        }
+    }
+
     pub fn allocate(&mut self) -> PageNumber {
-        self.id.get_or_insert(self.context.unused_id);
-        let page = self.next_page;
-        self.next_page = page.wrapping_add(1);
+        let counters = &mut self.cache.counters;
+        counters.id.get_or_insert(self.context.unused_id);
+        let page = counters.next_page;
+        counters.next_page = page.wrapping_add(1);
         page
     }
 
     pub fn detach(&mut self, subtree: Subtree) {
-        self.detached.push(subtree);
-    }
-
-    pub fn finish(self) -> ChangedPages {
-        let encode = |&page: &PageNumber| {
-            let node = self.decoded.get(&page);
-            (node.is_some() || page < self.first_new_page)
-                .then(|| (page, node.map(|it| it.encode())))
-        };
-        let pages = self.changed.iter().filter_map(encode).collect();
-        ChangedPages { id: self.id, next_page: self.next_page, pages, detached: self.detached }
+        self.cache.detached.push(subtree);
     }
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::node::{TreeEntry, TreeNode};
 use super::{Target, Tree};
 use crate::collection::Stop;
+use crate::part::cost;
 
 impl Tree<'_, '_> {
     /// The size of the entries with these ranks. This takes O(log n) pages.
@@ -25,6 +26,7 @@ impl Tree<'_, '_> {
     }
 
     fn bytes_before(&mut self, rank: u64) -> Result<u64, Stop> {
+        self.pages.spend(cost::DESCENT);
         let (mut page, mut target, mut bytes): (Option<Rc<TreeNode>>, _, u64) =
             (None, Target::Rank(rank), 0);
         loop {

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::collection::{CollectionLimits, ExecutionContext};
+use crate::execution::WorkSlice;
 use crate::header::{CollectionHeader, CollectionId, ValueKind};
 use crate::memory::MemoryCollection;
 use crate::tree::node::Subtree;
+use crate::tree::pages::PageCache;
 
 struct TestTree(MemoryCollection);
 
@@ -33,9 +35,11 @@ impl TestTree {
             unused_id: CollectionId::default(),
             limits: stored.limits,
         };
-        let mut pages = WorkingPages::new(context, header.id, header.next_page);
+        let mut cache = PageCache::new(header.id, header.next_page);
+        let mut pages = WorkingPages::new(context, &mut cache);
         let result = body(&mut Tree::new(&mut header.roots[0], &mut pages))?;
-        let mut changed = pages.finish();
+        cache.encode_some(&mut WorkSlice::new(u64::MAX));
+        let mut changed = cache.finish();
         (header.id, header.next_page) = (changed.id, changed.next_page);
         let header = header.encode();
         let mut bytes = header.len();
