@@ -6,10 +6,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tandem_client::{Error, KeyCheckpoint, MissingData, Transaction};
 use tandem_protocol::message::{Step, StepResult};
+use tokio::task::JoinError;
 
 use super::procedure::{Interrupted, StepExecutor};
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
+
+/// A command that has fetched this many pages, or has this many bytes of arguments, takes a few
+/// milliseconds or more. It runs on another thread, so that the other connections do not wait.
+const LARGE_PAGES_MIN: usize = 128;
+const LARGE_BYTES_MIN: usize = 16 << 10;
 
 /// Runs the steps of one command on a transaction, and can undo them.
 struct TransactionExecutor<'a> {
@@ -60,17 +66,45 @@ impl TransactionExecutor<'_> {
 /// # Errors
 /// A key could not be read.
 pub async fn apply_to_transaction(
-    parsed: ParsedCommand,
+    mut parsed: ParsedCommand,
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
     if let ParsedCommand::Eval(script) = parsed {
         return script.run(transaction).await;
     }
+    let is_large = |it: Step| it.data_bytes() >= LARGE_BYTES_MIN;
+    let has_many_elements =
+        parsed.operations().any(|it| it.op.is_collection()) && parsed.steps().any(is_large);
+    let mut fetched_pages = 0;
     loop {
-        match try_apply(&parsed, transaction) {
-            Ok(reply) => return Ok(reply),
-            Err(missing) => transaction.fetch(&missing).await?,
+        let result;
+        if has_many_elements || fetched_pages >= LARGE_PAGES_MIN {
+            (result, parsed, *transaction) = try_apply_elsewhere(parsed, transaction.clone()).await;
+        } else {
+            result = try_apply(&parsed, transaction);
         }
+        let missing = match result {
+            Ok(reply) => return Ok(reply),
+            Err(missing) => missing,
+        };
+        if let MissingData::Pages(_, pages) = &missing {
+            fetched_pages += pages.len();
+        }
+        transaction.fetch(&missing).await?;
+    }
+}
+
+/// `try_apply` on a thread of the blocking pool. It hands its arguments back.
+async fn try_apply_elsewhere(
+    parsed: ParsedCommand,
+    mut transaction: Transaction,
+) -> (Result<RespReply, MissingData>, ParsedCommand, Transaction) {
+    let apply = move || (try_apply(&parsed, &mut transaction), parsed, transaction);
+    match tokio::task::spawn_blocking(apply).await.map_err(JoinError::try_into_panic) {
+        Ok(applied) => applied,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task too.
+        Err(Err(_)) => std::future::pending().await,
     }
 }
 
