@@ -114,6 +114,9 @@ pub struct ServerLimits {
     pub collection_page_entries_max: usize,
     /// Maximum number of entries of collections that one batch reads by rank.
     pub collection_read_entries_max: u64,
+    /// The work that batches do for one input of a worker, before other inputs go first (rule 48).
+    /// See `WorkSlice` for the unit.
+    pub slice_work_max: u64,
     /// Maximum number of key sets per heartbeat or beacon, so that the datagram fits in a packet.
     pub datagram_sets_max: usize,
     /// The write floor: a key set with fewer members serves reads and refuses writes.
@@ -174,6 +177,7 @@ impl Default for ServerLimits {
             collection_page_entries_max: crate::collections::CollectionLimits::UNLIMITED
                 .page_entries_max,
             collection_read_entries_max: 65_536,
+            slice_work_max: 2_048,
             datagram_sets_max: 64,
             min_write_copies: 1,
         }

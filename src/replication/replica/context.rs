@@ -18,6 +18,7 @@ use tandem_protocol::view::View;
 use super::expiry_scheduler::ExpiryScheduler;
 use super::resync_scheduler::ResyncScheduler;
 use super::scan_scheduler::ScanScheduler;
+use super::slice_scheduler::SliceScheduler;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
 use crate::stats::TransactionCounters;
@@ -56,7 +57,7 @@ pub struct KeyValueRules {
 }
 
 /// A reading of the TTL clock (rule 30).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct TtlClockReading {
     pub time: Expiry,
     /// The incarnation whose wall clock started this clock.
@@ -151,6 +152,7 @@ pub struct PendingWork {
     /// Primaries whose confirmed reads need a new beacon.
     pub leadership_checks: BTreeSet<KeySet>,
     pub scans: ScanScheduler,
+    pub slices: SliceScheduler,
     pub resyncs: ResyncScheduler,
     pub expiry: ExpiryScheduler,
     /// The earliest end of a promise that keeps a primary from opening.
@@ -160,11 +162,12 @@ pub struct PendingWork {
 }
 
 impl PendingWork {
-    /// Whether there are messages to send at the end of this batch.
+    /// Whether there are messages to send or batches to continue at the end of this batch.
     pub fn needs_flush(&self) -> bool {
         !(self.dirty.is_empty()
             && self.read_indexes.is_empty()
             && self.leadership_checks.is_empty())
+            || self.slices.has_turns()
     }
 }
 

@@ -24,6 +24,7 @@ mod follower;
 mod primary;
 mod resync_scheduler;
 mod scan_scheduler;
+mod slice_scheduler;
 mod state;
 mod status;
 mod transitions;
@@ -33,6 +34,8 @@ pub(crate) use context::{
 };
 pub(crate) use follower::ReadIndex;
 pub(crate) use primary::RemovalCause;
+pub(crate) use slice_scheduler::SliceTurn;
+pub use slice_scheduler::SuspendedWrite;
 pub(crate) use state::WatchHistoryPart;
 pub use state::log;
 

@@ -21,6 +21,8 @@ impl Worker {
             // Housekeeping is due at every tick.
             self.next_housekeeping = Time(1);
         }
+        // No batch of a model needs a second slice.
+        self.pending.slices.start_slice(u64::MAX);
         let is_reading = explored.reading || self.replicas.iter().any(Replica::is_reading);
         self.counters.canonicalize(is_reading);
         self.replicas.for_each(|replica| replica.canonicalize(now, &self.timing, explored));

@@ -36,6 +36,7 @@ mod replicas;
 mod reports;
 mod requests;
 mod shutdown;
+mod slices;
 mod startup;
 mod storage;
 #[cfg(test)]
@@ -327,6 +328,7 @@ impl Worker {
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        self.run_slice_turns(now, effects);
         if self.next_housekeeping <= now && !self.is_idle() {
             self.housekeeping(now, effects);
         } else if self.pending.retry_open_at.is_some_and(|at| at <= now) {
@@ -428,6 +430,7 @@ impl Machine for Worker {
             return;
         }
         self.record_activity(now, &input);
+        self.start_slice(&input);
         match input {
             WorkerInput::Tick => self.on_tick(now, effects),
 

@@ -8,6 +8,7 @@ mod key_polls;
 mod leases;
 mod limits;
 mod locking;
+mod slices;
 mod ttls;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

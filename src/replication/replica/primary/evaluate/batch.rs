@@ -1,7 +1,11 @@
 //! Batches (rule 48), and their three roles: standalone, prepare (rule 36) and commit (rule 38).
+//!
+//! A batch that was suspended passes through `Evaluator::batch` twice: before its first step, and
+//! after its last. The checks of its role therefore hold for the state in which it is logged.
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::collections::WorkSlice;
 use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN};
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, KeyMetadata, Outcome, Refusal, Requirement, SetRevision, Step,
@@ -19,66 +23,118 @@ use crate::replica::primary::task::{BatchProgress, KeyState, TaskRow, TaskRows};
 /// alternately delete and pad a value would otherwise block the worker.
 const GROWTH_FACTOR_MAX: usize = 4;
 
+/// The work of a step in the units of a `WorkSlice`, and the bytes of its value that add one unit.
+const STEP_WORK: u64 = 2;
+const BYTES_PER_WORK_UNIT: usize = 1_024;
+
 impl Evaluator<'_> {
     pub(super) fn batch(
         &self,
         command: &BatchCommand,
         rows: &mut TaskRows,
+        progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
     ) -> Result<Mutation, NoLogEntryReason> {
         let BatchCommand { batch, role } = command;
+        let mut run = |rows: &mut TaskRows| self.outcome(command, rows, progress, slice);
         match role {
             BatchRole::Standalone if batch.is_read_only() => {
-                Err(UnchangedOutcome::Executed(self.read(batch, rows)?).into())
+                Err(UnchangedOutcome::Executed(run(rows)?).into())
             }
             BatchRole::Standalone => {
-                let (changes, outcome) = self.execute(batch, rows)?;
+                let outcome = run(rows)?;
+                let changes = self.changes(batch, rows, &outcome)?;
                 if changes.is_empty() && planted(Mutant::EmptyRetryUnlogged) {
                     return Err(UnchangedOutcome::Executed(outcome).into());
                 }
                 Ok(Mutation::of_rows(changes, Some(outcome)))
             }
-            &BatchRole::Prepare { id, timeout_ms, .. } => self.prepare(batch, id, timeout_ms, rows),
-            BatchRole::Commit { id, intents } => self.commit(batch, *id, intents, rows),
-        }
-    }
-
-    /// Runs as many steps of a read-only batch as fit in one reply.
-    fn read(&self, batch: &Batch, rows: &mut TaskRows) -> Result<Outcome, NoLogEntryReason> {
-        if let Some(index) = self.failed_condition(batch, rows) {
-            return Ok(Outcome::ConditionFailed { index });
-        }
-        let (mut results, mut progress) =
-            (Vec::with_capacity(batch.steps.len()), BatchProgress::default());
-        let bytes_max = self.ctx.policy.sizes.batch_bytes_max() as usize;
-        for step in &batch.steps {
-            match self.next_step(step, rows, &mut progress) {
-                Ok(_) if progress.bytes > bytes_max && !results.is_empty() => break,
-                Ok(StepResult::Collection(reply, _)) if reply.bytes() > bytes_max => {
-                    return Err(self.too_large().into());
+            &BatchRole::Prepare { id, timeout_ms, .. } => {
+                if !self.transactions.can_add_intent(id.nonce, self.ctx.limits) {
+                    return Err(UnchangedOutcome::Executed(Outcome::LockConflict).into());
                 }
-                Ok(result) => results.push(result),
-                Err(NoLogEntryReason::Refused(_)) if !results.is_empty() => break,
-                Err(reason) => return Err(reason),
+                let outcome = run(rows)?;
+                self.prepare(batch, id, timeout_ms, rows, outcome)
+            }
+            BatchRole::Commit { id, intents } => {
+                if self.transactions.record(id.nonce).is_some() {
+                    return Err(Refusal::Malformed.into());
+                }
+                let may_commit = self.transactions.may_commit(id.start, self.state.loss_epoch());
+                let outcome = if may_commit { run(rows)? } else { Outcome::Aborted };
+                self.commit(batch, *id, intents, rows, outcome)
             }
         }
-        Ok(Outcome::Results(results))
     }
 
-    /// Runs a batch, and returns its changes, including those of lease records.
-    fn execute(
+    /// Checks the conditions of a batch, and runs its steps. The latches keep the conditions true.
+    fn outcome(
+        &self,
+        command: &BatchCommand,
+        rows: &mut TaskRows,
+        progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
+    ) -> Result<Outcome, NoLogEntryReason> {
+        if !std::mem::replace(&mut progress.has_started, true) {
+            if let Some(index) = self.failed_condition(&command.batch, rows) {
+                return Ok(Outcome::ConditionFailed { index });
+            }
+            progress.results.reserve_exact(command.batch.steps.len());
+            self.advance(command, rows, progress, slice);
+        }
+        progress.end.take().ok_or(NoLogEntryReason::Suspended)??;
+        Ok(Outcome::Results(std::mem::take(&mut progress.results)))
+    }
+
+    /// Runs steps until the batch has an `end`, or is suspended. A read-only batch runs as many
+    /// steps as fit in one reply.
+    pub(super) fn advance(
+        &self,
+        command: &BatchCommand,
+        rows: &mut TaskRows,
+        progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
+    ) {
+        let BatchCommand { batch, role } = command;
+        let is_read = *role == BatchRole::Standalone && batch.is_read_only();
+        let bytes_max = self.ctx.policy.sizes.batch_bytes_max() as usize;
+        let end = loop {
+            let Some(step) = batch.steps.get(progress.results.len()) else { break Ok(()) };
+            if slice.is_used_up() {
+                return;
+            }
+            let has_results = !progress.results.is_empty();
+            match self.next_step(step, rows, progress, slice) {
+                Ok(result) if progress.bytes <= bytes_max => progress.results.push(result),
+                Ok(_) if has_results && is_read => break Ok(()),
+                Ok(StepResult::Collection(reply, _)) if reply.bytes() > bytes_max && is_read => {
+                    break Err(self.too_large());
+                }
+                Ok(result) => progress.results.push(result),
+                Err(NoLogEntryReason::Refused(_)) if has_results && is_read => break Ok(()),
+                Err(NoLogEntryReason::Refused(refusal)) => break Err(refusal),
+                Err(NoLogEntryReason::Suspended) => return,
+                Err(NoLogEntryReason::Unchanged(_)) => unreachable!("a step has a result"),
+            }
+        };
+        progress.end = Some(end);
+    }
+
+    /// The changes of a batch that has this outcome, including those of lease records.
+    fn changes(
         &self,
         batch: &Batch,
-        rows: &mut TaskRows,
-    ) -> Result<(Vec<RowChange>, Outcome), NoLogEntryReason> {
-        if let Some(index) = self.failed_condition(batch, rows) {
-            return Ok((Vec::new(), Outcome::ConditionFailed { index }));
+        rows: &TaskRows,
+        outcome: &Outcome,
+    ) -> Result<Vec<RowChange>, Refusal> {
+        if outcome.is_conflict() {
+            return Ok(Vec::new());
         }
-        let outcome = Outcome::Results(self.run_steps(batch, rows)?);
         let mut changes = changes_and_messages(batch, rows);
         changes.extend(self.note_attached_sets(batch));
         changes.extend(self.note_first_page(rows));
         self.check_size(&changes, outcome.bytes())?;
-        Ok((changes, outcome))
+        Ok(changes)
     }
 
     fn prepare(
@@ -86,16 +142,13 @@ impl Evaluator<'_> {
         batch: &Batch,
         id: TransactionId,
         timeout_ms: u32,
-        rows: &mut TaskRows,
+        rows: &TaskRows,
+        outcome: Outcome,
     ) -> Result<Mutation, NoLogEntryReason> {
-        if !self.transactions.can_add_intent(id.nonce, self.ctx.limits) {
-            return Err(UnchangedOutcome::Executed(Outcome::LockConflict).into());
-        }
         // A failure needs no entry: if a delayed attempt creates the intent, recovery aborts it.
-        if let Some(index) = self.failed_condition(batch, rows) {
-            return Err(UnchangedOutcome::Executed(Outcome::ConditionFailed { index }).into());
+        if outcome.is_conflict() {
+            return Err(UnchangedOutcome::Executed(outcome).into());
         }
-        let outcome = Outcome::Results(self.run_steps(batch, rows)?);
         let unchanged =
             rows.as_slice().iter().filter(|row| !row.is_changed() && !is_notification(&row.key));
         let (timeout_min, timeout_max) =
@@ -123,17 +176,10 @@ impl Evaluator<'_> {
         batch: &Batch,
         id: TransactionId,
         intents: &[SetRevision],
-        rows: &mut TaskRows,
+        rows: &TaskRows,
+        outcome: Outcome,
     ) -> Result<Mutation, NoLogEntryReason> {
-        if self.transactions.record(id.nonce).is_some() {
-            return Err(Refusal::Malformed.into());
-        }
-        let (mut changes, outcome) =
-            if self.transactions.may_commit(id.start, self.state.loss_epoch()) {
-                self.execute(batch, rows)?
-            } else {
-                (Vec::new(), Outcome::Aborted)
-            };
+        let mut changes = self.changes(batch, rows, &outcome)?;
         if !outcome.is_conflict() {
             changes.push(ResidentRow::Record { nonce: id.nonce, intents: intents.to_vec() }.put());
             changes.push(ResidentRow::Dependencies(intents.to_vec()).put());
@@ -165,32 +211,24 @@ impl Evaluator<'_> {
         Some(index as u32)
     }
 
-    fn run_steps(
-        &self,
-        batch: &Batch,
-        rows: &mut TaskRows,
-    ) -> Result<Vec<StepResult>, NoLogEntryReason> {
-        let mut progress = BatchProgress::default();
-        batch.steps.iter().map(|step| self.next_step(step, rows, &mut progress)).collect()
-    }
-
-    /// Runs a step, and counts it against the limits of its batch. A step that stops for missing
-    /// pages has changed nothing.
-    pub(super) fn next_step(
+    /// Runs a step, and counts it against the limits of its batch. A step that is suspended has not
+    /// changed its row.
+    fn next_step(
         &self,
         step: &Step,
         rows: &mut TaskRows,
         progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
     ) -> Result<StepResult, NoLogEntryReason> {
         if let StepAction::Publish { .. } = step.action {
-            progress.next_step += 1;
             return Ok(StepResult::Unchanged);
         }
         let row = rows.get(&step.key);
         let old_length = row.length().unwrap_or(0);
-        let result = self.step(step, row, progress)?;
-        progress.next_step += 1;
-        progress.bytes += result.bytes() + row.length().unwrap_or(0).saturating_sub(old_length);
+        let result = self.step(step, row, progress, slice)?;
+        let new_length = row.length().unwrap_or(0);
+        slice.spend(STEP_WORK + (new_length / BYTES_PER_WORK_UNIT) as u64);
+        progress.bytes += result.bytes() + new_length.saturating_sub(old_length);
         if progress.bytes > GROWTH_FACTOR_MAX * self.ctx.policy.sizes.batch_bytes_max() as usize {
             return Err(self.too_large().into());
         }
@@ -202,6 +240,7 @@ impl Evaluator<'_> {
         step: &Step,
         row: &mut TaskRow,
         progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
     ) -> Result<StepResult, NoLogEntryReason> {
         Ok(match (&step.action, &row.state) {
             (action, Some(it)) if it.kind.is_collection() && action.needs_string() => {
@@ -222,13 +261,15 @@ impl Evaluator<'_> {
                 row.put(value.clone(), Expiration::WithLease(*lease));
                 StepResult::Written(Written::Stored)
             }
-            (StepAction::Collection(operation), _) => self.collection(operation, row, progress)?,
+            (StepAction::Collection(operation), _) => {
+                self.collection(operation, row, progress, slice)?
+            }
             (StepAction::Describe(events), _) => {
                 row.describe(events);
                 StepResult::Unchanged
             }
             (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),
-            (StepAction::Pages(numbers), _) => self.pages(numbers, row, *progress)?,
+            (StepAction::Pages(numbers), _) => self.pages(numbers, row, progress, slice)?,
         })
     }
 

@@ -11,15 +11,13 @@ mod single_key;
 
 pub use single_key::check_ttl_allowed;
 
-use std::collections::BTreeMap;
-
 use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::system::{IndexEntry, PageKey, ResidentRow};
+use tandem_protocol::system::{IndexEntry, ResidentRow};
 use tandem_protocol::types::{
-    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Value, Written,
+    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
 };
 
 use super::Primary;
@@ -27,9 +25,7 @@ use super::leases::LeaseTable;
 use super::pages::PageTables;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest};
-use super::task::{
-    BatchProgress, BatchRehearsal, IndexPurpose, Job, KeyUpkeep, Task, TaskPages, TaskRows,
-};
+use super::task::{BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRows};
 use super::transactions::TransactionTable;
 use super::turns::KeyTurns;
 use super::write::WriteRequester;
@@ -47,11 +43,8 @@ pub struct Mutation {
 enum NoLogEntryReason {
     Unchanged(UnchangedOutcome),
     Refused(Refusal),
-    /// A batch has stopped `at` a step that needs these pages.
-    MissingPages {
-        pages: Vec<PageKey>,
-        at: BatchProgress,
-    },
+    /// A batch needs pages or another slice. Its `BatchProgress` says where it continues.
+    Suspended,
 }
 
 /// The outcome of a request that changes nothing. It depends on the values that were read.
@@ -79,7 +72,6 @@ struct Evaluator<'a> {
     transactions: &'a TransactionTable,
     leases: &'a LeaseTable,
     page_tables: &'a PageTables,
-    loaded_pages: &'a BTreeMap<PageKey, Value>,
     turns: &'a KeyTurns,
     /// The revision that the entry will get.
     revision: Revision,
@@ -154,7 +146,6 @@ impl Evaluator<'_> {
                 .into());
         }
         match command {
-            Command::Batch(command) => self.batch(command, rows),
             Command::Lease(command) => Ok(self.lease(command, rows)?),
             Command::Transaction { updates } => self.transaction(updates, rows),
             command => self.single_key(command, rows),
@@ -184,7 +175,6 @@ impl Primary {
             transactions: &self.transactions,
             leases: &self.leases,
             page_tables: &self.pages,
-            loaded_pages: const { &BTreeMap::new() },
             turns: &self.requests.turns,
             revision: state.revision_at(self.next_op(state, ctx)),
             full_server: self.full_server(ctx),
@@ -198,12 +188,14 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         task: Task,
     ) {
-        let Task { job, mut rows, pages } = task;
-        if state.records_key_events() && state.is_format_2(ctx) {
+        let Task { job, mut rows, progress } = task;
+        if progress.is_none() && state.records_key_events() && state.is_format_2(ctx) {
             rows.record_events();
         }
         let (mutation, requester) = match job {
-            Job::Request(queued) => return self.evaluate_request(state, ctx, queued, rows, pages),
+            Job::Request(queued) => {
+                return self.evaluate_request(state, ctx, queued, rows, progress);
+            }
             Job::Upkeep(KeyUpkeep::Expire, _) => {
                 let mutation = self.evaluator(state, ctx).expire(&mut rows);
                 ctx.counters.transactions.expired_keys += u64::from(mutation.is_some());
@@ -256,31 +248,40 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         mut queued: QueuedRequest,
         mut rows: TaskRows,
-        pages: Option<Box<TaskPages>>,
+        suspended: Option<Box<BatchProgress>>,
     ) {
         // Another attempt of this write may have been logged while this one waited.
         if queued.request.command.is_write() && !self.check_write(state, ctx, &mut queued) {
             return;
         }
         let command = &queued.request.command;
-        let unchanged = rows.has_paged_collection().then(|| rows.clone());
-        let mut evaluator = self.evaluator(state, ctx);
-        if let Some(pages) = &pages {
-            evaluator.loaded_pages = &pages.loaded;
-        }
-        match evaluator.command(command, &mut rows) {
-            Err(NoLogEntryReason::MissingPages { pages: wanted, at }) => {
-                // Only a forged header can refer to pages that the batch has not written itself.
-                let Some(unchanged) = unchanged else {
-                    return ctx.refuse(queued.handle, Refusal::Malformed);
-                };
-                let (mut pages, loaded_rows) = (pages.unwrap_or_default(), rows.as_slice().len());
-                let has_steps = matches!(command, Command::Batch(it) if it.batch.steps.len() > 1);
-                pages.wanted = wanted;
-                pages.rehearsal = has_steps.then_some(BatchRehearsal { rows, progress: at });
-                let task = Task { job: Job::Request(queued), rows: unchanged, pages: Some(pages) };
-                self.latch_and_read(state, ctx, task, loaded_rows);
+        let evaluated = if let Command::Batch(batch) = command {
+            let (now, is_resumed) = (self.batch_start(state, ctx), suspended.is_some());
+            let mut progress = suspended.map_or_else(|| BatchProgress::new(now), |it| *it);
+            if is_resumed
+                && command.is_write()
+                && progress.start.is_outdated(&now, command.stores())
+            {
+                return ctx.refuse(queued.handle, Refusal::Busy);
             }
+            let mut slice = ctx.pending.slices.current;
+            let evaluator = self.evaluator(state, ctx);
+            let evaluated = evaluator.batch(batch, &mut rows, &mut progress, &mut slice);
+            ctx.pending.slices.current = slice;
+            if let Err(NoLogEntryReason::Suspended) = evaluated {
+                if command.is_write() {
+                    self.requests.tasks.reserved_ids.reserve(&now, batch.batch.steps.len());
+                }
+                let (loaded_rows, progress) = (rows.as_slice().len(), Some(Box::new(progress)));
+                let task = Task { job: Job::Request(queued), rows, progress };
+                return self.latch_and_read(state, ctx, task, loaded_rows);
+            }
+            evaluated
+        } else {
+            self.evaluator(state, ctx).command(command, &mut rows)
+        };
+        match evaluated {
+            Err(NoLogEntryReason::Suspended) => unreachable!("only a batch is suspended"),
             Ok(mutation) => {
                 count_outcome(ctx, command, &mutation);
                 self.append(state, ctx, mutation, Some(WriteRequester::of(&queued)));
@@ -301,29 +302,35 @@ impl Primary {
         }
     }
 
-    /// Continues a task's rehearsal. Returns true if it has found further pages to read.
-    pub(super) fn rehearse(
+    fn batch_start(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> BatchStart {
+        let revision = state.revision_at(self.next_op(state, ctx));
+        BatchStart {
+            clock: ctx.clock,
+            revision,
+            first_sequence: self.requests.tasks.reserved_ids.first_free(revision),
+            is_full: self.full_server(ctx).is_some(),
+            records_events: state.records_key_events(),
+        }
+    }
+
+    /// Runs further steps of a suspended batch. Returns true if it is suspended again. Otherwise
+    /// `evaluate` finishes it.
+    pub(super) fn advance_batch(
         &self,
         state: &ReplicaState,
-        ctx: &ReplicaContext<'_>,
+        ctx: &mut ReplicaContext<'_>,
         task: &mut Task,
     ) -> bool {
-        let (Some(pages), Job::Request(queued)) = (task.pages.as_deref_mut(), &task.job) else {
+        let command = task.job.request().map(|it| &it.request.command);
+        let (Some(Command::Batch(command)), Some(progress)) = (command, &mut task.progress) else {
             return false;
         };
-        let (Some(rehearsal), Command::Batch(command)) =
-            (&mut pages.rehearsal, &queued.request.command)
-        else {
-            return false;
-        };
-        let evaluator = Evaluator { loaded_pages: &pages.loaded, ..self.evaluator(state, ctx) };
-        let BatchRehearsal { rows, progress } = rehearsal;
-        let mut steps = command.batch.steps[progress.next_step..].iter();
-        match steps.try_for_each(|step| evaluator.next_step(step, rows, progress).map(drop)) {
-            Err(NoLogEntryReason::MissingPages { pages: wanted, .. }) => pages.wanted = wanted,
-            Ok(()) | Err(_) => pages.rehearsal = None,
-        }
-        pages.rehearsal.is_some()
+        // As in Redis, time stands still during a batch.
+        let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
+        let mut slice = ctx.pending.slices.current;
+        self.evaluator(state, ctx).advance(command, &mut task.rows, progress, &mut slice);
+        (ctx.pending.slices.current, ctx.clock) = (slice, clock);
+        progress.end.is_none()
     }
 
     /// A server that must store every write and is out of space, if there is one (rule 16).

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   submit --> wait for the keys --> latch them, and read them --> evaluate --> entry or reply
-//!                    ^                          |       ^               | pages are missing
-//!                    +--- a key has expired ----+       +---------------+
+//!                    ^                          |       ^               | pages are missing, or
+//!                    +--- a key has expired ----+       +---------------+ the slice is used up
 //! ```
 //!
 //! Invariant: no key changes between a task's read and its evaluation, because the task's latches
@@ -14,11 +14,13 @@ mod job;
 mod key_queues;
 mod loading;
 mod pages;
+mod progress;
 mod rows;
+mod slices;
 
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};
-pub use pages::{BatchProgress, BatchRehearsal, TaskPages};
+pub use progress::{BatchProgress, BatchStart};
 pub use rows::{KeyState, TaskRow, TaskRows};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,7 @@ use tandem_protocol::types::{Key, RequestHandle};
 
 use self::key_queues::KeyQueues;
 use self::loading::LoadingTask;
+use self::progress::ReservedIds;
 use super::Primary;
 use super::requests::QueuedRequest;
 use crate::replica::ReplicaContext;
@@ -39,14 +42,14 @@ use crate::replica::state::ReplicaState;
 pub struct Task {
     pub job: Job,
     pub rows: TaskRows,
-    /// `None` unless an evaluation has stopped for missing pages.
-    pub pages: Option<Box<TaskPages>>,
+    /// `None` unless the evaluation of a batch has been suspended.
+    pub progress: Option<Box<BatchProgress>>,
 }
 
 /// Why a task cannot start. The order is that of severity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 enum Obstacle {
-    /// Another task is reading a key, which ends by itself.
+    /// Another task is reading or evaluating a key, which ends by itself.
     Latch,
     /// A write intent has locked a key, or an earlier task waits for it.
     Lock,
@@ -58,13 +61,16 @@ pub struct Tasks {
     waiting: KeyQueues,
     loading: BTreeMap<Ticket, LoadingTask>,
     latches: KeyLocks,
+    /// The long writes that get no turns while the log is over its budget.
+    paused: BTreeSet<Ticket>,
+    pub reserved_ids: ReservedIds,
     /// The `Job::Upkeep` that have not been evaluated yet.
     upkeep: BTreeSet<(KeyUpkeep, Key)>,
 }
 
 impl Task {
     fn new(job: Job) -> Task {
-        Task { rows: job.rows(), job, pages: None }
+        Task { rows: job.rows(), job, progress: None }
     }
 
     fn bytes(&self) -> usize {
@@ -98,9 +104,10 @@ impl Tasks {
             || self.waiting.has_earlier_waiter(key, true, Ticket(u64::MAX))
     }
 
-    /// Whether the commit of this transaction waits for a key.
+    /// Whether the commit of this transaction waits for a key, or is being evaluated.
     pub fn has_waiting_commit(&self, nonce: TransactionNonce) -> bool {
-        self.waiting.tasks().any(|(_, task)| {
+        let suspended = self.loading.values().map(|it| &it.task).filter(|it| it.progress.is_some());
+        self.waiting.tasks().map(|(_, task)| task).chain(suspended).any(|task| {
             matches!(task.job.role(), Some(BatchRole::Commit { id, .. }) if id.nonce == nonce)
         })
     }
@@ -217,6 +224,9 @@ impl Primary {
     #[inline]
     pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         self.pass_turns(state, ctx);
+        if !self.requests.tasks.paused.is_empty() {
+            self.resume_paused_writes(state.set, ctx);
+        }
         if self.requests.tasks.waiting.has_woken() {
             self.run_woken_tasks(state, ctx);
         }

@@ -1,4 +1,4 @@
-//! The pages of collections that a task reads and changes (rules 53 and 54).
+//! The pages of collections that a task changes (rules 53 and 54).
 
 use std::collections::BTreeMap;
 
@@ -7,38 +7,8 @@ use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{GarbagePages, PageKey};
 use tandem_protocol::types::Value;
 
-use super::rows::TaskRows;
-
 /// So many detached leaves are deleted by the entry that detaches them, without a garbage row.
 const INLINE_DELETES_MAX: usize = 4;
-
-/// The pages that a task has read from the store.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct TaskPages {
-    pub loaded: BTreeMap<PageKey, Value>,
-    pub loaded_bytes: usize,
-    /// The pages that are still to be read.
-    pub wanted: Vec<PageKey>,
-    pub rehearsal: Option<BatchRehearsal>,
-}
-
-/// A batch that has stopped for missing pages. It continues on this copy of its rows, only to find
-/// the pages of its later steps. Starting again for each of them would take quadratic time.
-#[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct BatchRehearsal {
-    pub rows: TaskRows,
-    pub progress: BatchProgress,
-}
-
-/// How far the steps of a batch have run, and how much of its limits they have used.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct BatchProgress {
-    pub next_step: usize,
-    /// The size of the results, and the growth of the values.
-    pub bytes: usize,
-    /// The entries of collections that were read by rank.
-    pub read_entries: u64,
-}
 
 /// What a task has done to the pages of one key.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]

@@ -1,6 +1,6 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
-use tandem_protocol::collections::{CollectionChange, CollectionId, CollectionSummary, KeyEvent};
+use tandem_protocol::collections::{CollectionChange, CollectionSummary, KeyEvent};
 use tandem_protocol::message::CurrentValue;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
@@ -189,12 +189,6 @@ impl TaskRow {
         }
     }
 
-    /// Whether the key is a collection that has had pages.
-    fn is_paged(&self) -> bool {
-        let header = self.state.as_ref().filter(|it| it.kind.is_collection());
-        header.is_some_and(|it| CollectionId::of(&it.value).is_some())
-    }
-
     /// A page that the task has changed. A deleted page is empty.
     pub fn changed_page(&self, key: &PageKey) -> Option<Value> {
         self.pages.as_ref()?.get(key)
@@ -326,11 +320,6 @@ impl TaskRows {
     /// The newest uncommitted entry that any of the rows comes from.
     pub fn newest_uncommitted(&self) -> Option<Op> {
         self.0.iter().filter_map(|row| row.uncommitted).max()
-    }
-
-    /// Whether an evaluation may stop for missing pages.
-    pub fn has_paged_collection(&self) -> bool {
-        self.0.iter().any(TaskRow::is_paged)
     }
 
     pub fn changes_pages(&self) -> bool {

@@ -7,19 +7,25 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{Action, Command, StepAction, Update};
+use tandem_protocol::message::{Action, Command, Reply, StepAction, Update};
 use tandem_protocol::row::length_of;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::is_system;
 use tandem_protocol::types::Key;
 use tandem_protocol::types::{Epoch, Expiry, KeySet, Op, ReplicationLogEntry, Revision, ServerId};
-use tandem_replication::effect::PageLimits;
+use tandem_replication::effect::{PageLimits, WorkerEffect};
+use tandem_replication::replica::SuspendedWrite;
 use tandem_replication::replica::log::ReplicaLog;
 
+use crate::invariants::Violation;
 use crate::oracle::Fact;
 use crate::trace::stable_hash;
 use crate::world::World;
 use crate::world::node::ServerProcess;
+
+/// By how much a slice may exceed twice its size. A part of one element can decode and change a
+/// path in each tree of a collection, and sweep an index.
+const SLICE_OVERRUN_MAX: u64 = 600;
 
 /// A key set, its primary's prepared point, and the writes in its window.
 type Window = (KeySet, Op, Vec<Rc<ReplicationLogEntry>>);
@@ -66,18 +72,49 @@ impl World {
         node.running.as_ref()?.worker.ttl_time(node.host.clock.read(self.now()))
     }
 
-    /// Notes the TTL clock for the entries that a server's primaries have just added.
-    pub(crate) fn probe_new_entries(&mut self, server: ServerId) {
+    /// The invariant `bounded-slices`: an input and its store reads do a bounded amount of work for
+    /// batches (rule 48).
+    pub(crate) fn probe_slice(&mut self, server: ServerId) {
+        let work = self.running(server).map_or(0, |it| it.worker.slice_work());
+        let size = self.settings.limits.slice_work_max;
+        if work > 2 * size + SLICE_OVERRUN_MAX {
+            let (at, message) = (self.now(), format!("{server} did {work} in a slice of {size}"));
+            self.violation.get_or_insert(Violation { at, invariant: "bounded-slices", message });
+        }
+    }
+
+    /// The writes that a server has started to evaluate, before it handles an input.
+    pub(crate) fn suspended_writes(&self, server: ServerId) -> Vec<(KeySet, SuspendedWrite)> {
+        let replicas = self.running(server).into_iter().flat_map(|it| it.worker.replicas());
+        replicas.flat_map(|it| it.suspended_writes().map(|write| (it.set(), write))).collect()
+    }
+
+    /// Notes the TTL clock for the entries that a server's primaries have just added. A write that
+    /// was `suspended` has used the clock of its first step, unless that attempt was refused.
+    pub(crate) fn probe_new_entries(
+        &mut self,
+        server: ServerId,
+        mut suspended: Vec<(KeySet, SuspendedWrite)>,
+        effects: &[WorkerEffect],
+    ) {
+        suspended.retain(|(_, write)| {
+            !effects.iter().any(|it| {
+                matches!(it, WorkerEffect::Reply { handle, reply: Reply::Refused(_) }
+                    if *handle == write.handle)
+            })
+        });
         let Some(running) = self.running(server) else { return };
         let mut new = Vec::new();
         for replica in running.worker.replicas().iter().filter(|it| it.is_primary()) {
-            let ids = replica.log().window().rev().map(|it| (replica.set(), it.id()));
+            let ids = replica.log().window().rev().map(|it| (replica.set(), it.id(), it.origin));
             new.extend(ids.take_while(|it| {
-                it.1.epoch == replica.epoch() && !self.truth.commits.clocks.contains_key(it)
+                it.1.epoch == replica.epoch()
+                    && !self.truth.commits.clocks.contains_key(&(it.0, it.1))
             }));
         }
-        for (set, id) in new {
-            let Some(clock) = self.ttl_clock(server) else { return };
+        for (set, id, origin) in new {
+            let write = suspended.iter().find(|it| it.0 == set && Some(it.1.origin) == origin);
+            let Some(clock) = write.map(|it| it.1.clock).or(self.ttl_clock(server)) else { return };
             self.record(Fact::Logged { set, id, clock });
         }
     }

@@ -152,6 +152,7 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         index_page_rows_max: one_of(rng, [usual.index_page_rows_max, 1, 2]),
         // Few elements then make a deep tree.
         collection_page_entries_max: 4,
+        slice_work_max: one_of(rng, [1, 4, 20, 60]),
         ..usual
     }
 }

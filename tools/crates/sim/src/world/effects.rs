@@ -41,13 +41,15 @@ impl World {
             self.observe_resync_capacity(server, &input);
             self.trace.step(self.events.now(), node, &input);
             let now = self.events.now();
-            let windows = self.windows_of_full(server);
+            let (windows, suspended) =
+                (self.windows_of_full(server), self.suspended_writes(server));
             let Some(it) = self.servers.get_mut(&server) else { return };
             let reading = it.host.clock.read(now);
             let Some(running) = it.running.as_mut() else { return };
             let mut effects = Vec::new();
             running.worker.handle(reading, input, &mut effects);
-            self.probe_new_entries(server);
+            self.probe_slice(server);
+            self.probe_new_entries(server, suspended, &effects);
             self.probe_admitted_writes(server, windows);
             for effect in effects {
                 if self.reaches_crash_point(node, process) {

@@ -1,0 +1,96 @@
+//! The turns of the batches that have used up a slice, and keep their latches (rule 48).
+//!
+//! A long write was admitted a while ago. It therefore gives way to a handover, and pauses while
+//! the log is over its budget.
+
+use tandem_protocol::message::Refusal;
+use tandem_protocol::types::KeySet;
+
+use super::Ticket;
+use super::loading::LoadingTask;
+use crate::replica::primary::Primary;
+use crate::replica::state::ReplicaState;
+use crate::replica::{ReplicaContext, SliceTurn, SuspendedWrite};
+
+/// A batch is long once it has had this many turns.
+const LONG_TURNS_MIN: u32 = 8;
+
+impl LoadingTask {
+    fn is_long(&self) -> bool {
+        self.turns >= LONG_TURNS_MIN
+    }
+
+    fn is_overdue(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.task.job.request().is_some_and(|it| it.deadline <= ctx.now)
+    }
+
+    pub(super) fn await_turn(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet, ticket: Ticket) {
+        self.awaits_turn = true;
+        ctx.pending.slices.enqueue(SliceTurn { set, ticket: ticket.0, is_long: self.is_long() });
+    }
+}
+
+impl Primary {
+    pub fn on_slice_turn(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        turn: SliceTurn,
+    ) {
+        let (ticket, is_handing_over) = (Ticket(turn.ticket), self.is_handing_over());
+        let tasks = &mut self.requests.tasks;
+        let Some(loading) = tasks.loading.get_mut(&ticket).filter(|it| it.awaits_turn) else {
+            return;
+        };
+        let must_yield = loading.is_long()
+            && loading.task.job.may_append()
+            && (is_handing_over || is_log_over_budget(ctx));
+        if !must_yield {
+            (loading.awaits_turn, loading.turns) = (false, loading.turns.saturating_add(1));
+            self.continue_task(state, ctx, ticket);
+        } else if is_handing_over || loading.is_overdue(ctx) {
+            if let Some(queued) = tasks.unlatch(ticket).task.job.request() {
+                ctx.refuse(queued.handle, Refusal::Busy);
+            }
+            self.try_hand_over(state, ctx);
+        } else {
+            tasks.paused.insert(ticket);
+        }
+        self.run_tasks(state, ctx);
+    }
+
+    /// Queues the paused writes that can continue, or must give up.
+    pub(super) fn resume_paused_writes(&mut self, set: KeySet, ctx: &mut ReplicaContext<'_>) {
+        let has_pause_ended = self.is_handing_over() || !is_log_over_budget(ctx);
+        let tasks = &mut self.requests.tasks;
+        tasks.paused.retain(|&ticket| {
+            let Some(loading) = tasks.loading.get_mut(&ticket).filter(|it| it.awaits_turn) else {
+                return false;
+            };
+            let is_resumed = has_pause_ended || loading.is_overdue(ctx);
+            if is_resumed {
+                loading.await_turn(ctx, set, ticket);
+            }
+            !is_resumed
+        });
+    }
+
+    pub fn suspended_writes(&self) -> impl Iterator<Item = SuspendedWrite> {
+        self.requests.tasks.loading.values().filter_map(|LoadingTask { task, .. }| {
+            let (queued, clock) = (task.job.request()?, task.progress.as_ref()?.start.clock?);
+            let origin = queued.request.origin?;
+            Some(SuspendedWrite { handle: queued.handle, origin, clock: clock.time })
+        })
+    }
+
+    /// The barrier for a learner also blocks writes, but is not a change of membership yet.
+    fn is_handing_over(&self) -> bool {
+        self.membership.blocks_writes() && !self.membership.is_idle()
+    }
+}
+
+/// Admission stops below this, so a stream of new writes cannot keep a long write paused.
+fn is_log_over_budget(ctx: &ReplicaContext<'_>) -> bool {
+    let bytes_max = ctx.limits.worker_window_bytes_max + ctx.policy.sizes.entry_bytes_max();
+    ctx.memory.small_writes.max(ctx.memory.large_writes) >= bytes_max
+}
