@@ -28,7 +28,8 @@ use crate::failures::{kill, meta_outage, pairs, primary_only, shrink};
 use crate::operations::{autoscale, elastic, grow, halt, stop, upgrade};
 use crate::report::DrillReport;
 use crate::stress::{
-    churn, compaction, flood, key_sets, leases, light_load, reconnect_storm, throughput,
+    churn, compaction, flood, key_sets, large_commands, leases, light_load, reconnect_storm,
+    throughput,
 };
 
 /// Tests and measures a local Tandem cluster under load, failures, floods and attacks.
@@ -111,6 +112,9 @@ enum Drill {
     /// Load durable clusters with data sets of several sizes: values and counts are exact. Measures
     /// import, random reads, restart, drain, failover and memory.
     LargeData(large_data::Options),
+    /// Run Redis commands with up to 300,000 elements: no server is suspected, and GETs of another
+    /// key in the same key set stay under 50 ms.
+    LargeCommands(large_commands::Options),
     /// Measure the CPU usage of a cluster without load, with one request per second, and with one
     /// idle watch.
     LightLoad(light_load::Options),
@@ -143,6 +147,7 @@ impl Drill {
             Drill::PrimaryOnly(_) => as_invoked("primary-only", "early"),
             Drill::Ttl(_) => "ttl",
             Drill::LargeData(_) => "large-data",
+            Drill::LargeCommands(_) => "large-commands",
             Drill::LightLoad(_) => "light-load",
             Drill::Load(_) => "load",
         }
@@ -172,6 +177,7 @@ impl Drill {
             | Drill::PrimaryOnly(_)
             | Drill::Ttl(_)
             | Drill::LargeData(_)
+            | Drill::LargeCommands(_)
             | Drill::LightLoad(_)
             | Drill::Load(_) => None,
         }
@@ -211,6 +217,7 @@ impl Drill {
             Drill::PrimaryOnly(options) => MINUTE + options.time_max(),
             Drill::Ttl(options) => MINUTE + options.time_max(),
             Drill::LargeData(options) => MINUTE + options.time_max(),
+            Drill::LargeCommands(_) => large_commands::Options::TIME_MAX,
             Drill::LightLoad(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
@@ -239,6 +246,7 @@ impl Drill {
             Drill::PrimaryOnly(options) => primary_only::run(paths, options),
             Drill::Ttl(options) => ttl::run(paths, options),
             Drill::LargeData(options) => large_data::run(paths, options),
+            Drill::LargeCommands(options) => large_commands::run(paths, options),
             Drill::LightLoad(options) => light_load::run(paths, options),
             Drill::Load(options) => throughput::run(paths, options),
         }

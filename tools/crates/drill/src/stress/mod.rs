@@ -4,6 +4,7 @@ pub mod churn;
 pub mod compaction;
 pub mod flood;
 pub mod key_sets;
+pub mod large_commands;
 pub mod leases;
 pub mod light_load;
 pub mod partition;

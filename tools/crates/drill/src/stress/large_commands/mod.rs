@@ -1,0 +1,175 @@
+//! Runs Redis commands with tens of thousands of elements, while other clients read another key of
+//! the same key set: one through the same sidecar, and one through a second sidecar.
+
+mod sidecar;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use clap::Args;
+use serde_json::json;
+use tandem_local::stats::ms;
+use tandem_local::testbed::epochs;
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, key_in};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
+
+use self::sidecar::{Connection, Sidecar, encode};
+use crate::report::DrillReport;
+
+const KEY_SETS: u16 = 64;
+const GET_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The reads continue for this long after the reply, while the secondary applies the entry.
+const AFTERMATH: Duration = Duration::from_millis(300);
+
+/// A log has one of these words if a server was suspected or has lost a lease.
+const ALARMS: [&str; 3] = ["suspected", "promoted", "paused"];
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// The longest time that a GET may take, in milliseconds.
+    #[arg(long, default_value_t = 50)]
+    get_ms_max: u64,
+    /// Use the memory engine instead of the durable engine.
+    #[arg(long)]
+    in_memory: bool,
+}
+
+/// A command to measure, and the small commands that prepare its key.
+struct LargeCommand {
+    name: String,
+    setup: Vec<Vec<u8>>,
+    request: Vec<u8>,
+    /// The command changes more than one log entry can hold.
+    may_be_refused: bool,
+}
+
+impl Options {
+    pub const TIME_MAX: Duration = Duration::from_secs(600);
+}
+
+/// # Errors
+/// A sidecar does not start, or a small command fails.
+pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+    let durable = !options.in_memory;
+    let plan = ClusterSpec { key_sets: KEY_SETS, durable, spawn: false, ..ClusterSpec::default() };
+    let testbed = Testbed::start(paths, &plan)?;
+    let sidecars = [Sidecar::start(&testbed.cluster, 1)?, Sidecar::start(&testbed.cluster, 2)?];
+    let (mut client, mut report) = (sidecars[0].connect()?, DrillReport::default());
+    let mut readers = [sidecars[0].connect()?, sidecars[1].connect()?];
+    for reader in &mut readers {
+        reader.pipeline(&[encode(["SET", &key("other"), "value"])])?;
+    }
+    println!("| Command | Reply | ms | Longest GET, same sidecar | Other sidecar | Alarms |");
+    println!("|---|---|---|---|---|---|");
+    for LargeCommand { name, setup, request, may_be_refused } in commands() {
+        client.pipeline(&setup)?;
+        let before = (epochs(&testbed.until_healthy()?), alarms(&testbed)?);
+        let (reply, took, [same, other]) = measure(&mut client, &request, &mut readers)?;
+        let has_failed_over = epochs(&testbed.until_healthy()?) != before.0;
+        let (alarms, [took, same, other]) =
+            (alarms(&testbed)? - before.1, [took, same, other].map(ms));
+        println!("| {name} | {reply:.24} | {took:.0} | {same:.1} | {other:.1} | {alarms} |");
+        let is_expected = !reply.starts_with('-') || may_be_refused && reply.starts_with("-ERR");
+        report.check(is_expected, format!("{name}: {reply}"));
+        report.check(alarms == 0 && !has_failed_over, format!("{name}: a server was suspected"));
+        let longest = same.max(other);
+        report
+            .check(longest < options.get_ms_max as f64, format!("{name}: a GET took {longest} ms"));
+        let figures = json!({
+            "reply_ms": took, "get_ms_max": same, "other_sidecar_get_ms_max": other,
+            "alarms": alarms,
+        });
+        report.metric(&name, figures);
+    }
+    Ok(report)
+}
+
+/// Returns the first line of the reply, its latency, and the longest `GET` of each reader.
+fn measure(
+    client: &mut Connection,
+    request: &[u8],
+    readers: &mut [Connection; 2],
+) -> Result<(String, Span, [Span; 2])> {
+    let is_done = AtomicBool::new(false);
+    let read = |reader: &mut Connection| -> Result<Span> {
+        let (get, mut longest) = (encode(["GET", &key("other")]), Span::ZERO);
+        while !is_done.load(Ordering::Relaxed) {
+            let begun = clock::now();
+            let reply = reader.call(&get)?;
+            longest = longest.max(clock::now().since(begun));
+            ensure!(reply == "$5", "a GET has failed: {reply}");
+            std::thread::sleep(GET_INTERVAL);
+        }
+        Ok(longest)
+    };
+    std::thread::scope(|scope| {
+        let threads = readers.each_mut().map(|reader| scope.spawn(move || read(reader)));
+        let begun = clock::now();
+        let reply = client.call(request);
+        let took = clock::now().since(begun);
+        std::thread::sleep(AFTERMATH);
+        is_done.store(true, Ordering::Relaxed);
+        let [same, other] = threads.map(|it| it.join().map_err(|_| anyhow!("a reader panicked")));
+        Ok((reply?, took, [same??, other??]))
+    })
+}
+
+fn alarms(testbed: &Testbed) -> Result<usize> {
+    let mut count = 0;
+    for file in std::fs::read_dir(testbed.cluster.directory().join("logs"))? {
+        let log = std::fs::read_to_string(file?.path())?;
+        count += log.lines().filter(|line| ALARMS.iter().any(|it| line.contains(it))).count();
+    }
+    Ok(count)
+}
+
+/// All keys are in one key set.
+fn key(name: &str) -> String {
+    key_in(KeySet(0), KEY_SETS, name)
+}
+
+/// `words`, followed by the words of `count` elements.
+fn command(
+    name: &str,
+    words: &[&str],
+    count: usize,
+    element: impl Fn(usize) -> String,
+) -> LargeCommand {
+    let elements = Vec::from_iter((0..count).map(element));
+    let request = encode(words.iter().copied().chain(elements.iter().flat_map(|it| it.split(' '))));
+    LargeCommand { name: name.to_owned(), setup: Vec::new(), request, may_be_refused: false }
+}
+
+fn commands() -> Vec<LargeCommand> {
+    let short = |name, words: &[&str]| command(name, words, 0, |_| String::new());
+    let zadd = |count: usize| {
+        let (name, key) = (format!("ZADD {count}"), key(&format!("scores{count}")));
+        command(&name, &["ZADD", &key], count, |it| format!("{it} u{it}"))
+    };
+    let (stream, hash, set) = (key("stream"), key("hash"), key("set"));
+    let add_entry = |it: usize| encode(["XADD", &stream, &format!("{it}-1"), "job", "1"]);
+    let mut setup = vec![encode(["XGROUP", "CREATE", &stream, "group", "0", "MKSTREAM"])];
+    setup.extend((0..20_000).map(add_entry));
+    let read =
+        ["XREADGROUP", "GROUP", "group", "worker", "COUNT", "10000", "STREAMS", &stream, ">"];
+    let info = ["XINFO", "STREAM", &stream, "FULL", "COUNT", "0"];
+    let integers =
+        command("SADD 300000", &["SADD", &key("integers")], 300_000, |it| it.to_string());
+    vec![
+        zadd(10_000),
+        LargeCommand { setup, ..short("XREADGROUP COUNT 10000", &read) },
+        LargeCommand { setup: vec![encode(read)], ..short("XINFO STREAM FULL 20000", &info) },
+        command("XACK 20000", &["XACK", &stream, "group"], 20_000, |it| format!("{it}-1")),
+        zadd(30_000),
+        command("HSET 50000", &["HSET", &hash], 50_000, |it| format!("f{it} {it}")),
+        command("HMGET 50000", &["HMGET", &hash], 50_000, |it| format!("f{it}")),
+        command("SADD 100000", &["SADD", &set], 100_000, |it| format!("u{it}")),
+        short("SUNIONSTORE 100000", &["SUNIONSTORE", &key("union"), &set]),
+        LargeCommand { may_be_refused: true, ..zadd(100_000) },
+        LargeCommand { may_be_refused: true, ..integers },
+    ]
+}
