@@ -23,8 +23,12 @@ use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
+
+/// Once the ticks of one turn have taken this long, other tasks run before the next tick. A request
+/// takes about five turns, and would otherwise wait for four slices of a large batch in each.
+const SETTLE_TIME_MAX: Span = Span::from_micros(250);
 
 /// Performs a state machine's effects.
 pub trait EffectRuntime<M: Machine> {
@@ -110,8 +114,11 @@ impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
     /// Lets the state machine handle its due work, and returns its next deadline.
     fn settle(&mut self) -> Option<Time> {
         // Bounded, so that a machine that is always due cannot monopolize the thread.
+        let mut started = None;
         for _ in 0..4 {
-            if self.machine.deadline().is_none_or(|deadline| deadline > clock::now()) {
+            let Some(deadline) = self.machine.deadline() else { break };
+            let now = clock::now();
+            if deadline > now || now.since(*started.get_or_insert(now)) >= SETTLE_TIME_MAX {
                 break;
             }
             self.process([M::tick()]);
