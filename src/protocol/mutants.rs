@@ -290,6 +290,10 @@ mutants! {
         "a resolution applies the header of a collection without its pages";
     CollectionIdReused "collection-id-reused"
         "the ID of a collection omits the op, so a later collection gets it too";
+    CollectionIdUnreserved "collection-id-unreserved"
+        "a suspended batch does not reserve its collection IDs, so another batch gets them too";
+    SliceUnbounded "slice-unbounded"
+        "a batch is evaluated in one piece, however much work it takes";
     HeaderNotValidated "header-not-validated"
         "the commit of a client transaction does not check the revision of a header";
     PopNotDeduplicated "pop-not-deduplicated"

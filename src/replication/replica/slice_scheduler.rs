@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::collections::WorkSlice;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Expiry, KeySet, Origin, RequestHandle};
 
 use super::{Replica, ReplicaContext, ReplicaRole};
@@ -51,6 +52,7 @@ pub struct SuspendedWrite {
 impl SliceScheduler {
     #[inline]
     pub fn start_slice(&mut self, size: u64) {
+        let size = if planted(Mutant::SliceUnbounded) { u64::MAX } else { size };
         self.current = WorkSlice::new(size);
     }
 

@@ -160,6 +160,8 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::UncommittedPagesIgnored
         | Mutant::PagesNotResolved
         | Mutant::CollectionIdReused
+        | Mutant::CollectionIdUnreserved
+        | Mutant::SliceUnbounded
         | Mutant::HeaderNotValidated
         | Mutant::PopNotDeduplicated
         | Mutant::PopRefusedWhenFull

@@ -269,7 +269,7 @@ impl Primary {
             let evaluated = evaluator.batch(batch, &mut rows, &mut progress, &mut slice);
             ctx.pending.slices.current = slice;
             if let Err(NoLogEntryReason::Suspended) = evaluated {
-                if command.is_write() {
+                if command.is_write() && !planted(Mutant::CollectionIdUnreserved) {
                     self.requests.tasks.reserved_ids.reserve(&now, batch.batch.steps.len());
                 }
                 let (loaded_rows, progress) = (rows.as_slice().len(), Some(Box::new(progress)));

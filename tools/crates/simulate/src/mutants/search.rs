@@ -22,6 +22,8 @@ const NEED_COLLECTIONS: &[Mutant] = &[
     Mutant::UncommittedPagesIgnored,
     Mutant::PagesNotResolved,
     Mutant::CollectionIdReused,
+    Mutant::CollectionIdUnreserved,
+    Mutant::SliceUnbounded,
     Mutant::HeaderNotValidated,
     Mutant::PopNotDeduplicated,
     Mutant::PopRefusedWhenFull,
