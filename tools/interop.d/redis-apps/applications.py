@@ -16,11 +16,17 @@ class Application:
     client: str
     worker: str | None = None
     processes: int = 1
+    # Sets the number of jobs that a worker runs at a time.
+    concurrency_option: str | None = None
 
 
 APPLICATIONS = {
     "celery": Application(
-        "pip", "celery[redis]==5.*", "python with_celery.py", "celery -A with_celery worker -c 4"
+        "pip",
+        "celery[redis]==5.*",
+        "python with_celery.py",
+        "celery -A with_celery worker -c 4",
+        concurrency_option="-c",
     ),
     "rq": Application(
         "pip",
@@ -37,7 +43,11 @@ APPLICATIONS = {
     ),
     "arq": Application("pip", "arq", "python with_arq.py", "arq with_arq.WorkerSettings"),
     "sidekiq": Application(
-        "system", "sidekiq", "ruby with_sidekiq.rb", "sidekiq -r ./with_sidekiq.rb"
+        "system",
+        "sidekiq",
+        "ruby with_sidekiq.rb",
+        "sidekiq -r ./with_sidekiq.rb",
+        concurrency_option="-c",
     ),
     "bullmq": Application(
         "npm", "bullmq@6 ioredis@6", "node with_bullmq.mjs", "node with_bullmq.mjs worker"

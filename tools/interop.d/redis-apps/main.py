@@ -43,14 +43,17 @@ class Outcome:
         return "\n    ".join([verdict, *(it[:300] for it in self.errors[:3])])
 
 
-def run(name: str, database: int, options: argparse.Namespace, store: stores.Store) -> Outcome:
+def run(
+    name: str, database: int, options: argparse.Namespace, store: stores.Store, other_ports: list[int]
+) -> Outcome:
     application = APPLICATIONS[name]
     home, env = install(name, options.packages)
     log, done = home / "log", home / "done"
     for path in (log, done):
         path.write_text("")
-    url = f"redis://127.0.0.1:{store.port()}/{database}"
-    env |= store.env | {"REDIS_URL": url, "JOBS": str(options.jobs), "DONE_FILE": str(done)}
+    urls = [f"redis://127.0.0.1:{port}/{database}" for port in [store.port(), *other_ports]]
+    env |= store.env | {"JOBS": str(options.jobs), "DONE_FILE": str(done)}
+    env |= {"JOB_BYTES": str(options.job_bytes)}
     values = {"port": store.port(), "database": database, "jobs": options.jobs}
     plain = {str(it) for it in range(options.jobs)} if application.worker else set()
     missing = plain | {"failed", "retried", "scheduled", "result"} if plain else set()
@@ -59,12 +62,19 @@ def run(name: str, database: int, options: argparse.Namespace, store: stores.Sto
         raise RuntimeError("FLUSHALL failed")
     with ExitStack() as stack:
 
-        def start(command: str) -> "subprocess.Popen[bytes]":
-            words = command.format(**values).split()
-            return stack.enter_context(stores.background(words, log, home, env))
+        def start(command: str, index: int = 0) -> "subprocess.Popen[bytes]":
+            words, url = command.format(**values).split(), urls[index % len(urls)]
+            return stack.enter_context(stores.background(words, log, home, env | {"REDIS_URL": url}))
 
-        worker, names = application.worker or "", stack.enter_context(done.open())
-        workers = [start(worker) for _ in range(application.processes) if worker]
+        def start_worker(index: int) -> "subprocess.Popen[bytes]":
+            if not options.consumers:
+                return start(application.worker or "", index)
+            share = len(range(index, options.consumers, processes))
+            return start(f"{application.worker} {application.concurrency_option} {share}", index)
+
+        processes = max(application.processes, len(urls)) if application.worker else 0
+        names = stack.enter_context(done.open())
+        workers = [start_worker(index) for index in range(processes)]
         client = start(application.client)
         first_at, killed_at, changed_at = 0.0, 0.0, time.monotonic()
         while (client.poll() is None or missing) and time.monotonic() - changed_at < STALL_SECONDS:
@@ -85,7 +95,7 @@ def run(name: str, database: int, options: argparse.Namespace, store: stores.Sto
             # A process supervisor would restart a worker.
             for index in (index for index, it in enumerate(workers) if it.poll() is not None):
                 outcome.errors.append(f"a worker has exited with {workers[index].returncode}")
-                workers[index] = start(worker)
+                workers[index] = start_worker(index)
         if client.poll() != 0:
             outcome.errors.append(f"the client has not succeeded: see {log}")
     ran_in_total = Counter(done.read_text().split())
@@ -103,6 +113,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--databases", type=int, nargs="+", default=[0, 1])
     parser.add_argument("--against", choices=["tandem", "valkey", "sentinel"], default="tandem")
     parser.add_argument("--kill", action="store_true")
+    parser.add_argument("--sidecars", type=int, choices=range(1, 4), default=1, help="each has a worker")
+    parser.add_argument("--job-bytes", type=int, default=0, help="pads Celery's and Sidekiq's jobs")
+    parser.add_argument("--consumers", type=int, help="of all of Celery's or Sidekiq's workers")
     parser.add_argument("names", nargs="*", metavar="APPLICATION")
     options = parser.parse_args()
     known = FAILOVER_APPLICATIONS if options.against == "sentinel" else list(APPLICATIONS)
@@ -112,6 +125,11 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"unknown application {min(unknown)}; choose from {', '.join(known)}")
     if options.kill and options.against == "valkey":
         parser.error("Valkey has no failover without Sentinel: use --against sentinel")
+    if options.sidecars > 1 and options.against != "tandem":
+        parser.error("only Tandem has sidecars")
+    is_scalable = all(APPLICATIONS[it].concurrency_option for it in options.names)
+    if (options.job_bytes or options.consumers) and not is_scalable:
+        parser.error("--job-bytes and --consumers apply only to celery and sidekiq")
     return options
 
 
@@ -127,8 +145,9 @@ def main() -> int:
     start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
     failures = 0
     with start() if start else stores.tandem(options.build) as store:
+        other_ports = [store.add_sidecar() for _ in range(1, options.sidecars)]
         for name, database in ((a, b) for a in options.names for b in options.databases):
-            outcome = run(name, database, options, store)
+            outcome = run(name, database, options, store, other_ports)
             failures += not outcome.has_passed()
             print(f"{name} on database {database}: {outcome}", flush=True)
     return 1 if failures else 0

@@ -10,7 +10,8 @@ from pathlib import Path
 from generate import Generator
 from groups import Clients, Findings, run_group
 from replies import show
-from servers import Connection, servers
+from resp import Connection
+from servers import servers
 
 # Enough to send every command.
 DEFAULT_COMMANDS = 30_000

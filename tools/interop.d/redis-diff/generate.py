@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cache
 
 import collection_commands as collections
-from servers import Command
+from resp import Command
 
 MAX, MIN = b"9223372036854775807", b"-9223372036854775808"
 INTEGERS = [b"0", b"1", b"-1", b"2", b"7", b"-30", b"100", MAX, MIN, b"9223372036854775806"]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from generate import Generator, Step
 from replies import Difference, Undefined, check
-from servers import Command, Connection, Reply
+from resp import Command, Connection, Reply
 
 # The commands that read all of a key, by its type.
 CONTENTS = {

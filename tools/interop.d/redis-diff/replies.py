@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 from collection_commands import UNORDERED
-from servers import Command, Reply
+from resp import Command, Reply
 
 # How far a remaining TTL may differ, in seconds. TTLs of one batch differ by 1,000 s or more.
 TTL_TOLERANCE = 60

@@ -1,51 +1,14 @@
-"""Starts Valkey and a Tandem cluster with a sidecar, and talks RESP2 and RESP3 to them."""
+"""Starts Valkey and a Tandem cluster with a sidecar, each on a Unix socket."""
 
 import re
-import socket
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-Command = Sequence[bytes]
-# The type byte, and the text or the elements.
-Reply = tuple[str, "bytes | list[Reply]"]
-
-
-class Connection:
-    def __init__(self, path: Path) -> None:
-        self.socket = socket.socket(socket.AF_UNIX)
-        self.socket.settimeout(60)
-        try:
-            self.socket.connect(str(path))
-        except OSError:
-            self.socket.close()
-            raise
-        self.file = self.socket.makefile("rb")
-
-    def close(self) -> None:
-        self.file.close()
-        self.socket.close()
-
-    def send(self, commands: Sequence[Command]) -> None:
-        parts = []
-        for command in commands:
-            parts.append(b"*%d\r\n" % len(command))
-            parts += [b"$%d\r\n%s\r\n" % (len(word), word) for word in command]
-        self.socket.sendall(b"".join(parts))
-
-    def read(self) -> Reply:
-        line = self.file.readline()
-        if not line:
-            raise ConnectionError("the server closed the connection")
-        kind, text = chr(line[0]), line[1:-2]
-        if kind in "$=" and int(text) >= 0:
-            return kind, self.file.read(int(text) + 2)[:-2]
-        if kind in "*~>%" and int(text) >= 0:
-            return kind, [self.read() for _ in range(int(text) * (2 if kind == "%" else 1))]
-        return ("null" + kind, b"") if kind in "$*" else (kind, text)
+from resp import Connection
 
 
 @contextmanager

@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -30,6 +32,10 @@ class Store:
     port: Callable[[], int] = lambda: PORT
     # Variables for the applications.
     env: dict[str, str] = field(default_factory=dict)
+    # Runs a `tandem` command.
+    cli: Callable[..., str] | None = None
+    # Starts another sidecar from the current binary, and returns its port.
+    add_sidecar: Callable[[], int] | None = None
 
 
 def until(what: str, seconds: float, condition: Callable[[], object]) -> None:
@@ -89,16 +95,23 @@ def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterat
             pids = servers()
             os.kill(pids[turn % len(pids)], signal.SIGKILL)
 
+        sidecar_ports = count(port)
+
+        def add_sidecar() -> int:
+            own = next(sidecar_ports)
+            sidecar = [binary, "--resp", str(own), "--resp-flush"]
+            stack.enter_context(background(sidecar, folder / f"sidecar-{own}.log", folder))
+            until("the sidecar", 60, lambda: ask(b"PING", own))
+            return own
+
         config = run(binary, "example-config", "--name", "redis-interop", "--port", str(cluster_port))
         (folder / "cluster.toml").write_text(config.replace('= "durable"', f'= "{engine}"'))
         run(f"{binary}-certs", "init")
         stack.enter_context(background([binary, "--role", "meta"], folder / "meta.log", folder))
         stack.callback(run, binary, "--timeout", "60s", "admin", "stop-cluster", "--accept-loss")
         run(binary, "--timeout", "60s", "wait", "--ready")
-        sidecar = [binary, "--resp", str(port), "--resp-flush"]
-        stack.enter_context(background(sidecar, folder / "sidecar.log", folder))
-        until("the sidecar", 60, lambda: ask(b"PING", port))
-        yield Store(servers, kill, lambda: port)
+        add_sidecar()
+        yield Store(servers, kill, lambda: port, cli=partial(run, binary), add_sidecar=add_sidecar)
 
 
 def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":

@@ -9,6 +9,7 @@ URL = os.environ["REDIS_URL"]
 DATABASE = int(URL.rpartition("/")[2])
 SENTINELS = [("127.0.0.1", int(it)) for it in os.environ.get("SENTINEL_PORTS", "").split()]
 PLAIN = [str(it) for it in range(int(os.environ["JOBS"]))]
+PADDING = "x" * int(os.environ["JOB_BYTES"])
 DONE = Path(os.environ["DONE_FILE"])
 
 

@@ -12,7 +12,7 @@ class Work
   include Sidekiq::Job
   sidekiq_retry_in { 1 }
 
-  def perform(name)
+  def perform(name, _padding = "")
     done = ENV.fetch("DONE_FILE")
     fails = name == "retried" && !File.read(done).include?("failed")
     File.write(done, fails ? "failed\n" : "#{name}\n", mode: "a")
@@ -24,7 +24,7 @@ if $PROGRAM_NAME == __FILE__
   Work.perform_async("retried")
   Work.perform_in(1, "scheduled")
   Integer(ENV.fetch("JOBS")).times do |name|
-    Work.perform_async(name.to_s)
+    Work.perform_async(name.to_s, "x" * Integer(ENV.fetch("JOB_BYTES")))
   rescue StandardError => error
     # A job is lost only after its acknowledgement.
     warn "application error: #{error.inspect}"
