@@ -1,9 +1,9 @@
 //! A job queue on real lists: `LPUSH` of jobs, and `BLMOVE`, `BRPOP` and `RPOP` from both sidecars.
 //!
-//! Every acknowledged job must be popped once, or remain in one of the lists. Only a pop with an
-//! unknown outcome may have taken a job that no client has received. A job must reach the second
-//! list if its move was acknowledged, and otherwise only by a move with an unknown outcome.
+//! Every acknowledged job must be popped once, or remain in one of the lists, whatever errors the
+//! pops have returned. A job must reach the second list if and only if its move was acknowledged.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
@@ -19,6 +19,9 @@ use crate::apps::lists::DIRECTORY;
 
 /// Jobs are padded, so that a short queue has several pages.
 const JOB_BYTES: usize = 200;
+
+/// The first job of every fourth generation has the largest size of an element.
+const LARGE_JOB_BYTES: usize = 1 << 20;
 
 /// The most jobs of one `LPUSH` or `RPOP`.
 const JOBS_MAX: u64 = 12;
@@ -40,9 +43,6 @@ struct QueueHistory {
     moved: Vec<u64>,
     popped_waiting: Vec<u64>,
     popped_started: Vec<u64>,
-    uncertain_moves: usize,
-    /// The most jobs that the pops with an unknown outcome have taken.
-    uncertain_pops: u64,
 }
 
 impl JobQueues {
@@ -68,9 +68,15 @@ impl Workload for JobQueues {
         let jobs = Vec::from_iter((0..rng.between(1, JOBS_MAX)).map(|_| new_id()));
         let mut push = request(&format!("LPUSH {waiting}"));
         push.extend(jobs.iter().map(|id| format!("{id:0JOB_BYTES$}")));
-        let (pop, pop_count) = match (rng.below(3), rng.between(1, JOBS_MAX)) {
-            (0, _) => (format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"), 1),
-            (_, count) => (format!("RPOP {waiting} {count}"), count),
+        if let Entry::Vacant(new) = lock(&self.queues).entry(generation) {
+            new.insert(QueueHistory::default());
+            if generation.is_multiple_of(4) {
+                push[2].insert_str(0, &"0".repeat(LARGE_JOB_BYTES - JOB_BYTES));
+            }
+        }
+        let pop = match (rng.below(3), rng.between(1, JOBS_MAX)) {
+            (0, _) => format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"),
+            (_, count) => format!("RPOP {waiting} {count}"),
         };
         // The move is sent first, so that it blocks if the queue is empty.
         let start = format!("BLMOVE {waiting} {started} RIGHT LEFT {BLOCK_SECONDS}");
@@ -83,19 +89,13 @@ impl Workload for JobQueues {
         let pushed = counts.write(CommandOutcome::of(&replies[0], |it| integer(it).map(drop))?);
         history.pushes.extend(jobs.into_iter().map(|id| (id, pushed)));
         let moved = counts.write(outcome_of(&moved[0])?);
-        history.uncertain_moves += usize::from(moved == CommandOutcome::Uncertain);
         history.moved.extend(moved.applied().unwrap_or_default());
         let key = OwnedFrame::BulkString(started.into_bytes());
         let is_started = matches!(&replies[1], OwnedFrame::Array(it) if it.first() == Some(&key));
         match counts.write(outcome_of(&replies[1])?) {
             CommandOutcome::Applied(jobs) if is_started => history.popped_started.extend(jobs),
             CommandOutcome::Applied(jobs) => history.popped_waiting.extend(jobs),
-            CommandOutcome::NotApplied => {}
-            CommandOutcome::Uncertain => {
-                history.uncertain_pops += pop_count;
-                // Each uncertain pop that was not applied could hide a later loss.
-                self.generations.retire(generation);
-            }
+            CommandOutcome::NotApplied | CommandOutcome::Uncertain => {}
         }
         Ok(counts)
     }
@@ -154,20 +154,14 @@ impl QueueHistory {
             failures.push(format!("duplicated: job {job} was still waiting after its move"));
         }
         let unexplained = Vec::from_iter(started.iter().filter(|it| !moved.contains(*it)));
-        if unexplained.len() > self.uncertain_moves {
-            failures.push(format!(
-                "the jobs {unexplained:?} were moved, but only {} moves were uncertain",
-                self.uncertain_moves
-            ));
+        if !unexplained.is_empty() {
+            failures.push(format!("the jobs {unexplained:?} were moved without a reply"));
         }
         let acknowledged = self.pushes.iter().filter(|it| *it.1 == CommandOutcome::Applied(()));
         let known: BTreeSet<u64> = acknowledged.map(|it| *it.0).chain(moved).collect();
         let missing = Vec::from_iter(known.difference(&found));
-        if missing.len() as u64 > self.uncertain_pops {
-            failures.push(format!(
-                "lost: the jobs {missing:?} are gone, and uncertain pops took at most {}",
-                self.uncertain_pops
-            ));
+        if !missing.is_empty() {
+            failures.push(format!("lost: the jobs {missing:?} are gone"));
         }
         failures
     }
@@ -175,8 +169,8 @@ impl QueueHistory {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a lost or duplicated job is detected, and an uncertain command may have either effect.
-    //! Method: five pushes, one pop and two moves, with several final states.
+    //! Goal: a lost or duplicated job is detected, and an uncertain push may have either effect.
+    //! Method: five pushes, one pop and one move, with several final states.
 
     use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
@@ -187,18 +181,17 @@ mod tests {
             pushes: pushes.collect(),
             moved: vec![2],
             popped_waiting: vec![1],
-            uncertain_moves: 1,
             ..QueueHistory::default()
         }
     }
 
-    fn check(uncertain_pops: u64, waiting: &[u64], started: &[u64]) -> String {
-        QueueHistory { uncertain_pops, ..history() }.check(waiting, started).concat()
+    fn check(waiting: &[u64], started: &[u64]) -> String {
+        history().check(waiting, started).concat()
     }
 
     #[test]
     fn a_job_changes_its_list_only_by_a_move() {
-        assert!(check(0, &[], &[2, 3, 4]).contains("the jobs [3, 4] were moved"));
+        assert!(check(&[], &[2, 3, 4]).contains("the jobs [3, 4] were moved"));
         let from_started = QueueHistory { popped_started: vec![2], ..history() };
         assert_eq!(from_started.check(&[3], &[]).concat(), "");
         let from_waiting = QueueHistory { popped_waiting: vec![1, 2], ..history() };
@@ -218,14 +211,13 @@ mod tests {
 
     #[test]
     fn every_acknowledged_job_is_popped_once_or_remains() {
-        assert_eq!(check(0, &[3], &[2]), "");
-        assert_eq!(check(0, &[4], &[2, 3]), "");
-        assert_eq!(check(1, &[], &[2]), "");
-        assert!(check(0, &[], &[2]).contains("lost: the jobs [3]"));
-        assert!(check(1, &[], &[]).contains("lost: the jobs [2, 3]"));
-        assert!(check(0, &[1, 3], &[2]).contains("duplicated: job 1"));
-        assert!(check(0, &[3], &[2, 3]).contains("duplicated: job 3"));
-        assert!(check(0, &[2, 3], &[]).contains("job 2 was still waiting"));
-        assert!(check(0, &[3, 5], &[2]).contains("failed or was not sent"));
+        assert_eq!(check(&[3], &[2]), "");
+        assert_eq!(check(&[3, 4], &[2]), "");
+        assert!(check(&[], &[2]).contains("lost: the jobs [3]"));
+        assert!(check(&[], &[]).contains("lost: the jobs [2, 3]"));
+        assert!(check(&[1, 3], &[2]).contains("duplicated: job 1"));
+        assert!(check(&[3], &[2, 3]).contains("duplicated: job 3"));
+        assert!(check(&[2, 3], &[]).contains("job 2 was still waiting"));
+        assert!(check(&[3, 5], &[2]).contains("failed or was not sent"));
     }
 }
