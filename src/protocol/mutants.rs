@@ -340,6 +340,12 @@ mutants! {
         "a count does not wait for intents";
     PageDatedAtStart "page-dated-at-start"
         "a page that a slow store has read contains writes that are later than its position";
+    AbandonedCopyKept "abandoned-copy-kept"
+        "a learner keeps the data of a copy that the metaserver has cancelled";
+    ProposedCopyDropped "proposed-copy-dropped"
+        "a primary confirms the cancellation of a copy although it has proposed the learner";
+    ExcludedServerKept "excluded-server-kept"
+        "no server takes over the replicas of a server that a rebuild has excluded";
     ResyncPauseIgnored "resync-pause-ignored"
         "a primary sends chunks to a learner that has paused the resync";
     ResyncNotResumed "resync-not-resumed"

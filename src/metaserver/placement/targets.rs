@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
@@ -96,6 +97,9 @@ impl Placement {
         // After a rebuild, a target can name a server that has no row in the ledger (rule 17).
         let mut vacating: BTreeSet<_> = pass.rows().flat_map(|row| &row.target).copied().collect();
         vacating.retain(|&id| self.is_vacating(state, id));
+        if planted(Mutant::ExcludedServerKept) {
+            vacating.retain(|&id| state.ledger.server(id).is_some());
+        }
         if vacating.is_empty() {
             return;
         }

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, ToServer};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{CopyRunId, Epoch, KeySet, LinkId, Member, ServerId};
 
@@ -75,6 +76,7 @@ impl Repair {
             if configuration.is_some_and(|it| it.epoch == epoch && it.primary == primary)
                 && self.is_abandoned(state, placement, set, learner)
                 && let Some(link) = state.link_to(learner, set)
+                && !planted(Mutant::AbandonedCopyKept)
             {
                 by_link.entry(link).or_default().push((set, epoch));
                 // A server in the target keeps its entry, which limits the rate of these messages.

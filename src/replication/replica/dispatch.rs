@@ -7,6 +7,7 @@ use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
 };
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
@@ -384,7 +385,8 @@ impl Replica {
     ) -> Option<Epoch> {
         self.if_primary(|primary, state| {
             primary.remove_learner(ctx, learner);
-            let is_removed = primary.followers().all(|it| it != learner);
+            let is_removed =
+                primary.followers().all(|it| it != learner) || planted(Mutant::ProposedCopyDropped);
             (is_removed && primary.is_open()).then(|| state.epoch())
         })?
     }

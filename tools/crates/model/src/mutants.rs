@@ -184,6 +184,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::CommitCapDropped => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),
+        Mutant::AbandonedCopyKept | Mutant::ProposedCopyDropped | Mutant::ExcludedServerKept => {
+            Out("no target changes here")
+        }
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),
     }
 }

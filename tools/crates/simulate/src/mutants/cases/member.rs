@@ -249,9 +249,8 @@ pub fn acknowledgement_of_an_older_epoch() -> Result<(), String> {
     ensure(harness.answer(request).is_none(), "acknowledged what a secondary had dropped")
 }
 
-/// A primary loses its role to another server and gets it back, but only learns of the second
-/// change. Its learner had discarded its data for the other primary.
-pub fn run_of_before_the_other_primary() -> Result<(), String> {
+/// A primary that has copied its key set to server 3, but cannot propose it without a metaserver.
+fn with_complete_learner() -> Result<WorkerHarness, String> {
     let mut harness = open_primary(ServerLimits::default());
     let (recovery, learner) = (RecoveryId(1), member(3));
     let order = ToServer::Copy { recovery, learner, sets: vec![(SET, Epoch(1))] };
@@ -278,6 +277,29 @@ pub fn run_of_before_the_other_primary() -> Result<(), String> {
     });
     let Some(run) = run else { return Err("no chunk is sent".to_owned()) };
     harness.peer(30, PeerMessage::ChunkStored { set, run, through: None });
+    Ok(harness)
+}
+
+/// The metaserver cancels a copy while the primary's proposal of the learner is in flight.
+pub fn cancelled_after_the_proposal() -> Result<(), String> {
+    let mut harness = with_complete_learner()?;
+    harness.input(WorkerInput::MetaUp);
+    let ack = harness.ack(1, 0);
+    harness.peer(30, ack);
+    let proposed = harness.worker.replica(SET).and_then(|it| it.proposed());
+    ensure(proposed == Some(member(3)), "does not propose a complete learner")?;
+    let cancel = ToServer::CancelCopy { learner: member(3), sets: vec![SET] };
+    harness.input(WorkerInput::FromMeta(cancel));
+    let confirms = |effect: &WorkerEffect| {
+        matches!(effect, WorkerEffect::SendMeta { message: ToMeta::CopyCancelled { .. } })
+    };
+    ensure(!harness.effects.iter().any(confirms), "lets a proposed learner delete its copy")
+}
+
+/// A primary loses its role to another server and gets it back, but only learns of the second
+/// change. Its learner had discarded its data for the other primary.
+pub fn run_of_before_the_other_primary() -> Result<(), String> {
+    let mut harness = with_complete_learner()?;
     harness.learn(configuration(3, 1, &[2]), &[]);
     harness.input(WorkerInput::MetaUp);
     let ack = harness.ack(3, 0);

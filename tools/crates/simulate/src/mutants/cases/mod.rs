@@ -87,6 +87,12 @@ pub const ALL: &[Case] = &[
         run: member::run_of_before_the_other_primary,
     },
     Case {
+        name: "cancelled-after-the-proposal",
+        against: Mutant::ProposedCopyDropped,
+        check: "copy",
+        run: member::cancelled_after_the_proposal,
+    },
+    Case {
         name: "chunk-of-another-run",
         against: Mutant::StaleChunk,
         check: "copy",
@@ -271,6 +277,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::StopCountsAsFailure,
         check: "true-causes",
         run: causes::maintenance,
+    },
+    Case {
+        name: "cancelled-move",
+        against: Mutant::AbandonedCopyKept,
+        check: "quiescent",
+        run: moves::cancelled_move,
+    },
+    Case {
+        name: "lost-host",
+        against: Mutant::ExcludedServerKept,
+        check: "healed",
+        run: moves::lost_host,
     },
     Case {
         name: "short-peak",
