@@ -25,6 +25,10 @@ const COMMAND_GAP_MAX: Span = Span::from_millis(400);
 /// Where the operator prefers `recover`, a key set is revived only after it was lost this long.
 const RECOVER_TIMEOUT: Span = Span::from_millis(4_000);
 
+/// After the loss of a host, the operator waits until placement has extended the targets of the
+/// lost key sets. A key set that reopens earlier can get its replicas without a replacement.
+const HOST_LOSS_DELAY: Span = Span::from_millis(2_000);
+
 /// The disasters of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Disasters {
@@ -198,13 +202,14 @@ impl RandomDriver<'_> {
         let rows = self.world.meta.disk.sets().filter(|it| it.state == SetState::Lost);
         let lost: Vec<KeySet> = rows.map(|it| it.set).collect();
         disasters.repairs.retain(|set, _| lost.contains(set));
+        let delay = self.lost_server.map_or(Span::ZERO, |_| HOST_LOSS_DELAY);
         for set in lost {
             let Disasters { rng, kinds, repairs, .. } = disasters;
             let repair = repairs.entry(set).or_insert_with(|| {
                 let recovers = kinds.contains(&Feature::Recover)
                     && (!kinds.contains(&Feature::Revive) || rng.chance(700_000));
                 // No operator is faster than the lease of a deposed primary.
-                let next_command = now + grace + grace;
+                let next_command = now + grace + grace + delay;
                 let revive_from = if recovers { now + RECOVER_TIMEOUT } else { now };
                 Repair { next_command, revive_from }
             });
