@@ -2,7 +2,8 @@
 //!
 //! Every step has a unique key, which names its command. The model completes batches in any order
 //! and after any delay. It refuses forbidden keys, and fails batches on an unavailable key set,
-//! with or without effect. Groups also fail at random, as they do after a conflict.
+//! with or without effect. Groups also fail at random, as they do after a conflict. In every
+//! other run, each connection uses only some key sets.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use tandem_protocol::Machine;
 use tandem_protocol::message::{Action, Batch, KeyMetadata, Only, Step, StepResult, Update};
 use tandem_protocol::pipeline::{
     BatchFailure, BatchId, BatchOwner, CommandOutcome, ConnectionId, OrderedPipeline,
-    PipelineScheduler, SchedulerEffect, SchedulerInput,
+    PipelineScheduler, RecentKeySets, SchedulerEffect, SchedulerInput,
 };
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
@@ -71,11 +72,14 @@ struct PipelineModel {
     applied: BTreeMap<ConnectionId, usize>,
     running: Vec<(BatchId, Batch, BatchOwner)>,
     unavailable: Option<KeySet>,
+    /// A bit for each key set that a connection uses.
+    used_sets: Vec<u64>,
+    recent_sets: BTreeMap<ConnectionId, RecentKeySets>,
     shared_commits: u64,
 }
 
 /// Commands take effect once, whole and in order, their outcomes are true, none runs after a failed
-/// write, and none fails because of another connection.
+/// write, and none fails or stays locked because of another connection.
 pub fn random_pipelines() -> Result<(), String> {
     let mut shared_commits = 0;
     for seed in 0..SEEDS {
@@ -88,8 +92,12 @@ pub fn random_pipelines() -> Result<(), String> {
 
 impl PipelineModel {
     fn new(seed: u64) -> PipelineModel {
+        let (mut rng, all) = (Rng::new(seed), (1 << PARTITIONER.count) - 1);
+        let used = |_| if seed.is_multiple_of(2) { all } else { rng.between(1, all) };
         PipelineModel {
-            rng: Rng::new(seed),
+            used_sets: (0..CONNECTIONS).map(used).collect(),
+            recent_sets: BTreeMap::new(),
+            rng,
             now: Time(0),
             scheduler: PipelineScheduler::new(seed),
             commands: Vec::new(),
@@ -135,11 +143,15 @@ impl PipelineModel {
 
     fn send_pipeline(&mut self, connection: ConnectionId) -> Result<(), String> {
         let (first, writes_in_4) = (self.commands.len(), self.rng.below(5));
-        let mut pipeline = OrderedPipeline::new(PARTITIONER, 0);
+        let recent_sets = self.recent_sets.remove(&connection).unwrap_or_default();
+        let mut pipeline = OrderedPipeline::new(PARTITIONER, 0).with_recent_sets(recent_sets);
         for index in first..=first + self.rng.below(10) as usize {
             let mut steps = Vec::new();
             for step in 0..=self.rng.weighted(&[8, 1, 1]) {
-                let key = Key::from(format!("{index}/{step}/{}", self.rng.below(100)));
+                let key = (self.rng.below(100)..)
+                    .map(|salt| Key::from(format!("{index}/{step}/{salt}")))
+                    .find(|key| self.uses(connection, PARTITIONER.key_set(key)))
+                    .expect("a connection uses a key set");
                 self.by_key.insert(key.clone(), index);
                 let delete = Update { only: Only::Always, action: Action::Delete };
                 steps.push(match self.rng.below(4) < writes_in_4 {
@@ -160,6 +172,10 @@ impl PipelineModel {
         let state = ModelConnection { commands: first..self.commands.len(), failed_write: None };
         self.connections.insert(connection, state);
         self.feed(SchedulerInput::Submit { connection, pipeline })
+    }
+
+    fn uses(&self, connection: ConnectionId, set: KeySet) -> bool {
+        self.used_sets[connection.0 as usize] >> set.0 & 1 == 1
     }
 
     fn feed(&mut self, input: SchedulerInput<ModelError>) -> Result<(), String> {
@@ -196,13 +212,20 @@ impl PipelineModel {
         let commands = self.commands_of(&batch)?;
         let is_unavailable =
             batch.keys().any(|it| Some(PARTITIONER.key_set(it)) == self.unavailable);
+        // Only a commit can have an unknown outcome, which leaves the batch's keys locked.
+        let record_set = batch.keys().map(|it| PARTITIONER.key_set(it)).max();
+        let may_be_unknown = record_set == self.unavailable && !batch.is_read_only();
         let has_conflict = matches!(owner, BatchOwner::Group { .. }) && self.rng.below(10) == 0;
         let result = if commands.iter().any(|&it| self.commands[it].is_forbidden) {
             Err(BatchFailure::Refused(ModelError::Forbidden))
-        } else if is_unavailable && !batch.is_read_only() && self.rng.below(2) == 0 {
+        } else if may_be_unknown && self.rng.below(2) == 0 {
             if self.rng.below(2) == 0 {
                 self.apply(&commands, false)?;
             }
+            let uses = |&it: &usize| {
+                record_set.is_some_and(|set| self.uses(self.commands[it].connection, set))
+            };
+            ensure(commands.iter().all(uses), "a client of healthy key sets waits for an outage")?;
             Err(BatchFailure::Unknown(ModelError::Unknown))
         } else if is_unavailable || has_conflict {
             // Only a group may fail without a fault of its own commands.
@@ -290,6 +313,7 @@ impl PipelineModel {
             "the backlog runs after a failed write",
         )?;
         self.connections.remove(&connection);
+        self.recent_sets.insert(connection, pipeline.into_recent_sets());
         Ok(())
     }
 }
