@@ -112,6 +112,10 @@ pub struct Arguments {
     /// torn transactions are detected.
     #[arg(long)]
     tear_transactions: bool,
+    /// Redis clients of two key sets also use a neighbour's key set, as in a shared commit. The run
+    /// must fail if only that key set has an outage, which shows that the dependency is detected.
+    #[arg(long)]
+    couple_clients: bool,
     /// Only repeat the checks of the transactions on the journals, the archive and the backups that
     /// a failed run has left.
     #[arg(long)]

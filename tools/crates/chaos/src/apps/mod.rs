@@ -111,7 +111,7 @@ impl Apps {
         };
         Ok(Apps {
             transactions: transactions::TransactionsApp::start(&context, arguments)?,
-            redis: redis::RedisApp::start(&context)?,
+            redis: redis::RedisApp::start(&context, arguments.couple_clients)?,
             lock: lock::LockApp::start(&context)?,
             settings: settings::SettingsApp::start(&context, arguments.lose_state)?,
             context,

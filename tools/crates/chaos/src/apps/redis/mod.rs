@@ -7,6 +7,7 @@
 mod batches;
 pub mod connection;
 mod counters;
+mod isolation;
 mod order;
 mod queues;
 mod sequence;
@@ -70,14 +71,15 @@ struct WorkloadReport {
 impl RedisApp {
     /// # Errors
     /// A sidecar or a thread does not start.
-    pub fn start(context: &AppContext) -> Result<RedisApp> {
+    pub fn start(context: &AppContext, couples_clients: bool) -> Result<RedisApp> {
         let (sidecars, key_sets) = (Sidecars::start(context)?, context.cluster.config.key_sets());
-        let all: [Arc<dyn Workload>; 5] = [
+        let all: [Arc<dyn Workload>; 6] = [
             Arc::new(counters::Counters::new(key_sets)),
             Arc::new(order::PipelineOrder::new(key_sets)),
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
             Arc::new(queues::JobQueues::new(key_sets)),
+            Arc::new(isolation::Isolation::new(context, couples_clients)?),
         ];
         let (count, mut workloads) = (all.len() as u64, Vec::new());
         for (index, workload) in (0..).zip(all) {

@@ -1,0 +1,143 @@
+//! Checks that a client of healthy key sets makes progress during another key set's outage.
+//!
+//! A bystander pipelines writes to the two lowest key sets. At the same moment, its neighbours at
+//! the same sidecar pipeline writes that also use a higher key set. Until the bystander has its
+//! replies, a witness sends lone writes to the bystander's key sets, which share no commit. If all
+//! of those succeed quickly, the key sets were healthy, and the bystander must not fail.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use anyhow::{Result, anyhow};
+use tandem_local::key_in;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
+
+use super::connection::{CommandOutcome, RedisConnection, RedisRequest, ok, request};
+use super::sidecars;
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
+use crate::apps::{AppContext, PREFIX};
+use crate::nodes::SIDECARS;
+
+/// One for each thread of a sidecar.
+const NEIGHBOURS: usize = 2;
+
+/// A key set is healthy if it commits every write of the witness within this time.
+const HEALTHY_LATENCY_MAX: Span = Span(sidecars::TIMEOUT.0 / 5);
+
+/// The witness writes at most this often.
+const WITNESS_PAUSE: Span = Span::from_millis(10);
+
+pub struct Isolation {
+    key_sets: u16,
+    /// The planted bug: the bystander's pipeline includes a key of its neighbours' key set.
+    couples_clients: bool,
+    /// By sidecar.
+    surroundings: BTreeMap<u8, Mutex<Surroundings>>,
+    failures: Mutex<Vec<String>>,
+}
+
+/// The other connections of a bystander's sidecar.
+struct Surroundings {
+    neighbours: Vec<RedisConnection>,
+    witness: RedisConnection,
+    /// Names the bystander's keys. An outage of its own key sets may leave the old ones locked.
+    generation: u64,
+}
+
+impl Isolation {
+    /// # Errors
+    /// A sidecar does not listen.
+    pub fn new(context: &AppContext, couples_clients: bool) -> Result<Isolation> {
+        let mut surroundings = BTreeMap::new();
+        for sidecar in 1..=SIDECARS {
+            let connect = || sidecars::connect(context, sidecar);
+            let neighbours = (0..NEIGHBOURS).map(|_| connect()).collect::<Result<_>>()?;
+            let own = Surroundings { neighbours, witness: connect()?, generation: 0 };
+            surroundings.insert(sidecar, Mutex::new(own));
+        }
+        let key_sets = context.cluster.config.key_sets();
+        Ok(Isolation { key_sets, couples_clients, surroundings, failures: Mutex::default() })
+    }
+
+    /// A `SET` of the key `name` in each of `sets`.
+    fn writes(&self, name: &str, sets: &[u16]) -> Vec<RedisRequest> {
+        let key = |set| key_in(KeySet(set % self.key_sets), self.key_sets, name);
+        sets.iter().map(|&set| request(&format!("SET {} 1", key(set)))).collect()
+    }
+}
+
+/// Repeats `writes` one at a time, from `since` until `is_over`. Returns whether all were healthy.
+fn witness(
+    connection: &mut RedisConnection,
+    writes: &[RedisRequest],
+    mut since: Time,
+    is_over: &AtomicBool,
+) -> Result<bool> {
+    loop {
+        for write in writes {
+            let reply = connection.pipeline(std::slice::from_ref(write))?.remove(0);
+            let latency = clock::now().since(since);
+            if CommandOutcome::of(&reply, ok)?.applied().is_none() || latency > HEALTHY_LATENCY_MAX
+            {
+                return Ok(false);
+            }
+            since += latency;
+        }
+        if is_over.load(Relaxed) {
+            return Ok(true);
+        }
+        std::thread::sleep(WITNESS_PAUSE.into());
+    }
+}
+
+impl Workload for Isolation {
+    fn name(&self) -> &'static str {
+        "isolation"
+    }
+
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
+        let sidecar = client.sidecar;
+        let Surroundings { neighbours, witness: connection, generation } =
+            &mut *lock(&self.surroundings[&sidecar]);
+        let name = |role: &str| format!("{PREFIX}{role}-{sidecar}");
+        let foreign = client.rng.between(2, u64::from(self.key_sets.max(3)) - 1) as u16;
+        let own_sets = if self.couples_clients { [0, 1, foreign] } else { [0, 1, 0] };
+        let own = self.writes(&name(&format!("bystander-{generation}")), &own_sets);
+        let witnessed = self.writes(&name("witness"), &[0, 1]);
+
+        for (index, neighbour) in neighbours.iter_mut().enumerate() {
+            neighbour.send(&self.writes(&name(&format!("neighbour-{index}")), &[0, 1, foreign]))?;
+        }
+        let (started, is_over) = (clock::now(), AtomicBool::new(false));
+        let (replies, is_healthy) = std::thread::scope(|scope| {
+            let witness = scope.spawn(|| witness(connection, &witnessed, started, &is_over));
+            let replies = client.own.pipeline(&own);
+            is_over.store(true, Relaxed);
+            (replies, witness.join().map_err(|_| anyhow!("the witness panicked")))
+        });
+        let (replies, is_healthy, mut counts) = (replies?, is_healthy??, CommandCounts::default());
+        for reply in &replies {
+            counts.write(CommandOutcome::of(reply, ok)?);
+        }
+        if is_healthy && !counts.is_success() {
+            lock(&self.failures).push(format!(
+                "a client of healthy key sets failed at sidecar {sidecar}, while its neighbours \
+                 used key set {foreign}: {counts:?}"
+            ));
+        }
+        *generation += u64::from(!is_healthy || !counts.is_success());
+        for neighbour in neighbours {
+            for reply in neighbour.receive(own_sets.len())? {
+                CommandOutcome::of(&reply, ok)?;
+            }
+        }
+        Ok(counts)
+    }
+
+    fn check(&self, _: ReadKey<'_>) -> Result<Vec<String>> {
+        Ok(lock(&self.failures).clone())
+    }
+}
