@@ -2,7 +2,7 @@
 //!
 //! Goal: every later version opens it without loss, and keeps it through a finalization.
 //! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
-//! the state of a metaserver and three durable servers after a graceful stop, a backup, and for
+//! the state of a metaserver and three durable servers after a graceful stop, a backup, and since
 //! d42ed80 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
 
 use std::path::{Path, PathBuf};
@@ -55,8 +55,8 @@ fn scan(cluster: &TestCluster) -> Vec<Value> {
     json_lines(&output(cluster.client(CLIENT).args(["scan", "", "-o", "json"])))
 }
 
-/// Starts a cluster on the state of `version`, and checks all its keys and the version's backup.
-fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
+/// Starts a cluster on the state of `version`, and verifies the version's backup.
+fn open(version: &str, settings: &[&str]) -> TestCluster {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
     let plan = ClusterSpec { name: "kept".to_owned(), settings, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
@@ -64,8 +64,14 @@ fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
     unpack(version, &directory, &["state", "backup"]);
     cluster.start_all().expect("the binary starts");
     until_healthy(&client(&cluster));
-    assert_same(&scan(&cluster), &expected(version));
     output(cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(directory.join("backup")));
+    cluster
+}
+
+/// Like `open`, and checks all keys of a version of format 1.
+fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
+    let cluster = open(version, settings);
+    assert_same(&scan(&cluster), &expected(version));
     cluster
 }
 
@@ -182,4 +188,94 @@ fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     assert_eq!(first["from"], "2026-12-26T06:08:32.146Z");
     assert_eq!((&first["changes"], &first["end"]), (&json!(892), &json!("closed")));
     assert_restores(&archive, &[], &scan(&cluster));
+}
+
+/// All keys and collections of all databases, with the fields that 43ec37f3 exported.
+fn export(cluster: &TestCluster) -> Vec<Value> {
+    const FIELDS: [&str; 9] =
+        ["key", "key_hex", "value", "value_hex", "type", "elements", "part", "more", "revision"];
+    let mut records = json_lines(&output(cluster.client(CLIENT).args([
+        "--timeout",
+        "60s",
+        "export",
+        "-o",
+        "json",
+    ])));
+    let objects = records.iter_mut().filter_map(Value::as_object_mut);
+    objects.for_each(|it| it.retain(|field, _| FIELDS.contains(&field.as_str())));
+    records
+}
+
+/// Removes what a restore changes: revisions, the order within hashes and sets, and the division
+/// of a large collection into records.
+fn content(parts: Vec<Value>) -> Vec<Value> {
+    let mut records: Vec<Value> = Vec::new();
+    for mut part in parts {
+        if let Some(mut start) = records.pop_if(|it| it["more"] == true) {
+            let elements = start["elements"].as_array_mut().expect("a collection has elements");
+            elements.append(part["elements"].as_array_mut().expect("so has its next part"));
+            part["elements"] = start["elements"].take();
+        }
+        records.push(part);
+    }
+    for record in &mut records {
+        record["revision"] = Value::Null;
+        record["part"] = Value::Null;
+        if record["type"] == "hash" || record["type"] == "set" {
+            let elements = record["elements"].as_array_mut().expect("a collection has elements");
+            elements.sort_by_cached_key(Value::to_string);
+        }
+    }
+    records
+}
+
+/// The keys with a TTL have it, and the lease has its key.
+fn assert_expirations_of_43ec37f3(cluster: &TestCluster) {
+    assert!(ttl_days(cluster, &["ttl:0", "ttl:16"]).iter().all(|it| it > &Some(365)));
+    let lease = block_on(client(cluster).session().lease("worker")).expect("the cluster serves");
+    assert!(lease.expect("the lease exists").keys().eq(["svc/1"]));
+}
+
+fn assert_restores_43ec37f3(source: &Path, options: &[&str], expected: Vec<Value>) {
+    let target = small_cluster();
+    output(target.client(ADMIN).args(["admin", "restore"]).arg(source).args(options));
+    assert_same(&content(export(&target)), &content(expected));
+    assert_expirations_of_43ec37f3(&target);
+}
+
+#[test]
+fn the_backup_and_the_archive_of_43ec37f3_restore_completely() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    unpack("43ec37f3", directory.path(), &["backup", "archive"]);
+    for source in ["backup", "archive"] {
+        assert_restores_43ec37f3(&directory.path().join(source), &[], expected("43ec37f3"));
+    }
+}
+
+#[test]
+fn state_stored_by_43ec37f3_opens_without_loss_and_its_archive_continues() {
+    let cluster = open("43ec37f3", D42ED80_SETTINGS);
+    assert_same(&export(&cluster), &expected("43ec37f3"));
+    assert_expirations_of_43ec37f3(&cluster);
+    unpack("43ec37f3", cluster.directory(), &["archive"]);
+    let archive = cluster.directory().join("archive");
+    let verify = || {
+        let mut command = cluster.client(ADMIN);
+        json_lines(&output(command.args(["admin", "verify-backup", "-o", "json"]).arg(&archive)))
+    };
+    let before = verify().remove(0);
+    // Nothing was written since its last checkpoint, so the segment continues without a gap.
+    let archiver = archiving_until(&cluster, &archive, "000001");
+    wait::until("a new checkpoint", Duration::from_secs(60), || {
+        let ranges = verify();
+        if ranges[0]["to"] != before["to"] { Ok(()) } else { Err(format!("{ranges:?}")) }
+    });
+    output(cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
+    let (code, log) = stop(archiver);
+    assert_eq!(code, Some(0), "{log}");
+    let ranges = verify();
+    assert_eq!((ranges.len(), &ranges[0]["from"]), (1, &before["from"]));
+    assert_restores_43ec37f3(&archive, &[], export(&cluster));
+    let last_moment = ["--at", before["to"].as_str().expect("a time")];
+    assert_restores_43ec37f3(&archive, &last_moment, expected("43ec37f3"));
 }
