@@ -274,6 +274,8 @@ mutants! {
         "a command of a Redis connection overtakes an earlier one";
     ContinuesAfterTimeout "continues-after-timeout"
         "a Redis connection runs further commands after a write with an unknown outcome";
+    GroupSharesRecordSet "group-shares-record-set"
+        "a Redis connection shares a commit in a key set that it does not use";
     RevokeMissesIntent "revoke-misses-intent"
         "a revocation ignores the intents that attach keys to its lease";
     RevokeIgnoresId "revoke-ignores-id"

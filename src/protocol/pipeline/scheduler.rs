@@ -87,7 +87,9 @@ impl<E: Clone> BatchMember<E> {
 
     /// Whether the member may share a commit in the key set `record`.
     fn may_depend_on(&self, record: KeySet) -> bool {
-        self.extent.highest == record || self.pipeline.has_used(record)
+        self.extent.highest == record
+            || self.pipeline.has_used(record)
+            || planted(Mutant::GroupSharesRecordSet)
     }
 
     fn keys(&self) -> impl Iterator<Item = &Key> {

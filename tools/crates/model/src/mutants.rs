@@ -149,9 +149,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::ExpiryPassesLock | Mutant::StaleIndexDeletes | Mutant::CursorNotRewound => {
             Out("there is no TTL index here")
         }
-        Mutant::PipelineUnordered | Mutant::ContinuesAfterTimeout => {
-            Out("there is no Redis connection here")
-        }
+        Mutant::PipelineUnordered
+        | Mutant::ContinuesAfterTimeout
+        | Mutant::GroupSharesRecordSet => Out("there is no Redis connection here"),
         Mutant::RevokeMissesIntent
         | Mutant::RevokeIgnoresId
         | Mutant::AcquireSkipsQueue

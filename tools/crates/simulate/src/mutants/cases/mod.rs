@@ -322,6 +322,12 @@ pub const ALL: &[Case] = &[
     },
     Case {
         name: "random-pipelines",
+        against: Mutant::GroupSharesRecordSet,
+        check: "isolation",
+        run: pipelines::random_pipelines,
+    },
+    Case {
+        name: "random-pipelines",
         against: Mutant::ContinuesAfterTimeout,
         check: "command-order",
         run: pipelines::random_pipelines,
