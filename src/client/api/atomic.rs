@@ -128,9 +128,7 @@ impl Session {
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
         let subject = ErrorContext::of_batch(&batch);
         let mut timeout = Span::from(self.timeout());
-        let removal_timeout = self.removal_timeout.filter(|_| super::removals::takes_data(&batch));
-        let commit_timeout = self.commit_timeout.max(removal_timeout);
-        if let Some(commit_timeout) = commit_timeout.filter(|_| !batch.is_read_only()) {
+        if let Some(commit_timeout) = self.commit_timeout.filter(|_| !batch.is_read_only()) {
             limits.patience.get_or_insert(timeout);
             timeout = commit_timeout;
         }

@@ -99,7 +99,7 @@ impl Client {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         let (timeout, terms) = (self.shared.timeout, ConsistencyOptions::default());
-        Session { open, timeout, commit_timeout: None, removal_timeout: None, terms }
+        Session { open, timeout, commit_timeout: None, terms }
     }
 
     /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
@@ -280,8 +280,6 @@ pub struct Session {
     timeout: Span,
     /// See `with_commit_timeout`.
     pub(super) commit_timeout: Option<Span>,
-    /// See `with_removal_timeout`.
-    pub(super) removal_timeout: Option<Span>,
     terms: ConsistencyOptions,
 }
 
@@ -355,14 +353,6 @@ impl Session {
     #[must_use]
     pub fn with_commit_timeout(&self, timeout: Duration) -> Session {
         Session { commit_timeout: Some(timeout.into()), ..self.clone() }
-    }
-
-    /// Like `with_commit_timeout`, but only for transactions that return data which they remove. An
-    /// unknown outcome would lose that data (rule 49).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_removal_timeout(&self, timeout: Duration) -> Session {
-        Session { removal_timeout: Some(timeout.into()), ..self.clone() }
     }
 
     /// The timeout of this handle's operations.

@@ -14,7 +14,6 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod options;
 pub(crate) mod pipeline;
-mod removals;
 pub(crate) mod scan;
 pub(crate) mod snapshot;
 pub(crate) mod start;

@@ -18,8 +18,6 @@ mod scripts;
 mod subscriptions;
 mod yielding;
 
-pub use blocking::ATTEMPT_TIMEOUT;
-
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;

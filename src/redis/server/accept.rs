@@ -156,7 +156,7 @@ impl RespServer {
         let writer = TrackedStream { stream: writer, client: record.clone(), server: self.clone() };
         let session = self.sessions.borrow_mut().pop();
         let session =
-            session.unwrap_or_else(|| super::open_session(&self.client, self.options.timeout));
+            session.unwrap_or_else(|| self.client.session().with_timeout(self.options.timeout));
         let (reader, writer) = (Box::new(reader), Box::new(writer));
         let mut connection =
             RespConnection::new(self.clone(), record.clone(), session.clone(), reader, writer);

@@ -131,7 +131,7 @@ impl RespServer {
     pub fn new(shared: Arc<SharedSidecar>, client: Client) -> Rc<RespServer> {
         let options = shared.options.clone();
         crate::script::set_time_max(options.script_time_max);
-        let session = open_session(&client, options.timeout);
+        let session = client.session().with_timeout(options.timeout);
         let scope = |database| CommandScope { database, subscribers: shared.pubsub.counts.clone() };
         Rc::new(RespServer {
             blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
@@ -303,10 +303,4 @@ impl Drop for BufferReservation {
     fn drop(&mut self) {
         self.resize(0);
     }
-}
-
-/// A session for commands. Like a blocking command, a pop that may have been applied is retried
-/// beyond `timeout` (rule 49).
-fn open_session(client: &Client, timeout: Duration) -> Session {
-    client.session().with_timeout(timeout).with_removal_timeout(crate::connection::ATTEMPT_TIMEOUT)
 }

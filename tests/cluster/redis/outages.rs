@@ -160,28 +160,3 @@ fn a_stream_read_ends_with_its_client_and_is_dated_at_its_delivery() {
     let ended_ms = 1_000 * number(&String::from_utf8_lossy(seconds));
     assert!(number(delivered_ms.expect("an entry is pending")) >= ended_ms, "{info}");
 }
-
-/// The timeout of a plain write, which is sent last, proves that those of the removals have passed.
-#[test]
-fn a_removal_that_was_sent_returns_its_data_after_the_timeout() {
-    let outage = Outage::prepare();
-    let sidecar = outage.sidecar("2s");
-    let [list, taken, replaced, counter] =
-        ["list", "taken", "replaced", "counter"].map(stalled_key);
-    let mut plain = sidecar.connect();
-    plain.until_ok(&format!("MSET {taken} job {replaced} job"));
-    assert_eq!(plain.ask(&["LPUSH", &list, "job"]), Integer(1));
-    outage.start();
-    let commands: [&[&str]; 3] =
-        [&["RPOP", &list], &["GETDEL", &taken], &["GETSET", &replaced, "x"]];
-    let consumers = commands.map(|command| {
-        let mut consumer = sidecar.connect();
-        consumer.send(command);
-        consumer
-    });
-    for _ in 0..2 {
-        assert!(matches!(plain.ask(&["INCR", &counter]), OwnedFrame::Error(_)));
-    }
-    outage.end();
-    assert_eq!(consumers.map(|mut it| it.receive()), ["job"; 3].map(text));
-}
