@@ -142,7 +142,13 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         if is_low_on_space || before >= SpaceLevel::High {
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
         }
-        reclaim_if_due(&driver, &mut trigger, context.gauge.thresholds, &space);
+        reclaim_if_due(
+            &driver,
+            &mut trigger,
+            context.gauge.thresholds,
+            &space,
+            context.metrics.len(),
+        );
         // Whole percents are shown, so smaller changes are not reported.
         let shown = |it: &SpaceUsage| (it.level, it.of, it.capacity, it.per_mille() / 10);
         if known.as_ref().map(shown) == Some(shown(&space)) {
@@ -164,12 +170,15 @@ fn reclaim_if_due(
     trigger: &mut ReclaimTrigger,
     thresholds: SpaceThresholds,
     space: &SpaceUsage,
+    workers: usize,
 ) {
     driver.with(|machine, runtime| {
         let Some(store) = runtime.engine.durable().and_then(|it| StoreFootprint::of(it)) else {
             return;
         };
-        let peak = thresholds.level(space.used + store.live_bytes, space.capacity, space.level);
+        // After a mass delete, all workers compact at the same time.
+        let copies = store.live_bytes * workers as u64;
+        let peak = thresholds.level(space.used + copies, space.capacity, space.level);
         if trigger.observe(clock::now(), store)
             && peak < SpaceLevel::High
             && runtime.engine.reclaim(machine)
