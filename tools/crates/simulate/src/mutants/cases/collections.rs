@@ -1,5 +1,5 @@
-//! Cases of the deletion of pages (rule 54) and of channels (rule 56). The simulator's invariants
-//! check the owner of every page at every commit.
+//! Cases of pages (rules 53 and 54) and of channels (rule 56). The simulator's invariants check the
+//! owner of every page at every commit.
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::message::{Action, Command, Only, Reply, Step, Update};
@@ -36,6 +36,28 @@ fn pages(world: &World) -> usize {
 fn until_all_pages_are_deleted(world: &mut World) -> Result<(), String> {
     until(world, "the deletion of garbage", |world| quiescent::obstacle(world).is_none())?;
     ensure(pages(world) == 0, "pages have leaked")
+}
+
+/// Two batches create lists in alternating slices, so both start at the same revision.
+pub fn interleaved_creations() -> Result<(), String> {
+    let mut settings = quiet();
+    settings.limits.slice_work_max = 4;
+    let mut world = start(settings)?;
+    let client = world.add_client(None, None);
+    world.submit(client, Command::Put { key: "other".into(), value: "x".into() }, TIMEOUT);
+    world.run(Span::from_millis(100));
+    let primary = current_configuration(&world)?.primary.server;
+    world.freeze(Node::Server(primary), Span::from_millis(10));
+    let keys = [KEY, Key::from_static(b"second list")];
+    for key in &keys {
+        let push = list_step(key, ListOperation::push(ListEnd::Right, unique_elements(0, 20)));
+        let steps = std::iter::once(push).chain(std::iter::repeat_n(Step::stat(key.clone()), 50));
+        world.submit(client, standalone(steps.collect()), TIMEOUT);
+    }
+    until(&mut world, "both pushes", |world| {
+        let state = world.truth.state(SET);
+        world.violation.is_none() && keys.iter().all(|key| state.keys.contains_key(key))
+    })
 }
 
 /// The primary is killed after it has deleted some pages of a long list.

@@ -423,6 +423,12 @@ pub const ALL: &[Case] = &[
         run: collections::failover_during_deletion,
     },
     Case {
+        name: "interleaved-creations",
+        against: Mutant::CollectionIdUnreserved,
+        check: "pages-owned",
+        run: collections::interleaved_creations,
+    },
+    Case {
         name: "garbage-in-the-window",
         against: Mutant::GarbageUncommitted,
         check: "pages-owned",
