@@ -1,4 +1,4 @@
-//! A machine with a server and the metaserver is lost for good (rule 17).
+//! A machine with a server and the metaserver is lost permanently (rule 17).
 //!
 //! The operator runs `rebuild --without`, and reopens the lost key sets. The other servers must
 //! then take over all replicas. This happens after a run has healed, because every other fault ends
