@@ -262,6 +262,14 @@ mutants! {
         "a read-only transaction does not validate its reads";
     CutNotAdjusted "cut-not-adjusted"
         "a cut is used without making it consistent";
+    HoldNotValidated "hold-not-validated"
+        "a backup trusts its holds, and does not compare the second reads of the commit points";
+    ReadingDatedByReply "reading-dated-by-reply"
+        "an archive assumes that a commit point was still current when its reply arrived";
+    ResentEntryRedated "resent-entry-redated"
+        "a follower dates an entry by the latest time at which it was sent again";
+    RecoveredEntryDated "recovered-entry-dated"
+        "a restarted follower dates its recovered entries by the start of its watch history";
     CutLacksRecord "cut-lacks-record"
         "a cut may contain the deletion of a record without all of its resolutions";
     ExpiryPassesLock "expiry-passes-lock"

@@ -1,4 +1,4 @@
-//! Backs up a cluster of format 2 at a consistent cut, without pausing writes (rule 42).
+//! Backs up a cluster of format 2 at the cut of one instant (rule 42).
 //!
 //! ```text
 //!   subscribe to all logs -> scan a few key sets at a time -> find the cut -> apply the intents
@@ -9,8 +9,8 @@
 //! received after the page was requested. The page reflects all earlier changes, so the file ends
 //! in the state at its last change.
 //!
-//! Until the scans end, all changes are before the cut, and go straight to the files. Memory holds
-//! the resident rows, one page of each log, and the changes that arrive while the cut is sought.
+//! Until the cut is read, all changes are before it, and go straight to the files. Memory holds the
+//! resident rows, one page of each log, and the changes that arrive after that.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,14 +19,17 @@ use std::time::Duration;
 
 use tandem_client::{CommandPipeline, Error, ErrorKind, block_on};
 use tandem_os::clock;
-use tandem_protocol::cut::{Cut, DependencyGraph, ResidentState};
+use tandem_protocol::cut::{
+    CommitPointReader, Cut, DependencyGraph, HoldPolicy, ResidentState, RoundOutcome,
+};
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position};
-use tandem_server::Exit;
+use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
+use tandem_server::{Exit, print_stderr};
 
 use super::file::BackupFileWriter;
+use super::holds::HoldDriver;
 use super::manifest::{ManifestKeySet, path_of};
 use super::positions::{commit_points, unexpected_reply};
 use super::row::{SavedRow, is_saved};
@@ -34,6 +37,7 @@ use super::system::SystemRows;
 use super::take::{BackupJob, read_failure};
 use super::{THREADS_MAX, in_parallel, threads_under_load};
 use crate::failure::CommandError;
+use crate::signals;
 
 /// The size of a page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
@@ -45,6 +49,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The limit on the reads of commit points that move the cut. Correct clients need one at most.
 const ROUNDS_MAX: u32 = 100;
+
+/// The limit on the rounds of holds, and the limit if a server cannot hold its commits.
+const HOLD_ROUNDS_MAX: u32 = 12;
+const UNHELD_ROUNDS_MAX: u32 = 3;
+
+/// How often the logs are read between two such rounds.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why an attempt has failed.
 enum CaptureError {
@@ -123,13 +134,13 @@ impl KeySetCapture {
         self.log.op < self.committed
     }
 
-    fn on_committed(&mut self, position: Position) -> Result<(), CaptureError> {
-        if position.loss_epoch != self.log.loss_epoch {
+    fn on_committed(&mut self, revision: Revision) -> Result<(), CaptureError> {
+        if revision.loss_epoch != self.log.loss_epoch {
             let set = self.set;
             let message = format!("cannot back up key set {set}: it was revived or restored");
             return Err(CaptureError::transient(message));
         }
-        self.committed = self.committed.max(position.op);
+        self.committed = self.committed.max(revision.op);
         Ok(())
     }
 
@@ -163,7 +174,7 @@ struct Capture<'a> {
     scanned_bytes: usize,
     /// The latest reading of the TTL clock, and when it was received.
     ttl_clock: (Expiry, Time),
-    /// The dependencies of the changes that were received after the scans; none until then.
+    /// The dependencies of the changes that were received after the cut; none until then.
     graph: Option<DependencyGraph>,
 }
 
@@ -192,7 +203,14 @@ impl<'a> Capture<'a> {
 
     fn run(mut self) -> Result<Vec<ManifestKeySet>, CaptureError> {
         self.scan()?;
-        let cut = self.find_cut()?;
+        let cut = match self.read_instant()? {
+            Some(instant) => {
+                self.graph = Some(DependencyGraph::default());
+                self.read_logs_to(&instant)?;
+                instant
+            }
+            None => self.find_cut()?,
+        };
         Ok(self.finish(&cut)?)
     }
 
@@ -214,7 +232,38 @@ impl<'a> Capture<'a> {
         }
     }
 
-    /// Finds a consistent cut that contains everything that the files have.
+    /// Reads the commit points of one instant, which contain everything that the files have.
+    /// Returns none if a server is too old for that.
+    fn read_instant(&mut self) -> Result<Option<Cut>, CaptureError> {
+        let BackupJob { session, key_sets, context, .. } = self.job;
+        let runtime = signals::runtime().map_err(CommandError::from)?;
+        let reader = CommitPointReader::new(*key_sets, HoldPolicy::BACKUP);
+        let mut holds = HoldDriver::new(session, reader, context.timeout);
+        for round in 1..=HOLD_ROUNDS_MAX {
+            while !holds.reader.try_start(clock::now()) {
+                std::thread::sleep(CATCH_UP_INTERVAL);
+                self.catch_up()?;
+            }
+            match runtime.block_on(finish_round(&mut holds))? {
+                Some(RoundOutcome { instant: Some(cut), .. }) => return Ok(Some(cut)),
+                Some(RoundOutcome { lacks_holds: true, .. }) if round >= UNHELD_ROUNDS_MAX => {
+                    print_stderr(
+                        "tandem: a server is too old to hold its commits, so this backup may have \
+                         a write without one that preceded it in another key set; upgrade the \
+                         servers",
+                    );
+                    return Ok(None);
+                }
+                _ => {}
+            }
+        }
+        let message = "cannot read all key sets at one instant: the servers do not answer within \
+                       a second; retry from a machine closer to the servers";
+        Err(CommandError { exit: Exit::Unavailable, message: message.to_owned() }.into())
+    }
+
+    /// For older servers: finds a cut that splits no transaction, and that contains everything that
+    /// the files have.
     fn find_cut(&mut self) -> Result<Cut, CaptureError> {
         // The entries so far committed before the first cut is read, so it has their dependencies.
         self.graph = Some(DependencyGraph::default());
@@ -234,16 +283,20 @@ impl<'a> Capture<'a> {
 
     /// Reads the commit points, and the logs up to them.
     fn catch_up(&mut self) -> Result<Cut, CaptureError> {
-        for (set, position) in (0..).zip(read_commit_points(self.job)?) {
-            self.sets[usize::from(set)].on_committed(position)?;
-            self.proceed(KeySet(set))?;
+        let cut = read_commit_points(self.job)?.iter().map(|it| it.revision()).collect();
+        self.read_logs_to(&cut)?;
+        Ok(cut)
+    }
+
+    fn read_logs_to(&mut self, cut: &Cut) -> Result<(), CaptureError> {
+        for SetRevision { set, revision } in cut.iter() {
+            self.sets[usize::from(set.0)].on_committed(revision)?;
+            self.proceed(set)?;
         }
-        let committed = |it: &KeySetCapture| Position { op: it.committed, ..it.log }.revision();
-        let cut = self.sets.iter().map(committed).collect();
-        while self.sets.iter().any(KeySetCapture::is_behind) {
+        while self.sets.iter().any(|it| it.log.revision() < cut[it.set]) {
             self.receive()?;
         }
-        Ok(cut)
+        Ok(())
     }
 
     /// Writes the changes of a key set that need not be held, and sends its next requests.
@@ -298,7 +351,7 @@ impl<'a> Capture<'a> {
             Err(error) if error.kind() == ErrorKind::TimedOut && !expects_changes => return Ok(()),
             Err(error) => return Err(CaptureError::of_read(set, error)),
         };
-        capture.on_committed(position)?;
+        capture.on_committed(position.revision())?;
         capture.log = position;
         if let Some(graph) = &mut self.graph {
             for ChangeEvent { key, value, revision, .. } in &events {
@@ -315,7 +368,7 @@ impl<'a> Capture<'a> {
         };
         self.ttl_clock = (ttl_clock, clock::now());
         let capture = &mut self.sets[usize::from(set.0)];
-        capture.on_committed(position)?;
+        capture.on_committed(position.revision())?;
         capture.scan = match (more, rows.last()) {
             (true, Some(last)) => ScanState::Paused { after: Some(last.key.clone()) },
             // Ending the scan here would silently omit keys.
@@ -351,6 +404,20 @@ impl<'a> Capture<'a> {
         stored.map_err(|error| CommandError::unwritable(job.directory, &error))?;
         end_files(sets, cut)
     }
+}
+
+/// Waits for the outcome of a round. After a failed round it also waits for the late replies, so
+/// that every key set takes part in the next one.
+async fn finish_round(holds: &mut HoldDriver) -> Result<Option<RoundOutcome>, CaptureError> {
+    let mut outcome = None;
+    while !holds.is_idle() {
+        let progress = holds.step().await;
+        if let Some((set, error)) = progress.failures.into_iter().next() {
+            return Err(CaptureError::of_read(set, error));
+        }
+        outcome = outcome.or(progress.outcome);
+    }
+    Ok(outcome)
 }
 
 fn read_commit_points(job: &BackupJob<'_>) -> Result<Vec<Position>, CaptureError> {

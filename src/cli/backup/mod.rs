@@ -14,6 +14,7 @@ mod capture;
 pub mod collections;
 pub mod file;
 mod format1;
+pub mod holds;
 pub mod manifest;
 pub mod positions;
 pub mod recovery_point;

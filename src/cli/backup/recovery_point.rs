@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{KeySet, Revision};
 use tandem_server::print_stderr;
 
@@ -11,6 +12,7 @@ use super::archive::segment::ArchiveSegment;
 use super::archive::survey::{self, SegmentScan};
 use super::file::BackupFileReader;
 use super::manifest::{BackupManifest, ManifestKeySet};
+pub use super::replay::RestoreTime;
 use super::replay::{BlockStream, ReplayPlan};
 use super::row::LiveLeases;
 use super::system::SystemRows;
@@ -33,16 +35,16 @@ pub struct RecoveryPoint {
 }
 
 impl RecoveryPoint {
-    /// Opens a backup, or an archive at the time `at`, by default the latest. Prints warnings.
-    pub fn new(directory: &Path, at: Option<u64>) -> Result<RecoveryPoint, CommandError> {
-        RecoveryPoint::with_warnings(directory, at, &mut |warning| {
+    /// Opens a backup, or an archive at a point in time. Prints warnings.
+    pub fn new(directory: &Path, time: RestoreTime) -> Result<RecoveryPoint, CommandError> {
+        RecoveryPoint::with_warnings(directory, time, &mut |warning| {
             print_stderr(format_args!("tandem: {warning}"))
         })
     }
 
     pub fn with_warnings(
         directory: &Path,
-        at: Option<u64>,
+        RestoreTime { at, by_timestamp }: RestoreTime,
         warn: &mut dyn FnMut(String),
     ) -> Result<RecoveryPoint, CommandError> {
         let Some(segments) = directory::segments(directory)? else {
@@ -83,6 +85,9 @@ impl RecoveryPoint {
         }
         let (pin, backup) = (survey.segment.pin(), survey.segment.backup());
         let mut replay = ReplayPlan::new(survey.segment.log(), range, at);
+        if !by_timestamp && manifest.format() == FormatVersion::V2 {
+            replay.select_ordered_cut(manifest.cut(), checkpoint.offsets.end, warn)?;
+        }
         let system = SystemRows::load(&backup, &manifest)?;
         let leases = replay.read_log(&manifest, system, checkpoint.offsets.end).map_err(damaged)?;
         let mut point = RecoveryPoint::of(backup, manifest, leases);

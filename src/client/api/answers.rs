@@ -115,7 +115,7 @@ impl ErrorContext {
             Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
             Command::ScanRows { .. } => ("scan", &EVERY_KEY),
             Command::Count { .. } => ("count keys under prefix", &EVERY_KEY),
-            Command::WatchRows { .. } => ("watch", &EVERY_KEY),
+            Command::WatchRows { .. } | Command::HoldCommits { .. } => ("watch", &EVERY_KEY),
             Command::Lease(it) => match it.action {
                 LeaseAction::Acquire { .. } => ("acquire", &it.key),
                 LeaseAction::Renew => ("renew", &it.key),

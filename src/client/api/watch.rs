@@ -3,10 +3,12 @@
 //! `protocol::watch::Watcher` takes all decisions. This module submits its queries, scans the
 //! existing keys for it, and converts its times to the wall clock.
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tandem_os::clock;
+use tandem_protocol::cut::TimeBounds;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::row::{LeaseId, ScannedKey, ValueKind};
 use tandem_protocol::time::Time;
@@ -94,6 +96,8 @@ pub struct RowEvent {
     pub revision: Revision,
     /// The commit time on the local wall clock.
     pub at: SystemTime,
+    /// The bounds of the commit time on the local monotonic clock.
+    pub bounds: TimeBounds,
     /// The TTL as of `at`.
     pub ttl: Option<Duration>,
     pub lease: Option<LeaseId>,
@@ -101,13 +105,19 @@ pub struct RowEvent {
 }
 
 impl RowEvent {
-    fn new(set: KeySet, change: ChangeEvent, served_at: Time) -> RowEvent {
+    fn new(
+        set: KeySet,
+        change: ChangeEvent,
+        served_at: Time,
+        served_within: Range<Time>,
+    ) -> RowEvent {
         let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } = change;
         let age = Duration::from_millis(age_ms.into());
         let since_served = Duration::from(clock::now().since(served_at));
         let at = SystemTime::from(clock::wall_clock()) - since_served - age;
         let ttl = ttl_ms.map(|left| Duration::from_millis(left) + age);
-        RowEvent { set, key, value, revision, at, ttl, lease, kind }
+        let bounds = TimeBounds::of_change(served_within, age_ms);
+        RowEvent { set, key, value, revision, at, bounds, ttl, lease, kind }
     }
 }
 
@@ -231,8 +241,8 @@ impl Watch {
     pub async fn next_row(&mut self) -> Result<Option<RowEvent>> {
         loop {
             match self.watcher.next_event() {
-                Some(WatcherEvent::Changed { set, change, served_at }) => {
-                    return Ok(Some(RowEvent::new(set, change, served_at)));
+                Some(WatcherEvent::Changed { set, change, served_at, served_within }) => {
+                    return Ok(Some(RowEvent::new(set, change, served_at, served_within)));
                 }
                 Some(WatcherEvent::Restarted(_) | WatcherEvent::Present(_)) => return Ok(None),
                 None => self.step().await?,
@@ -277,10 +287,10 @@ impl Watch {
 
     fn convert(&mut self, event: WatcherEvent) -> WatchEvent {
         match event {
-            WatcherEvent::Changed { set, change, served_at } => {
+            WatcherEvent::Changed { set, change, served_at, served_within } => {
                 let kind = change.kind;
                 let RowEvent { key, value, revision, at, ttl, .. } =
-                    RowEvent::new(set, change, served_at);
+                    RowEvent::new(set, change, served_at, served_within);
                 if kind.is_collection() && value.is_some() {
                     WatchEvent::CollectionChanged { key, kind, revision, at, ttl }
                 } else {

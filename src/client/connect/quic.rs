@@ -17,8 +17,8 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::IdentityRole;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_FORMAT_2,
-    FEATURE_OUTCOMES, Hello, HelloAck, Refusal, Reply, Request,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
+    FEATURE_FORMAT_2, FEATURE_OUTCOMES, Hello, HelloAck, Refusal, Reply, Request,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
@@ -247,6 +247,8 @@ impl Transport for QuicTransport {
         }
         let features = connection.ack().features;
         if features & FEATURE_FORMAT_2 == 0 && request.command.needs_format_2()
+            || features & FEATURE_COMMIT_HOLDS == 0
+                && matches!(request.command, Command::HoldCommits { .. })
             || features & FEATURE_OUTCOMES == 0
                 && matches!(request.command, Command::ReleaseOutcomes(_))
         {

@@ -10,13 +10,22 @@
 //! A cut is consistent if no arrow leaves it. Then every transaction has either its record or
 //! all of its resolutions in the cut, or has changed no key. `DependencyGraph` moves a cut until it
 //! is consistent, and `ResidentState` finds the intents that are still to be applied.
+//!
+//! A restore must also respect the real-time order of separate writes. `CommitPointReader` reads
+//! the commit points of one instant, and `OrderedCutFinder` proves such cuts for an archive.
 
 mod graph;
+#[cfg(test)]
+mod order_tests;
+mod ordered;
+mod reader;
 mod resident;
 #[cfg(test)]
 mod tests;
 
 pub use graph::DependencyGraph;
+pub use ordered::{OrderedCut, OrderedCutFinder, SignedTime, TimeBounds};
+pub use reader::{CommitPointReader, CommitPointReading, HoldPolicy, RoundOutcome};
 pub use resident::ResidentState;
 
 use std::ops::{Index, IndexMut};

@@ -81,6 +81,9 @@ pub enum Command {
     ScanRows { set: KeySet, after: Option<Key>, items_max: u32, bytes_max: u32 },
     /// For backups: like a `Watch` of all keys, but includes resident system rows.
     WatchRows { set: KeySet, after: Option<Position>, bytes_max: u32 },
+    /// For backups: returns the commit point, and commits nothing more for at most `hold_ms`. Zero
+    /// ends this connection's hold (rule 42). Needs `FEATURE_COMMIT_HOLDS`.
+    HoldCommits { set: KeySet, hold_ms: u32 },
     /// From a server: asks the record key set for the outcome of a transaction (rule 39).
     QueryTransaction { id: Box<TransactionId>, may_abort: bool },
     /// From a server: deletes one page of the keys that a revoked lease has in `set`, after the
@@ -205,7 +208,9 @@ impl Command {
                 CommandLabel::Scan
             }
             Command::Changes { .. } => CommandLabel::Changes,
-            Command::Watch { .. } | Command::WatchRows { .. } => CommandLabel::Watch,
+            Command::Watch { .. } | Command::WatchRows { .. } | Command::HoldCommits { .. } => {
+                CommandLabel::Watch
+            }
             Command::Batch(it) => match it.role {
                 BatchRole::Standalone => CommandLabel::Batch,
                 BatchRole::Prepare { .. } => CommandLabel::Prepare,
@@ -249,7 +254,8 @@ impl Command {
             }
             Command::Changes { set, .. }
             | Command::ScanRows { set, .. }
-            | Command::WatchRows { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
+            | Command::WatchRows { set, .. }
+            | Command::HoldCommits { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
             Command::Count { set, database } => {
                 KeyFootprint::Range { set: *set, prefix: database.unwrap_or_default().prefix() }
             }
@@ -310,6 +316,7 @@ impl Command {
             Command::Watch { .. } | Command::WatchRows { .. } => {
                 matches!(reply, Reply::Events { .. } | Rejected { .. })
             }
+            Command::HoldCommits { .. } => matches!(reply, Reply::Events { .. }),
             Command::ScanRows { .. } => matches!(reply, Reply::Rows { .. }),
             Command::Count { .. } => matches!(reply, Reply::Count { .. }),
             Command::Lease(_) | Command::FindLease { .. } => {
@@ -353,6 +360,7 @@ impl Command {
                 | Command::Count { .. }
                 | Command::ScanRows { .. }
                 | Command::WatchRows { .. }
+                | Command::HoldCommits { .. }
                 | Command::QueryTransaction { .. }
                 | Command::DeleteLeaseKeys { .. }
         )

@@ -144,6 +144,9 @@ pub const FEATURE_RESYNC_FLOW: u64 = 1 << 34;
 /// `PeerMessage::OutcomesCopied` and `PeerMessage::ReleaseOutcomes`.
 pub const FEATURE_OUTCOMES: u64 = 1 << 35;
 
+/// A server that accepts `Command::HoldCommits`.
+pub const FEATURE_COMMIT_HOLDS: u64 = 1 << 37;
+
 /// A metaserver that accepts `ToMeta::CopyCancelled`; a server that accepts `ToServer::DropCopy`
 /// and `RegistrationRefusal::WorkerCount`.
 pub const FEATURE_ABANDONED_COPIES: u64 = 1 << 39;
@@ -185,6 +188,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_OUTCOMES
     | FEATURE_ABANDONED_COPIES
     | FEATURE_FORMAT_2
+    | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded

@@ -21,6 +21,7 @@ mod position_text;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
@@ -55,7 +56,8 @@ pub enum WatchStart {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum WatcherEvent {
     /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
-    Changed { set: KeySet, change: ChangeEvent, served_at: Time },
+    /// That time is an estimate, and `served_within` has its bounds.
+    Changed { set: KeySet, change: ChangeEvent, served_at: Time, served_within: Range<Time> },
     /// Changes were missed. The existing keys follow.
     Restarted(RestartReason),
     /// An existing key. A key that changes during the listing is delivered as a change instead.
@@ -114,6 +116,7 @@ struct ReceivedWatchPage {
     end: Position,
     /// When the primary read the page: an upper bound, until probes correct it.
     served_at: Time,
+    served_within: Range<Time>,
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +129,7 @@ struct InFlightWatchQuery {
 /// An event that was not delivered yet, or a step of the position between events.
 #[derive(Clone, Debug)]
 enum PendingWatchStep {
-    Change { set: KeySet, change: ChangeEvent, served_at: Time },
+    Change { set: KeySet, change: ChangeEvent, served_at: Time, served_within: Range<Time> },
     Advance(KeySet, Position),
     Present(ScannedKey),
     EndOfListing,
@@ -337,7 +340,9 @@ impl Watcher {
     ) -> Result<(), MalformedWatchReply> {
         let page = match answer {
             Reply::Events { position, events } => {
-                Some(Some(ReceivedWatchPage { changes: events, end: position, served_at: now }))
+                let served_within = self.in_flight.get(&id).map_or(now, |it| it.sent_at)..now;
+                let (changes, end) = (events, position);
+                Some(Some(ReceivedWatchPage { changes, end, served_at: now, served_within }))
             }
             Reply::Rejected { .. } => Some(None),
             _ => None,
@@ -394,7 +399,7 @@ impl Watcher {
     fn on_page(
         &mut self,
         set: KeySet,
-        ReceivedWatchPage { mut changes, end, served_at }: ReceivedWatchPage,
+        ReceivedWatchPage { mut changes, end, served_at, served_within }: ReceivedWatchPage,
     ) {
         // Older servers include no-op entries.
         changes.retain(|it| {
@@ -406,7 +411,13 @@ impl Watcher {
         let mut changes = changes.into_iter().peekable();
         while let Some(change) = changes.next() {
             let op = change.revision.op;
-            self.steps.push_back(PendingWatchStep::Change { set, change, served_at });
+            let served_within = served_within.clone();
+            self.steps.push_back(PendingWatchStep::Change {
+                set,
+                change,
+                served_at,
+                served_within,
+            });
             if changes.peek().is_some_and(|next| next.revision.op != op) {
                 self.steps.push_back(PendingWatchStep::Advance(set, Position { op, ..end }));
             }
@@ -419,12 +430,12 @@ impl Watcher {
     pub fn next_event(&mut self) -> Option<WatcherEvent> {
         self.take_silent_steps();
         let event = match self.steps.pop_front()? {
-            PendingWatchStep::Change { set, change, served_at } => {
+            PendingWatchStep::Change { set, change, served_at, served_within } => {
                 if matches!(self.steps.front(), Some(PendingWatchStep::Change { .. })) {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
-                WatcherEvent::Changed { set, change, served_at }
+                WatcherEvent::Changed { set, change, served_at, served_within }
             }
             PendingWatchStep::Present(record) => {
                 self.position.listing = Some(WatchScanCursor { after: Some(record.key.clone()) });
@@ -477,6 +488,12 @@ impl ReceivedWatchPage {
         let between = Span::from_millis(other.age_ms.saturating_sub(own.age_ms).into());
         self.served_at = self.served_at.min(later.served_at - between);
         let bound = sent_at - between;
+        // Ages are whole milliseconds, and those of another primary may differ.
+        if later.end.epoch == self.end.epoch {
+            let (within, rounding) = (&mut self.served_within, Span::from_millis(1));
+            within.start = within.start.max(bound - rounding);
+            within.end = within.end.min(later.served_at - between + rounding);
+        }
         let lower = earliest.map_or(bound, |it| it.max(bound));
         if self.served_at <= lower + ROUND_TRIP_MAX {
             return None;

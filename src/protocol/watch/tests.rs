@@ -234,9 +234,12 @@ fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
         let answer = cluster.answer(&operation).expect("there is a change");
         watcher.on_reply(at(received), id, answer).expect("the answer fits");
     }
-    let Some(WatcherEvent::Changed { change, served_at, .. }) = watcher.next_event() else {
+    let Some(WatcherEvent::Changed { change, served_at, served_within, .. }) = watcher.next_event()
+    else {
         panic!("a change")
     };
+    let served = at(1_000 + u64::from(change.age_ms));
+    assert!((served_within.start..=served_within.end).contains(&served), "{served_within:?}");
     served_at.since(Time(0)).as_millis() - u64::from(change.age_ms)
 }
 

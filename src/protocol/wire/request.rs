@@ -142,6 +142,10 @@ enum CommandHeader<'a> {
         database: Option<Database>,
     },
     ReleaseOutcomes(Cow<'a, OutcomeRelease>),
+    HoldCommits {
+        set: KeySet,
+        hold_ms: u32,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -247,6 +251,7 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
             let after = after.as_deref().map(BorrowedBytes);
             (Header::ScanRows { set, after, items_max, bytes_max }, None)
         }
+        Command::HoldCommits { set, hold_ms } => (Header::HoldCommits { set, hold_ms }, None),
         Command::WatchRows { set, after, bytes_max } => {
             (Header::WatchRows { set, after, bytes_max }, None)
         }
@@ -319,6 +324,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::ScanRows { set, after, items_max, bytes_max } => {
             Command::ScanRows { set, after: after.map(share), items_max, bytes_max }
         }
+        Header::HoldCommits { set, hold_ms } => Command::HoldCommits { set, hold_ms },
         Header::WatchRows { set, after, bytes_max } => Command::WatchRows { set, after, bytes_max },
         Header::QueryTransaction { id, may_abort } => {
             Command::QueryTransaction { id: Box::new(id), may_abort }

@@ -49,6 +49,33 @@ pub fn run(cluster: &TestCluster, arguments: &[&str]) -> Result<Vec<Value>, Stri
     if output.status.success() { Ok(lines) } else { Err(errors) }
 }
 
+/// Restores the time `at`, or the earlier time that the command suggests if the archive does not
+/// know the order of the writes at `at`. Returns the command's result.
+pub fn restore_ordered(target: &TestCluster, archive: &Path, at: &str, options: &[&str]) -> Value {
+    let restore = |at: &str| {
+        run(target, &[&["admin", "restore", text(archive), "--at", at], options].concat())
+    };
+    let restored = restore(at).or_else(|errors| {
+        let suggestion = errors.split_once("; use --at ").map(|it| it.1.split([' ', ',']));
+        restore(suggestion.and_then(|mut words| words.next()).ok_or(&errors)?)
+    });
+    restored.expect("the archive covers the time").remove(0)
+}
+
+/// Evenly spaced times of a segment, including its first and last.
+pub fn times(range: &Value, count: u32) -> impl Iterator<Item = String> {
+    let [from, to] = ["from", "to"].map(|field| {
+        humantime::parse_rfc3339(range[field].as_str().expect("a time")).expect("a time")
+    });
+    let step = to.duration_since(from).expect("the range is ordered") / (count - 1);
+    (0..count).map(move |index| humantime::format_rfc3339_millis(from + step * index).to_string())
+}
+
+fn unix_ms(time: &Value) -> u64 {
+    let at = humantime::parse_rfc3339(time.as_str().expect("a time")).expect("a time");
+    at.duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
+}
+
 /// Two keys of one key set.
 fn pair(writer: u16) -> [String; 2] {
     let mut keys = (0..).map(|number| format!("writer {writer}, {number}"));
@@ -80,9 +107,13 @@ fn number(session: &Session, key: &str) -> u64 {
 /// Restores the time `at`, and compares the result with the writers' records.
 fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]) {
     run(other, &["delete", "--prefix", ""]).expect("the cluster serves");
-    let directory = archive.to_str().expect("test directories have plain names");
     let moment = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at));
-    run(other, &["admin", "restore", directory, "--at", &moment.to_string()]).expect("it is known");
+    // Only a restore by timestamp is always of the requested time.
+    let is_by_timestamp = at.is_multiple_of(2);
+    let options: &[&str] = if is_by_timestamp { &["--by-timestamp"] } else { &[] };
+    let restored = unix_ms(&restore_ordered(other, archive, &moment.to_string(), options)["at"]);
+    assert!(restored == at || restored < at && !is_by_timestamp, "{restored} instead of {at}");
+    let at = restored;
     let session = client(other).session();
     for (writer, times) in written.iter().enumerate() {
         let [first, second] = pair(writer as u16).map(|key| number(&session, &key));
@@ -145,11 +176,7 @@ fn any_point_in_time_can_be_restored() {
     end(second);
 
     let spans = until_backups(&cluster, directory, 3);
-    let time = |value: &Value| {
-        let at = humantime::parse_rfc3339(value.as_str().expect("a time")).expect("a time");
-        at.duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
-    };
-    let (from, to) = (time(&spans[0]["from"]), time(&spans[spans.len() - 1]["to"]));
+    let (from, to) = (unix_ms(&spans[0]["from"]), unix_ms(&spans[spans.len() - 1]["to"]));
     let other = TestCluster::start(&ClusterSpec {
         servers: 1,
         replicas: 1,

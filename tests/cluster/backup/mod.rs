@@ -5,6 +5,7 @@ mod collections;
 mod export;
 mod full_backups;
 mod leases;
+mod order;
 mod restore;
 mod revisions;
 mod transactions;

@@ -20,7 +20,7 @@ use tandem_protocol::message::{
 use tandem_protocol::placement;
 use tandem_protocol::types::{Key, KeySet, Op, Revision};
 
-use super::archive::{archiving_until, run, small_cluster, stop};
+use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
 use super::full_backups::{done, text};
 use crate::cluster::harness::{
     RECOVERY_TIMEOUT, TestCluster, client, finalize_format, until_healthy, wait,
@@ -52,7 +52,7 @@ struct Bank {
 }
 
 /// Ends the transfers, also if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(super) struct StopOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -150,9 +150,13 @@ fn transfer_and_die(session: &Session, round: u64) -> bool {
 }
 
 /// Restores over the earlier accounts of `target`, checks the total, and returns the balances.
-fn audit(target: &TestCluster, source: &Path, options: &[&str]) -> Vec<i64> {
-    let restore = ["admin", "restore", text(source), "--over-ttl", "--rate", "0"];
-    assert_eq!(done(target, &[&restore, options].concat())["writes"], ACCOUNTS);
+fn audit(target: &TestCluster, source: &Path, at: Option<&str>) -> Vec<i64> {
+    let options = ["--over-ttl", "--rate", "0"];
+    let restored = match at {
+        Some(at) => restore_ordered(target, source, at, &options),
+        None => done(target, &[&["admin", "restore", text(source)], &options[..]].concat()),
+    };
+    assert_eq!(restored["writes"], ACCOUNTS);
     let session = client(target).session().with_timeout(RECOVERY_TIMEOUT);
     let balance = |number| {
         let found = block_on(session.look(account(number))).expect("the cluster serves");
@@ -162,18 +166,13 @@ fn audit(target: &TestCluster, source: &Path, options: &[&str]) -> Vec<i64> {
     };
     let balances: Vec<i64> = (0..ACCOUNTS).map(balance).collect();
     let total: i64 = balances.iter().sum();
-    assert_eq!(total, ACCOUNTS as i64 * BALANCE, "{source:?} {options:?}: {balances:?}");
+    assert_eq!(total, ACCOUNTS as i64 * BALANCE, "{source:?} {at:?}: {balances:?}");
     balances
 }
 
 /// Audits evenly spaced times of a segment, including its first and last.
 fn audit_times(target: &TestCluster, archive: &Path, range: &Value, count: u32) -> Vec<Vec<i64>> {
-    let [from, to] = ["from", "to"].map(|field| {
-        humantime::parse_rfc3339(range[field].as_str().expect("a time")).expect("a time")
-    });
-    let step = to.duration_since(from).expect("the range is ordered") / (count - 1);
-    let time = |index| humantime::format_rfc3339_millis(from + step * index).to_string();
-    (0..count).map(|index| audit(target, archive, &["--at", &time(index)])).collect()
+    times(range, count).map(|at| audit(target, archive, Some(&at))).collect()
 }
 
 #[test]
@@ -192,7 +191,7 @@ fn every_backup_and_every_point_in_time_has_the_total_of_the_bank() {
         assert_eq!(code, Some(0), "{log}");
     });
     for backup in backups.iter().chain([&archive.join("000001/backup")]) {
-        audit(&target, backup, &[]);
+        audit(&target, backup, None);
     }
     let ranges = run(&target, &["admin", "verify-backup", text(&archive)]).expect("intact");
     let mut states = audit_times(&target, &archive, &ranges[0], 16);

@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::message::SetRevision;
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
@@ -42,6 +43,22 @@ pub enum ArchiveRecord {
     Complete { at: u64, position: String },
     /// Like `Changes`, if a key has a lease or is a collection, which only format 2 allows.
     AttachedChanges { set: KeySet, changes: Vec<ArchivedRow> },
+    /// Precedes each checkpoint at format 2: the ordered cuts since the last one (rule 42).
+    Cuts {
+        cuts: Vec<ArchivedCut>,
+        /// A server was too old to hold its commits.
+        lacks_holds: bool,
+        /// All changes in earlier records were requested before this time.
+        written_at: u64,
+    },
+}
+
+/// A cut that respects the real-time order of writes, and has none that was requested after `at`.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ArchivedCut {
+    pub at: u64,
+    /// The revisions that differ from the previous cut.
+    pub advanced: Vec<SetRevision>,
 }
 
 impl ArchiveRecord {
@@ -52,7 +69,7 @@ impl ArchiveRecord {
         ArchiveRecord::Changes { set, changes: rows.into_iter().map(|it| it.change).collect() }
     }
 
-    /// The inverse of `of_rows`; none for a checkpoint.
+    /// The inverse of `of_rows`; none for a record without changes.
     pub fn into_rows(self) -> Option<(KeySet, Vec<ArchivedRow>)> {
         match self {
             ArchiveRecord::Changes { set, changes } => {
@@ -64,7 +81,7 @@ impl ArchiveRecord {
                 Some((set, rows.collect()))
             }
             ArchiveRecord::AttachedChanges { set, changes } => Some((set, changes)),
-            ArchiveRecord::Complete { .. } => None,
+            ArchiveRecord::Complete { .. } | ArchiveRecord::Cuts { .. } => None,
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct SegmentRecoveryWindow {
 pub struct ArchiveCheckpoint {
     pub position: String,
     pub offsets: Range<u64>,
+    /// When it was written; none if its archiver logged no cuts.
+    pub written_at: Option<u64>,
 }
 
 pub struct SegmentScan<'a> {
@@ -157,7 +159,7 @@ impl SegmentScan<'_> {
     }
 
     fn read_records(&mut self, reader: &mut log::ArchiveLogReader) -> Result<(), ArchiveLogError> {
-        let (mut count, mut to) = (0, 0);
+        let (mut count, mut to, mut written_at) = (0, 0, None);
         loop {
             let start = reader.offset();
             match reader.next()? {
@@ -167,9 +169,10 @@ impl SegmentScan<'_> {
                     let from = self.segment.taken_ms.filter(|&from| from <= to);
                     self.range =
                         from.map(|from| SegmentRecoveryWindow { from, to, changes: count });
-                    let offsets = start..reader.offset();
-                    self.checkpoint = Some(ArchiveCheckpoint { position, offsets });
+                    let (offsets, written_at) = (start..reader.offset(), written_at.take());
+                    self.checkpoint = Some(ArchiveCheckpoint { position, offsets, written_at });
                 }
+                Some(ArchiveRecord::Cuts { written_at: at, .. }) => written_at = Some(at),
                 Some(record) => {
                     let rows = record.into_rows().into_iter().flat_map(|(_, rows)| rows);
                     count += rows.filter(|it| !is_system(&it.change.key)).count() as u64;

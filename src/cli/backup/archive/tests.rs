@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tandem_client::RowEvent;
+use tandem_protocol::cut::TimeBounds;
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};
@@ -27,7 +28,7 @@ use super::survey::{SegmentEnd, SegmentScan};
 use super::timeline::ClockReadings;
 use super::writer::SegmentWriter;
 use crate::backup::format_time;
-use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::recovery_point::{RecoveryPoint, RestoreTime};
 use crate::backup::row::{SavedExpiration, SavedRow};
 
 /// All times of the tests are milliseconds after this one.
@@ -49,6 +50,10 @@ fn now(ms: u64) -> ClockReadings {
     ClockReadings { monotonic: Time(ms * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
 }
 
+fn time(ms: Option<u64>) -> RestoreTime {
+    RestoreTime { at: ms.map(|ms| T0 + ms), by_timestamp: false }
+}
+
 fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> RowEvent {
     let at = UNIX_EPOCH + Duration::from_millis(T0 + ms);
     let (key, value) = (key.into(), Some(value.into()));
@@ -58,6 +63,7 @@ fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> RowEvent
         value,
         revision: revision(op),
         at,
+        bounds: TimeBounds::UNKNOWN,
         ttl: None,
         lease: None,
         kind: ValueKind::String,
@@ -159,8 +165,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 
 fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<String>), String> {
     let (mut keys, mut warnings) = (Keys::new(), Vec::new());
-    let point =
-        RecoveryPoint::with_warnings(path, at.map(|ms| T0 + ms), &mut |it| warnings.push(it));
+    let point = RecoveryPoint::with_warnings(path, time(at), &mut |it| warnings.push(it));
     let point = point.map_err(|it| it.message)?;
     let mut source = point.source(&point.manifest.sets[0]).map_err(|it| it.message)?;
     loop {
@@ -426,7 +431,7 @@ fn a_deleted_log_fails_the_next_checkpoint() {
 fn a_segment_is_not_deleted_during_its_restore() {
     let archive = archive(&["a", "a"]);
     let oldest = ArchiveSegment::list(archive.path()).expect("readable").remove(0);
-    let point = RecoveryPoint::new(archive.path(), Some(T0 + 1_200)).expect("restorable");
+    let point = RecoveryPoint::new(archive.path(), time(Some(1_200))).expect("restorable");
     assert!(oldest.delete().is_err() && oldest.log().exists());
     drop(point);
     oldest.delete().expect("no restore reads it");
@@ -442,7 +447,7 @@ fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
     let mut reader = log::ArchiveLogReader::open(&writer.segment().log()).expect("readable");
     let counts = std::iter::from_fn(|| reader.next().expect("intact")).map(|it| match it {
         ArchiveRecord::Changes { changes, .. } => changes.len(),
-        ArchiveRecord::Complete { .. } | ArchiveRecord::AttachedChanges { .. } => 0,
+        _ => 0,
     });
     assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1, 1, 1, 0]);
 

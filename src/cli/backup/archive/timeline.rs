@@ -7,6 +7,7 @@
 use std::time::SystemTime;
 
 use tandem_os::clock;
+use tandem_protocol::cut::SignedTime;
 use tandem_protocol::time::{Span, Time};
 
 const NANOS_PER_MS: i128 = 1_000_000;
@@ -37,6 +38,12 @@ impl ClockReadings {
             }
             attempts += 1;
         }
+    }
+
+    /// A past Unix time in milliseconds, on the monotonic clock.
+    pub fn monotonic_at(self, ms: u64) -> SignedTime {
+        let at = (i128::from(ms) * NANOS_PER_MS).min(self.wall) - self.offset();
+        SignedTime(i64::try_from(at).unwrap_or(i64::MIN))
     }
 
     fn offset(self) -> i128 {
@@ -76,8 +83,8 @@ impl ArchiveClock {
     }
 
     /// A reading of the monotonic clock, in milliseconds on this timeline.
-    pub fn at(&self, time: Time) -> u64 {
-        u64::try_from((i128::from(time.0) + self.offset) / NANOS_PER_MS).unwrap_or(0)
+    pub fn at(&self, time: impl Into<SignedTime>) -> u64 {
+        u64::try_from((i128::from(time.into().0) + self.offset) / NANOS_PER_MS).unwrap_or(0)
     }
 
     /// A past time by the wall clock as it is `now`, in milliseconds on this timeline.

@@ -7,10 +7,11 @@ use std::io;
 use std::path::Path;
 
 use tandem_client::RowEvent;
+use tandem_protocol::cut::OrderedCut;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Value};
 
-use super::log::{self, ArchiveRecord, ArchivedChange, ArchivedRow};
+use super::log::{self, ArchiveRecord, ArchivedChange, ArchivedCut, ArchivedRow};
 use super::segment::{ArchiveSegment, SegmentState, SyncedPosition};
 use super::survey::ArchiveCheckpoint;
 use super::timeline::{ArchiveClock, ClockReadings};
@@ -26,6 +27,13 @@ struct ChangeBatch {
     set: u16,
     changes: Vec<ArchivedRow>,
     bytes: usize,
+}
+
+/// The ordered cuts between two checkpoints.
+pub struct ProvenCuts {
+    pub cuts: Vec<OrderedCut>,
+    /// A server was too old to hold its commits.
+    pub lacks_holds: bool,
 }
 
 pub struct SegmentWriter {
@@ -94,7 +102,7 @@ impl SegmentWriter {
     }
 
     pub fn append(&mut self, change: RowEvent, now: ClockReadings) -> io::Result<()> {
-        let RowEvent { set, key, value, revision, at, ttl, lease, kind } = change;
+        let RowEvent { set, key, value, revision, at, ttl, lease, kind, .. } = change;
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
             || self.batch.bytes + bytes > BATCH_BYTES_MAX;
@@ -118,6 +126,21 @@ impl SegmentWriter {
             return Ok(());
         }
         self.log.append(&ArchiveRecord::of_rows(KeySet(set), changes))
+    }
+
+    /// Appends the cuts of the checkpoint that follows.
+    pub fn append_cuts(&mut self, proven: &ProvenCuts, now: ClockReadings) -> io::Result<()> {
+        self.write_batch()?;
+        self.timeline.observe(now);
+        let archived = |cut: &OrderedCut| ArchivedCut {
+            at: self.timeline.at(cut.at).max(self.synced.complete_ms),
+            advanced: cut.advanced.clone(),
+        };
+        self.log.append(&ArchiveRecord::Cuts {
+            cuts: proven.cuts.iter().map(archived).collect(),
+            lacks_holds: proven.lacks_holds,
+            written_at: self.timeline.at(now.monotonic) + 1,
+        })
     }
 
     /// Records that the base backup is complete. The backup has no write that is later than `now`.

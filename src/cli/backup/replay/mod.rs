@@ -4,10 +4,11 @@
 //! across key sets, and `stream` then yields the content of one key set at a time.
 
 mod cut;
+mod ordered;
 mod plan;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use plan::ReplayPlan;
+pub use plan::{ReplayPlan, RestoreTime};
 pub use stream::BlockStream;

@@ -4,6 +4,9 @@
 //! ends before the first entry that has a later change, so it has no gap and no partial entry, even
 //! if commit times are not monotonic. At format 2, the prefixes are then shortened until they form
 //! a consistent cut, and the intents that have records at that cut are applied.
+//!
+//! Commit times are estimates, so they can reverse two writes in different key sets. If the log has
+//! ordered cuts, the prefixes therefore end at the latest of those instead.
 
 use std::path::PathBuf;
 
@@ -13,16 +16,36 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Expiry, KeySet, Op, ReplicationLogEntry, Revision};
 
 use super::cut::CutSearch;
+use super::ordered::OrderedSelection;
 use crate::backup::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedChange, ArchivedRow};
 use crate::backup::archive::survey::SegmentRecoveryWindow;
 use crate::backup::manifest::BackupManifest;
 use crate::backup::row::{LiveLeases, SavedRow};
 use crate::backup::system::SystemRows;
+use crate::backup::{damaged, format_time};
+use crate::failure::CommandError;
+
+/// How much earlier than requested a restore may be.
+const ACCURACY_MS: u64 = 50;
+
+/// The same, with a warning.
+const EARLIER_MAX_MS: u64 = 1_000;
+
+/// The point in time to restore from an archive.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreTime {
+    /// Unix milliseconds; none for the latest.
+    pub at: Option<u64>,
+    /// Select the changes by their commit times, even if that reverses two writes.
+    pub by_timestamp: bool,
+}
 
 /// The changes to replay on top of a base backup. Times are Unix times in milliseconds.
 pub struct ReplayPlan {
     /// The requested time; none for the last checkpoint.
     requested: Option<u64>,
+    /// The ordered cut to restore; none to select the changes by their commit times.
+    ordered: Option<Cut>,
     window: SegmentRecoveryWindow,
     pub(super) log: PathBuf,
     pub(super) format: FormatVersion,
@@ -57,7 +80,53 @@ impl KeySetReplay {
 
 impl ReplayPlan {
     pub fn new(log: PathBuf, window: SegmentRecoveryWindow, requested: Option<u64>) -> ReplayPlan {
-        ReplayPlan { requested, window, log, format: FormatVersion::V1, sets: Vec::new() }
+        let format = FormatVersion::V1;
+        ReplayPlan { requested, ordered: None, window, log, format, sets: Vec::new() }
+    }
+
+    /// Selects the latest ordered cut at or before the requested time, if the log has such cuts.
+    /// The time of the plan moves back to before the first change that this cut lacks.
+    pub fn select_ordered_cut(
+        &mut self,
+        base: Cut,
+        end: u64,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<(), CommandError> {
+        let requested = self.at();
+        let mut reader = ArchiveLogReader::open(&self.log).map_err(damaged)?;
+        let selection = OrderedSelection::find(&mut reader, base, requested, end);
+        let Some(selection) = selection.map_err(damaged)? else { return Ok(()) };
+        let complete_until = |lacks_since: u64| {
+            lacks_since.saturating_sub(1).max(selection.at).max(self.window.from)
+        };
+        let earlier = selection.lacks_since.map_or(requested, complete_until);
+        if earlier + ACCURACY_MS < requested {
+            let unknown = format!(
+                "the archive does not know the order of the writes in different key sets at {}",
+                format_time(requested)
+            );
+            if selection.lacks_holds {
+                warn(format!(
+                    "{unknown}, because the servers were too old; restoring by timestamp"
+                ));
+                return Ok(());
+            }
+            if self.requested.is_some() && earlier + EARLIER_MAX_MS < requested {
+                let later = selection.next_at.map(|at| format!(" or --at {}", format_time(at)));
+                return Err(CommandError::usage(format!(
+                    "{unknown}, because the archiver was stopped, slow or cut off; use --at {}{}, \
+                     or --by-timestamp to accept that a write may lack one that preceded it",
+                    format_time(earlier),
+                    later.unwrap_or_default()
+                )));
+            }
+            warn(format!("{unknown}; restoring {} instead", format_time(earlier)));
+        }
+        if earlier < requested {
+            self.requested = Some(earlier);
+        }
+        self.ordered = Some(selection.cut);
+        Ok(())
     }
 
     /// The time that is restored.
@@ -78,9 +147,9 @@ impl ReplayPlan {
         mut system: SystemRows,
         end: u64,
     ) -> Result<LiveLeases, String> {
-        let unread = |SetRevision { revision: base, .. }| KeySetReplay {
+        let unread = |SetRevision { set, revision: base }| KeySetReplay {
             base,
-            last: None,
+            last: self.ordered.as_ref().map(|cut| cut[set]),
             offsets: Vec::new(),
             intent_rows: Vec::new(),
         };
@@ -108,7 +177,8 @@ impl ReplayPlan {
             let offset = reader.offset();
             let (set, rows) = match reader.read_at(offset)? {
                 ArchiveRecord::Complete { at, position } => return Ok((at, position)),
-                record => record.into_rows().expect("the record is no checkpoint"),
+                ArchiveRecord::Cuts { .. } => continue,
+                record => record.into_rows().expect("the record has changes"),
             };
             let Some(prefix) = self.sets.get_mut(usize::from(set.0)) else {
                 let path = self.log.display();
@@ -118,7 +188,7 @@ impl ReplayPlan {
                 if !prefix.contains(change) {
                     continue;
                 }
-                if change.at > restored_ms {
+                if change.at > restored_ms && self.ordered.is_none() {
                     prefix.end_before(change.revision);
                     continue;
                 }
@@ -166,8 +236,9 @@ impl ReplayPlan {
                 format!("{} has a checkpoint with an invalid position", self.log.display())
             })?;
             let prefixes = logged.iter().zip(&self.sets);
-            let limit: Cut =
-                prefixes.map(|(it, prefix)| prefix.last.unwrap_or(it.revision)).collect();
+            let limit: Cut = prefixes
+                .map(|(it, prefix)| prefix.last.unwrap_or(it.revision).min(it.revision))
+                .collect();
             let cut = search.consistent(limit);
             // One more checkpoint exposes the invalid dependencies of the last changes.
             if is_past || reader.offset() >= end {

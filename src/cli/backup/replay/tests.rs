@@ -1,5 +1,5 @@
 //! Goal: no time of an archive restores a part of a transaction, however wrong its commit times
-//! are, and an invalid dependency does not hold back later times.
+//! are, or reverses two writes. An invalid dependency does not hold back later times.
 //! Method: archives of two key sets with handwritten entries, restored at every time.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tandem_client::{RowEvent, WatchPosition};
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
-use tandem_protocol::cut::{Cut, ResidentState};
+use tandem_protocol::cut::{Cut, OrderedCut, ResidentState, TimeBounds};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::row::{Expiration, FormatVersion, RowChange};
 use tandem_protocol::system::{Intent, PageKey, ResidentKey, ResidentRow};
@@ -18,13 +18,13 @@ use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
 use tempfile::TempDir;
 
 use crate::backup::archive::timeline::ClockReadings;
-use crate::backup::archive::writer::SegmentWriter;
-use crate::backup::collections;
+use crate::backup::archive::writer::{ProvenCuts, SegmentWriter};
 use crate::backup::file::{BackupBlock, BackupFileWriter};
 use crate::backup::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
-use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::recovery_point::{RecoveryPoint, RestoreTime};
 use crate::backup::row::SavedExpiration;
 use crate::backup::system::SystemRows;
+use crate::backup::{collections, format_time};
 use crate::transfer::local::CollectionView;
 
 /// The first recovery point. All other times are milliseconds after it.
@@ -98,8 +98,17 @@ impl TestArchive {
         self.ops[set] += 1;
         let (at, revision) = (UNIX_EPOCH + Duration::from_millis(T0 + ms), revision(self.ops[set]));
         for RowChange { key, value, kind, .. } in changes {
-            let row =
-                RowEvent { set: SETS[set], key, value, revision, at, ttl: None, lease: None, kind };
+            let row = RowEvent {
+                set: SETS[set],
+                key,
+                value,
+                revision,
+                at,
+                bounds: TimeBounds::UNKNOWN,
+                ttl: None,
+                lease: None,
+                kind,
+            };
             self.writer.append(row, now(ms)).expect("writable");
         }
     }
@@ -113,7 +122,10 @@ impl TestArchive {
     }
 
     fn restore(&self, ms: u64) -> BTreeMap<Key, SavedExpiration> {
-        let point = open(self.directory.path(), Some(T0 + ms)).expect("restorable");
+        TestArchive::keys(&open(self.directory.path(), Some(T0 + ms)).expect("restorable"))
+    }
+
+    fn keys(point: &RecoveryPoint) -> BTreeMap<Key, SavedExpiration> {
         let mut keys = BTreeMap::new();
         for file in &point.manifest.sets {
             let mut source = point.source(file).expect("readable");
@@ -126,7 +138,10 @@ impl TestArchive {
 }
 
 fn open(path: &Path, at: Option<u64>) -> Result<RecoveryPoint, String> {
-    RecoveryPoint::with_warnings(path, at, &mut |it| panic!("{it}")).map_err(|it| it.message)
+    RecoveryPoint::with_warnings(path, RestoreTime { at, by_timestamp: false }, &mut |it| {
+        panic!("{it}")
+    })
+    .map_err(|it| it.message)
 }
 
 #[test]
@@ -225,4 +240,49 @@ fn a_missing_corrupt_or_foreign_system_file_is_rejected() {
     }
     std::fs::remove_file(&path).expect("writable");
     assert!(is_rejected());
+}
+
+/// An archive whose timestamps reverse two writes, and that has a cut only after both.
+fn reversed_writes(lacks_holds: bool) -> TestArchive {
+    let mut archive = TestArchive::begin(false);
+    archive.append(0, 2_000, [put("first")]);
+    archive.append(1, 100, [put("second")]);
+    let advanced = SETS.map(|set| SetRevision { set, revision: revision(1) }).into();
+    let cuts = vec![OrderedCut { at: now(2_010).monotonic.into(), advanced }];
+    archive.writer.append_cuts(&ProvenCuts { cuts, lacks_holds }, now(3_000)).expect("writable");
+    archive.checkpoint(3_000);
+    archive
+}
+
+/// The number of keys, the reported time and the number of warnings.
+fn outcome(
+    archive: &TestArchive,
+    ms: u64,
+    by_timestamp: bool,
+) -> Result<(usize, String, usize), String> {
+    let (time, mut warnings) = (RestoreTime { at: Some(T0 + ms), by_timestamp }, 0);
+    let point =
+        RecoveryPoint::with_warnings(archive.directory.path(), time, &mut |_| warnings += 1);
+    let point = point.map_err(|failure| failure.message)?;
+    Ok((TestArchive::keys(&point).len(), point.at().expect("an archive has times"), warnings))
+}
+
+#[test]
+fn a_restore_ends_at_an_ordered_cut_and_reports_its_time() {
+    let (archive, time) = (reversed_writes(false), |ms| format_time(T0 + ms));
+    assert_eq!(outcome(&archive, 99, false), Ok((0, time(99), 0)));
+    assert_eq!(outcome(&archive, 140, false), Ok((0, time(99), 0)));
+    assert_eq!(outcome(&archive, 1_000, false), Ok((0, time(99), 1)));
+    let refusal = outcome(&archive, 1_500, false).expect_err("the last cut is too early");
+    assert!(
+        refusal.contains(&format!("use --at {} or --at {}", time(99), time(2_010))),
+        "{refusal}"
+    );
+    assert_eq!(outcome(&archive, 1_500, true), Ok((1, time(1_500), 0)));
+    assert_eq!(outcome(&archive, 2_010, false), Ok((2, time(2_010), 0)));
+}
+
+#[test]
+fn a_time_without_a_cut_of_older_servers_is_restored_by_timestamp_with_a_warning() {
+    assert_eq!(outcome(&reversed_writes(true), 1_500, false), Ok((1, format_time(T0 + 1_500), 1)));
 }

@@ -17,7 +17,8 @@ use crate::parser::globals::GlobalOptions;
 
 /// Back up all keys online, as a consistent snapshot.
 ///
-/// The backup contains each transaction entirely or not at all. Writes do not pause.
+/// The backup is the state of one instant near its end. Writes wait for about one round trip
+/// while that instant is chosen.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

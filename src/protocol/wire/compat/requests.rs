@@ -108,6 +108,7 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
         | Command::Count { .. }
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
+        | Command::HoldCommits { .. }
         | Command::ReleaseOutcomes(_)
         | Command::QueryTransaction { .. }
         | Command::DeleteLeaseKeys { .. } => return Err(Refusal::Unsupported),

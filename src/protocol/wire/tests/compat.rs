@@ -57,7 +57,10 @@ fn valid_requests_survive_the_old_encoding() {
         let mut checked = 0;
         for message in mutations(Message::Command(sample)) {
             let Message::Command(request) = message else { unreachable!("the kind is unchanged") };
-            if request.validate(limits).is_ok() {
+            if request.command.needs_format_2() {
+                let old = downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse);
+                assert_eq!(old, Err(Refusal::Unsupported), "{name}");
+            } else if request.validate(limits).is_ok() {
                 let old =
                     downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse).expect(name);
                 assert_eq!(upgrade_request(old), Ok(rounded(request)), "{name}");

@@ -152,7 +152,7 @@ impl Learner {
         // The stream has no gap when this learner learns of a new epoch before its primary does.
         let continues_stream = self.primary == sender.member && prepare.epoch < state.epoch();
         if !(is_current || continues_stream)
-            || !self.upstream.append(state, ctx, sender, prepare.entries)
+            || !self.upstream.append(state, ctx, sender, prepare.entries, prepare.ask.sent)
         {
             return;
         }

@@ -94,7 +94,7 @@ impl Secondary {
         let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
         if is_current
             && self.has_joined
-            && self.upstream.append(state, ctx, sender, prepare.entries)
+            && self.upstream.append(state, ctx, sender, prepare.entries, prepare.ask.sent)
         {
             self.upstream.schedule_ack(prepare.ask);
             self.commit(state, ctx, prepare.commit);

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, LinkId, Member, Op, ReplicationLogEntry};
 
 use crate::effect::StoreEffect;
@@ -68,14 +69,15 @@ impl StreamFromPrimary {
         }
     }
 
-    /// Appends the new ones of `entries` to the log. Returns false if the message is not from this
-    /// stream, or is invalid.
+    /// Appends the new ones of `entries` to the log. The primary sent them at `sent` on its own
+    /// clock. Returns false if the message is not from this stream, or is invalid.
     pub(super) fn append(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         sender: PeerMessageSource,
         entries: Vec<Rc<ReplicationLogEntry>>,
+        sent: Time,
     ) -> bool {
         if self.link != Some(sender.link) && !planted(Mutant::OldEpochAccepted) {
             return false;
@@ -92,10 +94,12 @@ impl StreamFromPrimary {
             self.accepted = entry.op;
             new.push(entry);
         }
-        if let Some(first) = new.first() {
-            if let Some(watch) = &mut state.watch {
-                watch.on_entries_received(ctx.now, first.op, self.accepted);
-            }
+        let is_member = state.watch.is_some() && state.is_member(ctx.me);
+        if let Some(watch) = &mut state.watch {
+            let sent_at = watch.on_prepare(ctx.now, sender.link, sent);
+            watch.on_entries_received(if is_member { ctx.now } else { sent_at }, &new);
+        }
+        if !new.is_empty() {
             ctx.effect(StoreEffect::Append { set: state.set, entries: new });
         }
         true
@@ -110,6 +114,9 @@ impl StreamFromPrimary {
     ) {
         while state.log.committed() < commit.min(self.accepted) && state.commit_next(ctx).is_some()
         {
+        }
+        if let Some(watch) = &mut state.watch {
+            watch.continue_backfill(ctx);
         }
     }
 

@@ -35,6 +35,8 @@ impl Primary {
         let queued = QueuedRequest::new(ctx, handle, request);
         if matches!(queued.request.command, Command::Watch { .. } | Command::WatchRows { .. }) {
             self.on_watch(state, ctx, queued);
+        } else if let Command::HoldCommits { hold_ms, .. } = queued.request.command {
+            self.on_hold(state, ctx, queued, hold_ms);
         } else {
             self.admit(state, ctx, queued);
             self.run_tasks(state, ctx);

@@ -111,6 +111,9 @@ impl Primary {
         {
             limit = limit.min(cap);
         }
+        if self.is_holding_commits(state, ctx) {
+            limit = state.log.committed();
+        }
         let Some(through) = self.followers.accepted_by_all(limit) else { return };
         let before = state.log.committed();
         while state.log.committed() < through

@@ -1,6 +1,6 @@
 //! Goal: `WatchRows` gives a backup every position, and the dependencies of a lease's deletions
-//! (rule 42).
-//! Method: a primary of format 2 commits one entry while such a request waits.
+//! (rule 42). A hold delays commits, but only for a bounded time.
+//! Method: a primary of format 2 commits one entry while such a request waits, or under a hold.
 
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, ChangeEvent, Condition, Only, SetRevision, Step, Update,
@@ -55,4 +55,49 @@ fn the_deletion_of_the_keys_of_a_lease_depends_on_its_revocation() {
     let expected = ResidentRow::Dependencies(vec![cause]).put();
     let events = events_of(&mut primary_of_format_2(), command, 1);
     assert!(events.iter().any(|it| it.key == expected.key && it.value == expected.value));
+}
+
+/// Sends a hold or a release, and returns the commit point in its reply.
+fn hold(harness: &mut WorkerHarness, hold_ms: u32) -> u64 {
+    let request = harness.request(Command::HoldCommits { set: SET, hold_ms });
+    harness.answer(request).and_then(Reply::position).expect("a position").op.0
+}
+
+/// Lets time pass, and then acknowledges `op`, which also renews the lease.
+fn acknowledge_after(harness: &mut WorkerHarness, ms: u64, op: u64) {
+    harness.now += Span::from_millis(ms);
+    harness.peer(10, harness.ack(1, op));
+    harness.settle();
+}
+
+#[test]
+fn a_hold_delays_a_commit_until_its_release_or_its_timeout() {
+    let mut harness = primary_of_format_2();
+    for op in [1, 2] {
+        assert_eq!(hold(&mut harness, 50), op - 1);
+        let write = harness.put("value");
+        harness.settle();
+        acknowledge_after(&mut harness, 0, op);
+        assert_eq!(harness.answer(write), None);
+        if op == 1 {
+            assert_eq!(hold(&mut harness, 0), 0);
+        } else {
+            harness.now += Span::from_millis(50);
+            harness.settle();
+        }
+        assert!(matches!(harness.answer(write), Some(Reply::Written { .. })));
+    }
+}
+
+#[test]
+fn repeated_holds_cannot_stop_the_writes() {
+    let mut harness = primary_of_format_2();
+    hold(&mut harness, u32::MAX);
+    let write = harness.put("value");
+    harness.settle();
+    for _ in 0..40 {
+        acknowledge_after(&mut harness, 50, 1);
+        hold(&mut harness, u32::MAX);
+    }
+    assert!(matches!(harness.answer(write), Some(Reply::Written { .. })));
 }

@@ -2,8 +2,9 @@
 //! new follower can serve the same watches.
 //! Method: workers with a budget of a few changes.
 
-use tandem_protocol::message::{Rejection, Request};
-use tandem_protocol::types::{KeySet, Position, RecoveryId};
+use tandem_protocol::message::{ChangeEvent, Rejection, Request};
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::types::{KeySet, Position, RecoveryId, Revision};
 use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
 use super::*;
@@ -240,9 +241,112 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     );
     harness.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
     primary.sent().filter(is_page).for_each(|page| harness.peer(20, page.clone()));
+    let commit = harness.prepare(1, Vec::new(), 8);
+    harness.peer(20, commit);
     harness.input(WorkerInput::ChunkStored { set, run, through: None });
     harness.learn(configuration(2, 9, &[1]), &[]);
     harness.learn(configuration(3, 1, &[]), &[9]);
     let request = watch_from(&mut harness, SET, "", Some(0));
     assert_eq!(delivered(&harness, request), Some(((1..=8).collect(), 8)));
+}
+
+const WATCHED: PeerMessage = PeerMessage::Watched { set: SET, keep: Span::from_millis(60_000) };
+
+/// A secondary has op 1 from member 9. Five seconds later, member 8 sends that entry again.
+fn secondary_with_a_resent_entry(was_watched: bool) -> WorkerHarness {
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[1, 8]), &[]);
+    harness.accept(9, 20);
+    harness.peer(20, harness.new_epoch(configuration(1, 9, &[1, 8]), 0, 0));
+    if was_watched {
+        harness.peer(20, WATCHED);
+    }
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 0));
+    harness.now += Span::from_millis(5_000);
+    harness.learn(configuration(2, 8, &[1]), &[9]);
+    harness.accept(8, 21);
+    harness.peer(21, harness.new_epoch(configuration(2, 8, &[1]), 0, 1));
+    harness.peer(21, WATCHED);
+    harness.peer(21, harness.prepare(2, vec![entry(1, 1)], 0));
+    harness
+}
+
+/// Promotes the secondary, and returns the ages in its history; none if it lacks op 1.
+fn ages_after_promotion(mut harness: WorkerHarness) -> Option<Vec<u32>> {
+    harness.learn(configuration(3, 1, &[]), &[8, 9]);
+    harness.settle();
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    match harness.answer(request) {
+        Some(Reply::Events { events, .. }) => Some(events.iter().map(|it| it.age_ms).collect()),
+        Some(Reply::Rejected { .. }) => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_resent_entry_keeps_the_time_of_its_first_arrival() {
+    assert_eq!(ages_after_promotion(secondary_with_a_resent_entry(true)), Some(vec![5_000]));
+}
+
+#[test]
+fn an_entry_from_before_the_history_is_dated_only_by_a_backfill() {
+    assert_eq!(ages_after_promotion(secondary_with_a_resent_entry(false)), None);
+    // An older primary sends the page before the commit. Either may be delayed.
+    for (commits, delay_ms) in [(&[1][..], 0), (&[0, 1], 0), (&[1], 3_000)] {
+        let mut harness = secondary_with_a_resent_entry(false);
+        let changes = vec![ChangeEvent {
+            key: "k".into(),
+            value: None,
+            revision: Revision { op: Op(1), ..Revision::default() },
+            age_ms: 5_000,
+            ttl_ms: None,
+            lease: None,
+            kind: ValueKind::String,
+        }];
+        let commits: Vec<_> =
+            commits.iter().map(|&op| harness.prepare(2, Vec::new(), op)).collect();
+        harness.now += Span::from_millis(delay_ms.into());
+        harness.peer(21, PeerMessage::Backfill { set: SET, after: Op(0), through: Op(1), changes });
+        commits.into_iter().for_each(|commit| harness.peer(21, commit));
+        assert_eq!(ages_after_promotion(harness), Some(vec![5_000 + delay_ms]));
+    }
+}
+
+#[test]
+fn a_truncated_entry_does_not_date_the_write_that_replaces_it() {
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[1, 8]), &[]);
+    harness.accept(9, 20);
+    harness.peer(20, harness.new_epoch(configuration(1, 9, &[1, 8]), 0, 0));
+    harness.peer(20, WATCHED);
+    harness.peer(20, harness.prepare(1, (1..=200).map(|op| entry(1, op)).collect(), 0));
+    harness.learn(configuration(2, 8, &[1]), &[9]);
+    harness.accept(8, 21);
+    harness.peer(21, harness.new_epoch(configuration(2, 8, &[1]), 0, 0));
+    harness.now += Span::from_millis(5_000);
+    harness.learn(configuration(3, 1, &[]), &[8, 9]);
+    harness.put("new");
+    harness.settle();
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    let Some(Reply::Events { events, .. }) = harness.answer(request) else { panic!("a page") };
+    assert_eq!(events.iter().map(|it| it.age_ms).collect::<Vec<_>>(), [0]);
+}
+
+#[test]
+fn a_learner_dates_a_delayed_entry_by_its_send_time() {
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[]), &[]);
+    harness.accept(9, 20);
+    let (set, run, lease_request) = (SET, CopyRunId(1), harness.ask());
+    let (old, committed, dedup) = (configuration(1, 9, &[]), Op(0), Default::default());
+    let start =
+        PeerMessage::RunStart { set, run, configuration: old, committed, dedup, lease_request };
+    let messages = [start, WATCHED, harness.prepare(1, Vec::new(), 0)];
+    messages.into_iter().for_each(|message| harness.peer(20, message));
+    let write = harness.prepare(1, vec![entry(1, 1)], 1);
+    harness.now += Span::from_millis(2_000);
+    harness.peer(20, write);
+    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    harness.learn(configuration(2, 9, &[1]), &[]);
+    assert_eq!(ages_after_promotion(harness), Some(vec![2_000]));
 }

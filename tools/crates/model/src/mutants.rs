@@ -76,7 +76,12 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {
             Out("no write is answered early here")
         }
-        Mutant::WatchSkipsEvicted => Out("no client watches here"),
+        Mutant::HoldNotValidated | Mutant::ReadingDatedByReply => {
+            Out("no client here holds commits")
+        }
+        Mutant::WatchSkipsEvicted | Mutant::ResentEntryRedated | Mutant::RecoveredEntryDated => {
+            Out("no client watches here")
+        }
         Mutant::ClockNotRelayed | Mutant::ClockNotAwaited => Out("no key has a TTL here"),
         Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {
             Out("the loss epoch never changes here")

@@ -7,9 +7,10 @@
 //! While a base backup runs, changes go to both the current segment and the next one. So there is
 //! no gap between two segments unless the watch was restarted.
 //!
-//! At format 2 the watch includes the resident system rows (rule 42). A watch of format 1 lacks
-//! them, so each of its checkpoints first proves that the cluster is not finalized. Once it is, the
-//! segment ends at the previous checkpoint, and a segment of format 2 begins.
+//! At format 2 the watch includes the resident system rows, and each checkpoint has the cuts that
+//! respect the order of writes (rule 42). A watch of format 1 lacks those rows, so each of its
+//! checkpoints first proves that the cluster is not finalized. Once it is, the segment ends at the
+//! previous checkpoint, and a segment of format 2 begins.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,6 +24,7 @@ use tandem_client::{
     self as client, ErrorKind, RowEvent, Session, Watch, WatchFrom, WatchPosition,
 };
 use tandem_os::clock;
+use tandem_protocol::cut::SignedTime;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
@@ -33,6 +35,7 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
+use super::cuts::CutTracker;
 use crate::backup::archive::directory::ArchiveDirectory;
 use crate::backup::archive::segment::{self, ArchiveSegment, SegmentState};
 use crate::backup::archive::survey::{self, SegmentScan};
@@ -73,7 +76,7 @@ const STOP_TIMEOUT: Span = Span::from_millis(8_000);
 
 /// The checkpoints of a shutdown. The first has every write before the signal. Commit times are
 /// estimates that can be late, so only the time of the second is after all of them.
-const STOP_CHECKPOINTS: u8 = 2;
+const STOP_CHECKPOINTS: u32 = 2;
 
 /// The result of a shutdown by a signal.
 pub struct ArchiverShutdownResult {
@@ -110,11 +113,14 @@ pub fn run(
             backup_due: Some(clock::now()),
             current: None,
             next: None,
+            cuts: None,
+            resumed_at: None,
             complete_ms: None,
             reported_ms: 0,
             progress: ProgressBar::new_spinner(),
         };
         let ended = runtime.block_on(archiver.follow());
+        archiver.cuts = None;
         archiver.progress.finish_and_clear();
         let closed = archiver.close_segments();
         let incomplete = ended?;
@@ -156,7 +162,7 @@ impl TimedWatchPosition {
 /// A shutdown in progress.
 struct PendingShutdown {
     requested: Time,
-    checkpoints: u8,
+    checkpoints: u32,
 }
 
 struct Archiver<'scope, 'env> {
@@ -180,6 +186,10 @@ struct Archiver<'scope, 'env> {
     current: Option<SegmentWriter>,
     /// The segment that waits for its base backup.
     next: Option<SegmentWriter>,
+    /// Present at format 2, once the watch has started.
+    cuts: Option<CutTracker>,
+    /// When the checkpoint was written from which the watch resumes, until the watch has started.
+    resumed_at: Option<SignedTime>,
     complete_ms: Option<u64>,
     reported_ms: u64,
     progress: ProgressBar,
@@ -208,6 +218,9 @@ impl Archiver<'_, '_> {
             // A watch that always has an event must not starve timers and signals.
             consume_budget().await;
             let has_begun = watch.has_begun();
+            if has_begun && self.cuts.is_none() && self.format == FormatVersion::V2 {
+                self.track_cuts(&session, watch.position())?;
+            }
             if has_begun && (stop.is_none() || self.current.is_none()) {
                 self.start_job()?;
             }
@@ -232,7 +245,10 @@ impl Archiver<'_, '_> {
                 _ = terminated.recv(), if stop.is_none() => is_signalled = true,
                 _ = interrupted.recv(), if stop.is_none() => is_signalled = true,
                 Some(outcome) = self.outcomes.recv() => self.on_outcome(outcome)?,
-                mark = &mut marking, if has_begun && awaited.is_none() => awaited = Some(mark?),
+                mark = &mut marking, if has_begun && awaited.is_none() => {
+                    let mark = awaited.insert(mark?);
+                    self.cuts.iter_mut().for_each(|it| it.on_mark(mark.time, &mark.position));
+                }
                 event = next_event(&mut watch) => match event? {
                     WatchProgress::Started => {}
                     WatchProgress::Changed(change) => self.append(&change)?,
@@ -283,8 +299,11 @@ impl Archiver<'_, '_> {
                 && self.current.is_some()
             {
                 stop.checkpoints += 1;
-                if stop.checkpoints == STOP_CHECKPOINTS {
-                    return Ok(None);
+                let uncovered = self.cuts.as_ref().filter(|it| !it.covers(stop.requested));
+                match uncovered {
+                    Some(cuts) => cuts.request_round(),
+                    None if stop.checkpoints >= STOP_CHECKPOINTS => return Ok(None),
+                    None => {}
                 }
             }
             let pause = (time + interval).since(clock::now()).into();
@@ -326,6 +345,7 @@ impl Archiver<'_, '_> {
         let writer = SegmentWriter::resume(segment, checkpoint, range.to, ClockReadings::read());
         self.current = Some(writer.map_err(|error| self.failed(&error))?);
         self.complete_ms = Some(range.to);
+        self.resumed_at = checkpoint.written_at.map(|at| ClockReadings::read().monotonic_at(at));
         let age = Duration::from_millis(now_ms().saturating_sub(range.from));
         self.backup_due = Some(clock::now() + self.policy.full_every.saturating_sub(age).into());
         Ok(WatchFrom::Position(position))
@@ -351,6 +371,7 @@ impl Archiver<'_, '_> {
     }
 
     fn append(&mut self, change: &RowEvent) -> Result<(), CommandError> {
+        self.cuts.iter_mut().for_each(|it| it.on_change(change));
         let now = ClockReadings::read();
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let appended = writers.try_for_each(|it| it.append(change.clone(), now));
@@ -359,8 +380,11 @@ impl Archiver<'_, '_> {
 
     fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), CommandError> {
         let (now, position) = (ClockReadings::read(), position.to_string());
-        let mut writers = self.current.iter_mut().chain(&mut self.next);
-        let written = writers.try_for_each(|it| it.checkpoint(complete, &position, now));
+        let cuts = self.cuts.as_mut().map(|it| it.take_cuts(complete));
+        let written = self.current.iter_mut().chain(&mut self.next).try_for_each(|writer| {
+            cuts.iter().try_for_each(|cuts| writer.append_cuts(cuts, now))?;
+            writer.checkpoint(complete, &position, now)
+        });
         written.map_err(|error| self.failed(&error))?;
         if let Some(finished) = self.next.take_if(|it| it.complete_ms().is_some()) {
             if let Some(previous) = self.current.replace(finished) {
@@ -394,6 +418,7 @@ impl Archiver<'_, '_> {
             "tandem: {cause}: the archive has a gap{since} until its next base backup is complete"
         ));
         self.jobs.clear();
+        (self.cuts, self.resumed_at) = (None, None);
         self.backup_due = Some(clock::now());
         self.close_segments()
     }
@@ -484,6 +509,12 @@ impl Archiver<'_, '_> {
 }
 
 impl<'scope> Archiver<'scope, '_> {
+    fn track_cuts(&mut self, session: &Session, start: &WatchPosition) -> io::Result<()> {
+        let reached_by = self.resumed_at.take().unwrap_or_else(|| clock::now().into());
+        self.cuts = Some(CutTracker::start(self.threads, session, start, reached_by)?);
+        Ok(())
+    }
+
     fn spawn(&mut self, job: impl FnOnce(&AtomicBool) -> ArchiverJobResult + Send + 'scope) {
         let (cancel, done) = (Arc::new(AtomicBool::new(false)), self.done.clone());
         self.running = Some(cancel.clone());

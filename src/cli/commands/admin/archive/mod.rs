@@ -3,6 +3,7 @@
 //! `archiver` follows a watch and schedules base backups. The format is `crate::backup::archive`.
 
 mod archiver;
+mod cuts;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;

@@ -37,7 +37,7 @@ use self::rate_limit::RateLimit;
 use self::selection::{RestoreSelection, describe_prefix};
 use self::summary::RestoreSummary;
 use self::writer::{RestoreWriter, SharedRestoreState};
-use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::recovery_point::{RecoveryPoint, RestoreTime};
 use crate::backup::verify::verify_backup;
 use crate::backup::{in_parallel, progress_bar, threads, threads_under_load};
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
@@ -86,6 +86,11 @@ pub struct Args {
     /// 2026-12-23T10:30:00+01:00, a Unix timestamp, or an age such as 15m [default: latest]
     #[arg(long, value_name = "TIME", value_parser = parse_timestamp)]
     at: Option<u64>,
+    /// Select the writes of an archive by their timestamps, also at a time for which it does not
+    /// know their order. The result may have a write without one that preceded it in another key
+    /// set.
+    #[arg(long)]
+    by_timestamp: bool,
     /// Write rate limit per second, such as 100MiB, or 0 for no limit. Each write counts as at
     /// least 1KiB [default: no limit for an empty cluster, otherwise 8MiB]
     #[arg(long, value_name = "SIZE", value_parser = rate)]
@@ -115,7 +120,8 @@ fn database(text: &str) -> Result<Database, &'static str> {
 
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let Args { directory, prefixes, database, over, over_ttl, dry_run, at, rate } = self;
+        let time = RestoreTime { at: self.at, by_timestamp: self.by_timestamp };
+        let Args { directory, prefixes, database, over, over_ttl, dry_run, rate, .. } = self;
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
         let mut prefixes: Vec<Key> = prefixes.collect::<Result<_, _>>()?;
         if let Some(database) = database {
@@ -131,7 +137,7 @@ impl CliCommand for Args {
             over,
             over_ttl,
             dry_run,
-            at,
+            time,
             rate,
         }))
     }
@@ -147,8 +153,7 @@ struct RestoreTask {
     /// Existing keys with a TTL are overwritten too.
     over_ttl: bool,
     dry_run: bool,
-    /// The point in time in an archive, as Unix milliseconds; none for the latest.
-    at: Option<u64>,
+    time: RestoreTime,
     /// Bytes per second. Zero is unlimited, and none selects the default.
     rate: Option<u64>,
 }
@@ -159,7 +164,7 @@ impl ClientTask for RestoreTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let point = RecoveryPoint::new(&self.directory, self.at)?;
+        let point = RecoveryPoint::new(&self.directory, self.time)?;
         verify_backup(&point.directory, &point.manifest)?;
         let session = context.session();
         let selection = RestoreSelection { point: &point, prefixes: &self.prefixes };

@@ -75,6 +75,7 @@ fn requests() -> Vec<(&'static str, Request)> {
             "command.scan_rows",
             Command::ScanRows { set, after: Some(key()), items_max: 9, bytes_max: 999 },
         ),
+        ("command.hold_commits", Command::HoldCommits { set, hold_ms: 500 }),
         ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
         (
             "command.query_transaction",

@@ -46,9 +46,8 @@ impl Primary {
             follower.backfill = state.watch.as_ref().map_or(WatchBackfillProgress::Done, |watch| {
                 WatchBackfillProgress::Running {
                     sent: watch.start(),
-                    // A restarted primary may have committed entries that its successor has only
-                    // inherited, and it records nothing before its own commit point.
-                    through: watch.end().max(self.reconcile_to),
+                    // A restarted follower may have any of these entries without their times.
+                    through: state.log.prepared(),
                     sent_at: ctx.now,
                 }
             });
@@ -87,7 +86,8 @@ impl Primary {
         else {
             return;
         };
-        if acknowledged < sent_at {
+        let committed = state.log.committed();
+        if acknowledged < sent_at || (committed..through).contains(&sent) {
             return;
         }
         // If the unsent part has been evicted, the follower starts again from the remainder.
@@ -101,6 +101,6 @@ impl Primary {
         follower.backfill = WatchBackfillProgress::Running { sent, through, sent_at: ctx.now };
         let set = state.set;
         ctx.send(link, set, PeerMessage::Backfill { set, after, through: sent, changes });
-        send_prepare(state, ctx, link, Vec::new(), follower.commit_sent);
+        send_prepare(state, ctx, link, Vec::new(), committed);
     }
 }

@@ -8,6 +8,7 @@
 //! An empty page is a progress notification: it only advances the client's position.
 
 mod backfill;
+mod hold;
 mod waiting;
 
 pub use backfill::WatchBackfillProgress;
@@ -170,6 +171,7 @@ impl Primary {
             // Requests can only be left after a pause of this process. Their watches restart.
             return self.notify_progress(state, ctx, |_| true);
         }
+        self.expire_hold(state, ctx);
         let Some(timers) = state.watch.as_mut().map(|watch| &mut watch.timers) else { return };
         let now = ctx.now;
         let is_renewal_due = now.since(timers.last_renewal) >= RENEWAL_INTERVAL;

@@ -189,7 +189,7 @@ pub fn verify(mut command: Command, directory: &Path) -> Result<Vec<Range<Time>>
 }
 
 /// The inverse of `timestamp`.
-fn parse(timestamp: &str) -> Result<Time> {
+pub fn parse(timestamp: &str) -> Result<Time> {
     let unix = Span::from(humantime::parse_rfc3339(timestamp)?.duration_since(UNIX_EPOCH)?);
     Ok(Time(unix.0.saturating_sub(WALL_OFFSET.0)))
 }

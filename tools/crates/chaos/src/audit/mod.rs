@@ -4,7 +4,7 @@
 //!   load ----> acknowledged and unknown writes --+--> CommitLog --> state at any time
 //!   Watcher -> events ---------------------------+                        | compared with
 //!   Archiver -> `admin archive` --> `admin restore --at` into a new cluster
-//!   BackupSchedule -> `admin backup` --> `admin restore`: atomic transactions only
+//!   BackupSchedule -> `admin backup` --> `admin restore`: atomicity and real-time order only
 //! ```
 //!
 //! The watcher and the archiver run on client nodes, so the faults of the run affect their links.
@@ -18,6 +18,7 @@ mod coverage;
 #[cfg(test)]
 mod fixture;
 mod limits;
+mod order;
 mod recheck;
 mod restore;
 mod state;
@@ -47,7 +48,7 @@ use backups::BackupSchedule;
 use commit_log::CommitLog;
 use coverage::Coverage;
 use limits::HistoryLosses;
-use state::Snapshot;
+use restore::{RestoreTarget, Restored};
 use watcher::{WatchRecord, Watcher};
 
 pub use recheck::recheck;
@@ -85,6 +86,8 @@ pub struct AuditReport {
     archive_gaps: usize,
     restores: usize,
     restores_exact: usize,
+    /// The times whose latest ordered cut was more than the tolerance earlier.
+    restores_earlier: usize,
     /// The restores of the archive with the right total and no torn transaction.
     restores_atomic: usize,
     backups: usize,
@@ -174,31 +177,44 @@ pub fn audit(
 
     let history = TransactionHistory::read(&transactions::journals(&arguments.folder))?;
     let tolerance = if arguments.light { state::LIGHT_TOLERANCE } else { state::TOLERANCE };
+    let check_state = |Restored { mut keys, at }: Restored| {
+        keys.retain(|key, _| is_audited(key));
+        // A watch delivers no elements, so only the existence of a list is compared.
+        let lists = keys.iter_mut().filter(|(key, _)| apps::lists::is_list(key));
+        lists.for_each(|(_, list)| list.value = "".into());
+        state::check(&log, &keys, at.unwrap_or(end), tolerance)
+    };
     let mut rng = Rng::new(!trace.seed);
     for _ in 0..arguments.restores {
         let Some(time) = coverage.draw(&mut rng) else { break };
         let at = crate::summary::seconds(time.since(trace.begin));
         let subject = format!("restore of {} ({at} s)", archiver::timestamp(time));
-        let restored = restore::restore(arguments, &archive.directory, Some(time))?;
+        let restored =
+            restore::restore(arguments, &archive.directory, RestoreTarget::Ordered(time))?;
         report.restores_atomic +=
             usize::from(check_transactions(&history, &restored, &subject, failure_log));
-        let failures = match restored {
-            Ok(mut restored) => {
-                restored.retain(|key, _| is_audited(key));
-                // A watch delivers no elements, so only the existence of a list is compared.
-                let lists = restored.iter_mut().filter(|(key, _)| apps::lists::is_list(key));
-                lists.for_each(|(_, list)| list.value = "".into());
-                state::check(&log, &restored, time, tolerance)
-            }
+        let is_earlier = restored.as_ref().is_ok_and(|it| it.at < Some(time - state::TOLERANCE));
+        let mut failures = match restored {
+            Ok(restored) => order::check(&log, &restored.keys)
+                .into_iter()
+                .chain(check_state(restored))
+                .collect(),
             Err(refusal) => vec![refusal],
         };
+        if is_earlier {
+            report.restores_earlier += 1;
+            let target = RestoreTarget::ByTimestamp(time);
+            let restored = restore::restore(arguments, &archive.directory, target)?;
+            failures.extend(restored.map_or_else(|refusal| vec![refusal], check_state));
+        }
         report.restores += 1;
         report.restores_exact += usize::from(failures.is_empty());
         let result = if failures.is_empty() { "exact" } else { "WRONG" };
         println!("  {at:7.1} s  restored: {result}");
         failure_log.record_all(&subject, &failures);
     }
-    (report.backups_atomic, report.backups) = check_backups(arguments, &history, failure_log)?;
+    (report.backups_atomic, report.backups) =
+        check_backups(arguments, &history, Some(&log), failure_log)?;
     if !failure_log.has_failures() {
         remove(&archive.directory)?;
         remove(&backups::directory(&arguments.folder))?;
@@ -206,17 +222,21 @@ pub fn audit(
     Ok(report)
 }
 
-/// Restores every backup; returns how many are atomic, and how many there are.
+/// Restores every backup; returns how many are atomic, and how many there are. With the `log` of
+/// the run, it also checks the order of their writes.
 fn check_backups(
     arguments: &Arguments,
     history: &TransactionHistory,
+    log: Option<&CommitLog>,
     failure_log: &FailureLog,
 ) -> Result<(usize, usize)> {
     let (backups, mut atomic) = (backups::list(&arguments.folder)?, 0);
     for backup in &backups {
-        let restored = restore::restore(arguments, backup, None)?;
+        let restored = restore::restore(arguments, backup, RestoreTarget::Backup)?;
         let subject = format!("restore of {}", backup.display());
         atomic += usize::from(check_transactions(history, &restored, &subject, failure_log));
+        let reversed = log.zip(restored.ok()).and_then(|(log, it)| order::check(log, &it.keys));
+        failure_log.record_all(&subject, reversed.as_slice());
     }
     Ok((atomic, backups.len()))
 }
@@ -224,12 +244,12 @@ fn check_backups(
 /// Whether a restore has succeeded, has the bank's total, and contains no torn transaction.
 fn check_transactions(
     history: &TransactionHistory,
-    restored: &Result<Snapshot, String>,
+    restored: &Result<Restored, String>,
     subject: &str,
     failure_log: &FailureLog,
 ) -> bool {
     let checked = restored.as_ref().map_err(String::clone).and_then(|state| {
-        let read = |key: &str| state.get(key).map_or("", |it| &*it.value);
+        let read = |key: &str| state.keys.get(key).map_or("", |it| &*it.value);
         history.check_restored(read).map_err(|error| format!("{error:#}"))
     });
     match &checked {
@@ -271,8 +291,12 @@ impl AuditReport {
             ),
             format!(
                 "archive: {} gaps, {} restarts of the archiver; {} of {} points in time restored \
-                 exactly",
-                self.archive_gaps, self.archiver_restarts, self.restores_exact, self.restores
+                 exactly and in order, {} of them at an earlier time",
+                self.archive_gaps,
+                self.archiver_restarts,
+                self.restores_exact,
+                self.restores,
+                self.restores_earlier
             ),
             format!(
                 "the right total and no torn transaction: {} of {} points in time, {} of {} \
@@ -297,6 +321,7 @@ impl AuditReport {
             "archive_gaps": self.archive_gaps,
             "restores": self.restores,
             "restores_exact": self.restores_exact,
+            "restores_earlier": self.restores_earlier,
             "restores_atomic": self.restores_atomic,
             "backups": self.backups,
             "backups_atomic": self.backups_atomic,

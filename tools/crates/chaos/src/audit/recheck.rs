@@ -7,6 +7,7 @@ use tandem_local::{ADMIN, Cluster, netns};
 use tandem_sim::rng::Rng;
 
 use super::coverage::Coverage;
+use super::restore::RestoreTarget;
 use super::{archiver, check_backups, check_transactions, restore};
 use crate::Arguments;
 use crate::apps::transactions::{self, TransactionHistory, TransactionsReport};
@@ -24,13 +25,13 @@ pub fn recheck(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Re
     report.record_failures(failure_log);
     report.lines().iter().for_each(|line| println!("  {line}"));
 
-    check_backups(arguments, &history, failure_log)?;
+    check_backups(arguments, &history, None, failure_log)?;
     let archive = arguments.folder.join("archive");
     let spans = archiver::verify(cluster.client(ADMIN), &archive)?;
     let (coverage, mut rng) = (Coverage::new(spans, history.period()), Rng::new(!seed));
     for _ in 0..arguments.restores {
         let time = coverage.draw(&mut rng).context("the archive has no restorable time")?;
-        let restored = restore::restore(arguments, &archive, Some(time))?;
+        let restored = restore::restore(arguments, &archive, RestoreTarget::Ordered(time))?;
         let subject = format!("restore of {}", archiver::timestamp(time));
         check_transactions(&history, &restored, &subject, failure_log);
     }

@@ -3,16 +3,32 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_history::Text;
 use tandem_local::{ADMIN, ClusterPaths, ClusterSpec, Testbed};
 use tandem_protocol::time::Time;
 
-use super::archiver::timestamp;
+use super::archiver::{parse, timestamp};
 use super::state::{Snapshot, StoredValue};
 use crate::Arguments;
 use crate::apps::lists;
 use crate::load::{may_have_ttl, value_name};
+
+/// What to restore.
+#[derive(Clone, Copy)]
+pub enum RestoreTarget {
+    Backup,
+    /// The latest ordered cut of an archive, at or before this time.
+    Ordered(Time),
+    ByTimestamp(Time),
+}
+
+pub struct Restored {
+    pub keys: Snapshot,
+    /// The time that the command has reported; none for a backup.
+    pub at: Option<Time>,
+}
 
 /// The restored keys, or the error message of `admin restore`.
 ///
@@ -21,8 +37,8 @@ use crate::load::{may_have_ttl, value_name};
 pub fn restore(
     arguments: &Arguments,
     source: &Path,
-    time: Option<Time>,
-) -> Result<Result<Snapshot, String>> {
+    target: RestoreTarget,
+) -> Result<Result<Restored, String>> {
     let paths =
         ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
     let plan = ClusterSpec {
@@ -33,17 +49,35 @@ pub fn restore(
         ..ClusterSpec::in_memory()
     };
     let testbed = Testbed::start(&paths, &plan).context("starting a cluster for a restore")?;
-    let mut command = testbed.cluster.client(ADMIN);
-    command.args(["--timeout", "1m", "admin", "restore"]).arg(source);
-    let output = command.args(time.map(|it| format!("--at={}", timestamp(it)))).output();
-    let output = output.context("starting the restore")?;
+    let run = |options: &[&str]| {
+        let mut command = testbed.cluster.client(ADMIN);
+        command.args(["--timeout", "1m", "-o", "json", "admin", "restore"]).arg(source);
+        command.args(options).output().context("starting the restore")
+    };
+    let mut output = match target {
+        RestoreTarget::Backup => run(&[])?,
+        RestoreTarget::Ordered(time) => run(&["--at", &timestamp(time)])?,
+        RestoreTarget::ByTimestamp(time) => run(&["--by-timestamp", "--at", &timestamp(time)])?,
+    };
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    if let Some(earlier) = suggested_time(&errors) {
+        output = run(&["--at", earlier])?;
+    }
     let restored = if output.status.success() {
-        Ok(block_on(read_all(&testbed.client.session())).context("reading the restored keys")?)
+        let result: Value = serde_json::from_slice(&output.stdout).context("reading the result")?;
+        let keys = block_on(read_all(&testbed.client.session()));
+        let at = result["at"].as_str().map(parse).transpose()?;
+        Ok(Restored { keys: keys.context("reading the restored keys")?, at })
     } else {
         Err(format!("it failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
     };
     block_on(testbed.client.close());
     Ok(restored)
+}
+
+/// The earlier time that a restore suggests if it does not know the order of the writes.
+fn suggested_time(errors: &str) -> Option<&str> {
+    errors.split_once("; use --at ")?.1.split([' ', ',']).next()
 }
 
 async fn read_all(session: &Session) -> Result<Snapshot> {

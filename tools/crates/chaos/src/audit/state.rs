@@ -135,7 +135,7 @@ impl Comparison<'_> {
     }
 }
 
-fn results_in(effect: &Effect, found: Option<&StoredValue>) -> bool {
+pub fn results_in(effect: &Effect, found: Option<&StoredValue>) -> bool {
     match (effect, found) {
         (Effect::Put { value, ttl_ms }, Some(found)) => {
             found.value == *value && found.has_ttl.is_none_or(|it| it == ttl_ms.is_some())

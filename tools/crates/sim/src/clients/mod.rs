@@ -4,6 +4,7 @@
 //! primaries. It has the inputs and effects of a session, so one workload drives every kind of
 //! client.
 
+pub mod archiver;
 pub mod blocked;
 pub mod collections;
 mod format_2;

@@ -68,6 +68,7 @@ impl RepeatedCall {
             | Command::Count { .. }
             | Command::ScanRows { .. }
             | Command::WatchRows { .. }
+            | Command::HoldCommits { .. }
             | Command::ReleaseOutcomes(_)
             | Command::QueryTransaction { .. }
             | Command::DeleteLeaseKeys { .. } => false,

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{Command, Reply, Request};
+use tandem_protocol::message::{Command, PeerMessage, Reply, Request};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet};
 use tandem_protocol::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
+use tandem_replication::effect::WorkerInput;
 
 use crate::oracle::{Fact, OperationId, WatchStep};
 use crate::stats::counts::Count;
@@ -138,6 +139,18 @@ impl World {
         }
     }
 
+    /// Reports the delay of a `Prepare` to the check of the changes' ages.
+    pub(crate) fn observe_delay(&mut self, input: &WorkerInput) {
+        if let WorkerInput::FromPeer { message, .. } = input
+            && let PeerMessage::Prepare { set, epoch, lease_request, .. } = *message
+            && let Some(configuration) = self.truth.history.get(&(set, epoch))
+            && let Some(sender) = self.servers.get(&configuration.primary.server)
+        {
+            let (sent, now) = (sender.host.clock.when(lease_request.sent), self.now());
+            self.row_invariants.changes_dated.on_prepare(set, sent, now);
+        }
+    }
+
     fn schedule_watcher(&mut self, client: ClientId, pause_min: Span) {
         let Some(watch) = self.watchers.get_mut(&client).filter(|it| !it.is_scheduled) else {
             return;
@@ -154,6 +167,7 @@ impl World {
         id: OperationId,
         outcome: SessionCallOutcome,
     ) {
+        self.archiver_call_ended(id, &outcome);
         let now = self.clients[&client].host.clock.read(self.now());
         let Some(watch) = self.watchers.get_mut(&client) else { return };
         let Some(call) = watch.calls.remove(&id) else { return };

@@ -12,9 +12,11 @@ pub mod applied_once;
 pub mod atomic;
 pub mod bounded_queues;
 pub mod calm;
+pub mod changes_dated;
 pub mod commits_visible;
 pub mod committed_prefix;
 pub mod cuts_consistent;
+pub mod cuts_ordered;
 pub mod epochs_grow;
 pub mod expires_on_time;
 pub mod full_refuses;
@@ -157,8 +159,10 @@ impl Invariants {
 #[derive(Clone, Debug, Default)]
 pub struct RowInvariants {
     atomic: atomic::Atomic,
+    pub changes_dated: changes_dated::ChangesDated,
     commits_visible: commits_visible::CommitsVisible,
     pub cuts_consistent: cuts_consistent::CutsConsistent,
+    pub cuts_ordered: cuts_ordered::CutsOrdered,
     expires_on_time: expires_on_time::ExpiresOnTime,
     lease_lifecycle: lease_lifecycle::LeaseLifecycle,
     locks_hold: locks_hold::LocksHold,
@@ -191,6 +195,8 @@ impl RowInvariants {
         check_either(&mut self.lease_lifecycle, at, fact, commit, truth)?;
         check_either(&mut self.no_deadlock, at, fact, commit, truth)?;
         check_either(&mut self.serializable, at, fact, commit, truth)?;
+        check_either(&mut self.changes_dated, at, fact, commit, truth)?;
+        check_either(&mut self.cuts_ordered, at, fact, commit, truth)?;
         check_either(&mut self.cuts_consistent, at, fact, commit, truth)
     }
 }

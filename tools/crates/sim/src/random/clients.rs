@@ -28,7 +28,8 @@ const CATCH_UP_MAX: Span = Span::from_millis(20_000);
 const CLEANUP_MAX: Span = Span::from_millis(30_000);
 
 impl RandomDriver<'_> {
-    /// Adds sessions, one pinned client per server, and sometimes a repeater and watchers.
+    /// Adds sessions, one pinned client per server, and sometimes a repeater, watchers and an
+    /// archiver.
     pub(super) fn add_clients(&mut self) {
         let key_sets = self.world.settings.key_sets;
         let workload = Workload {
@@ -66,6 +67,9 @@ impl RandomDriver<'_> {
         }
         if self.features.has(Feature::Watches) {
             (0..self.rng.between(1, 3)).for_each(|_| self.add_random_watcher());
+            if self.features.of_format_2().iter().next().is_some() {
+                self.world.add_archiver();
+            }
         }
         if self.features.has(Feature::Collections) {
             self.world.add_sidecar();

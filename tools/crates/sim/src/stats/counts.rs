@@ -31,6 +31,10 @@ counts! {
     WatchRestartsWithAmpleHistory "watch_restarts_with_ample_history";
     /// Watches that were dropped and resumed from a saved position.
     WatchResumes "watch_resumes";
+    /// Instants that a round of holds has read, as a backup does.
+    BackupCuts "backup_cuts";
+    /// Ordered cuts that an archiver has found.
+    ArchiveCuts "archive_cuts";
     Transactions "transactions";
     Updates "updates";
     /// Successful `cas` operations on a remembered revision.

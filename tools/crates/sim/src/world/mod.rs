@@ -33,6 +33,7 @@ use super::network::{Channel, Network, Payload, Side};
 use super::rng::Rng;
 use super::trace::Trace;
 use super::{ClientId, Node, Process, WorldSettings};
+use crate::clients::archiver::ArchiverClient;
 use crate::clients::blocked::BlockedClients;
 use crate::clients::repeater::Repeater;
 use crate::clients::subscriber::Subscriber;
@@ -154,6 +155,8 @@ pub enum Event {
     Watch {
         client: ClientId,
     },
+    /// The archiver handles its replies and timers.
+    Archive,
     Thaw {
         node: Node,
     },
@@ -190,6 +193,7 @@ pub struct World {
     pub clients: BTreeMap<ClientId, ClientNode>,
     /// The watches of some of these clients.
     pub(super) watchers: BTreeMap<ClientId, WatchClient>,
+    pub(super) archiver: Option<ArchiverClient>,
     pub(super) blocked: Option<BlockedClients>,
     pub(super) subscriber: Option<Subscriber>,
     /// The coordinators that run on some of these clients.
@@ -262,6 +266,7 @@ impl World {
             servers,
             clients: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            archiver: None,
             blocked: None,
             subscriber: None,
             transactions: BTreeMap::new(),
@@ -472,6 +477,7 @@ impl World {
             Event::ViewGiven { client, view } => self.view_given(client, view),
             Event::NextOperation { client } => self.start_next_operation(client),
             Event::Watch { client } => self.run_watcher(client),
+            Event::Archive => self.run_archiver(),
             Event::Thaw { node } => self.thaw(node),
             Event::Start { node } => self.start(node),
             Event::Superseded { link } => self.supersede(link),
@@ -531,7 +537,10 @@ impl World {
                 self.report_settings(server);
                 self.handle_worker(server, WorkerInput::MetaUp);
             }
-            (Node::Server(server), Input::Worker(input)) => self.handle_worker(server, input),
+            (Node::Server(server), Input::Worker(input)) => {
+                self.observe_delay(&input);
+                self.handle_worker(server, input);
+            }
             (Node::Client(client), Input::Client(input)) => self.handle_client(client, input),
             (node, input) => unreachable!("{node} has no use for {input:?}"),
         }

@@ -239,6 +239,7 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
         | Command::Count { .. }
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
+        | Command::HoldCommits { .. }
         | Command::ReleaseOutcomes(_)
         | Command::QueryTransaction { .. }
         | Command::DeleteLeaseKeys { .. } => return None,

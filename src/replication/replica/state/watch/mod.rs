@@ -3,16 +3,23 @@
 //! Followers keep a history too, so that watches resume after a failover. A new follower records
 //! changes from the moment it joins, and the primary backfills the older ones. The histories of a
 //! worker's replicas share one memory budget: see `WorkerReplicas::evict_watch_history`.
+//!
+//! Invariant: the history has no change whose time this replica does not know.
 
-use std::collections::VecDeque;
+mod arrivals;
+mod hold;
+
+use std::rc::Rc;
 
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::system::{is_index, is_notification};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
+use tandem_protocol::types::{Expiry, KeyChange, LinkId, Op, ReplicationLogEntry};
 
+use self::arrivals::{EntryArrivals, SendTimeEstimator};
+use self::hold::CommitHolds;
 use super::ReplicaState;
 use super::log::entry_bytes;
 use super::watch_history::{CHANGE_BYTES, WatchHistory, WatchHistoryEntry};
@@ -32,14 +39,27 @@ pub struct WatchState {
     history: WatchHistory,
     /// Backfilled changes that do not connect to `history` yet.
     backfill: Option<WatchHistory>,
-    /// On a follower: the last op and the arrival time of each batch of uncommitted entries. A
-    /// follower can learn of a commit long after the client, so it dates changes by their arrival.
-    arrivals: VecDeque<(Op, Time)>,
+    /// The latest page of a backfill. It waits for the `Prepare` that follows it, which shows when
+    /// the page was sent.
+    page: Option<BackfillPage>,
+    arrivals: EntryArrivals,
+    send_times: SendTimeEstimator,
     /// When this state is dropped, unless the retention is renewed.
     expires_at: Time,
     /// Whether entries get rows of key events while this replica is primary (rule 56).
     records_key_events: bool,
     pub timers: WatchTimers,
+    pub holds: CommitHolds,
+}
+
+/// A page of the primary's history: the changes in the ops `after + 1 ..= through`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct BackfillPage {
+    after: Op,
+    through: Op,
+    events: Vec<ChangeEvent>,
+    /// The time to which the ages and the TTLs of the events refer.
+    sent_at: Time,
 }
 
 /// What an eviction removes.
@@ -74,13 +94,24 @@ impl ReplicaState {
     /// Keeps a watch history for the next `duration`.
     pub fn retain_watch_history(&mut self, ctx: &ReplicaContext<'_>, duration: Span) {
         let expires_at = ctx.now + duration.min(RETENTION);
+        let (epoch, is_primary) = (self.epoch(), self.primary() == Some(ctx.me));
         let watch = self.watch.get_or_insert_with(|| {
+            // An earlier primary may have acknowledged its entries long ago, for example before
+            // this replica restarted. The current primary's were uncommitted a moment ago.
+            let mut arrivals = EntryArrivals::default();
+            for entry in self.log.window().filter(|_| !is_primary) {
+                let is_recent = entry.first_epoch == epoch || planted(Mutant::RecoveredEntryDated);
+                arrivals.record(entry, is_recent.then_some(ctx.now));
+            }
             Box::new(WatchState {
                 history: empty_history(self.log.committed(), ctx),
                 backfill: None,
-                arrivals: VecDeque::new(),
+                page: None,
+                arrivals,
+                send_times: SendTimeEstimator::default(),
                 expires_at,
                 records_key_events: false,
+                holds: CommitHolds::default(),
                 timers: WatchTimers {
                     last_renewal: ctx.now,
                     last_sweep: ctx.now,
@@ -156,22 +187,32 @@ impl WatchState {
         self.history.after()
     }
 
-    /// The last op that was recorded.
-    pub fn end(&self) -> Op {
-        self.history.last()
+    /// A follower has appended `entries`, which count as received `at`.
+    pub fn on_entries_received(&mut self, at: Time, entries: &[Rc<ReplicationLogEntry>]) {
+        entries.iter().for_each(|entry| self.arrivals.record(entry, Some(at)));
     }
 
-    /// A follower has received the entries `first..=last`.
-    pub fn on_entries_received(&mut self, now: Time, first: Op, last: Op) {
-        while self.arrivals.pop_back_if(|(op, _)| *op >= first).is_some() {}
-        self.arrivals.push_back((last, now));
+    /// A follower has received a `Prepare` that its primary sent at `sent` on its own clock.
+    /// Returns that time on the follower's clock.
+    pub fn on_prepare(&mut self, now: Time, link: LinkId, sent: Time) -> Time {
+        let sent_at = self.send_times.estimate(link, sent, now);
+        if let Some(page) = &mut self.page {
+            page.sent_at = page.sent_at.min(sent_at);
+        }
+        sent_at
     }
 
     /// Records a committed entry.
     pub(super) fn record(&mut self, ctx: &mut ReplicaContext<'_>, entry: &ReplicationLogEntry) {
         assert_eq!(entry.op, self.history.last().next(), "the history follows the log");
-        while self.arrivals.pop_front_if(|(last, _)| *last < entry.op).is_some() {}
-        let committed_at = self.arrivals.front().map_or(ctx.now, |&(_, at)| at);
+        let Some(committed_at) = self.arrivals.on_commit(entry, ctx.now) else {
+            // The history starts again after this entry, until a backfill supplies it.
+            let older = std::mem::replace(&mut self.history, empty_history(entry.op, ctx));
+            if older.after() < older.last() {
+                self.backfill = Some(older);
+            }
+            return;
+        };
         for change in entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key)) {
             self.history.push(entry.op, committed_at, change);
         }
@@ -180,7 +221,7 @@ impl WatchState {
         ctx.counters.watch_bytes += (CHANGE_BYTES + entry_bytes(entry)) as u64;
     }
 
-    /// Adds a page of the primary's history: the changes in the ops `after + 1 ..= through`.
+    /// Takes a page of the primary's history: the changes in the ops `after + 1 ..= through`.
     pub fn on_backfill(
         &mut self,
         ctx: &ReplicaContext<'_>,
@@ -188,17 +229,37 @@ impl WatchState {
         through: Op,
         events: Vec<ChangeEvent>,
     ) {
+        let page = BackfillPage { after, through, events, sent_at: ctx.now };
+        if let Some(previous) = self.page.replace(page) {
+            self.add_page(ctx, previous);
+        }
+    }
+
+    /// Adds the latest page, once a follower has handled its primary's commit point. An older
+    /// primary may send the page of an undated entry before that entry's commit.
+    pub fn continue_backfill(&mut self, ctx: &ReplicaContext<'_>) {
+        let last = self.history.last();
+        let is_due = |it: &mut BackfillPage| it.through <= last || !self.arrivals.has_undated(last);
+        if let Some(page) = self.page.take_if(is_due) {
+            self.add_page(ctx, page);
+        }
+    }
+
+    fn add_page(&mut self, ctx: &ReplicaContext<'_>, page: BackfillPage) {
+        let BackfillPage { after, through, events, sent_at } = page;
         let older = self.backfill.take().filter(|it| it.last() == after);
         if after >= self.history.after() {
             return;
         }
         let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
+        let delay_ms = ctx.now.since(sent_at).as_millis();
         for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } in events {
             // A malformed page is dropped, because the history must have no gap.
             if !(older.last().max(after.next())..=through).contains(&revision.op) {
                 return;
             }
-            let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
+            let committed_at = sent_at - Span::from_millis(age_ms.into());
+            let ttl_ms = ttl_ms.map(|ttl| ttl.saturating_sub(delay_ms));
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
             let expiration = lease.map_or(Expiration::Never, Expiration::WithLease);

@@ -1,0 +1,110 @@
+//! The real-time order of writes in different key sets (rule 42).
+//!
+//! Goal: a backup and a restored time that have a write also have every write that was acknowledged
+//! before it was sent, under continuous load and through a failover.
+//! Method: each writer increments one key after another, round robin, each in another key set. In
+//! every state that has existed, its counters fall by at most one from the first to the last.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use tandem::client::{Session, block_on};
+use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::placement;
+
+use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
+use super::full_backups::{done, text};
+use super::transactions::StopOnDrop;
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
+};
+
+const KEY_SETS: u16 = 8;
+const WRITERS: u16 = 4;
+
+/// One key of each key set. Each writer has its own order of the key sets.
+fn keys(writer: u16) -> Vec<String> {
+    let key_of = |step: u16| {
+        let set = step * (2 * writer + 1) % KEY_SETS;
+        let mut keys = (0..).map(|number| format!("{writer}/{number}"));
+        keys.find(|key| placement::key_set(key.as_bytes(), KEY_SETS).0 == set)
+    };
+    (0..KEY_SETS).filter_map(key_of).collect()
+}
+
+/// Checks the order, empties the cluster, and returns the number of writes that it had.
+fn audit(target: &TestCluster, session: &Session) -> u64 {
+    let counter = |key: String| {
+        let item = block_on(session.get(key)).expect("the cluster serves").item;
+        item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"))
+    };
+    let writes = |writer| {
+        let counters: Vec<u64> = keys(writer).into_iter().map(counter).collect();
+        let (first, last) = (counters[0], counters[counters.len() - 1]);
+        assert!(counters.iter().rev().is_sorted() && first <= last + 1, "{counters:?}");
+        counters.iter().sum::<u64>()
+    };
+    let total = (0..WRITERS).map(writes).sum();
+    run(target, &["delete", "--prefix", ""]).expect("the cluster serves");
+    total
+}
+
+#[test]
+fn backups_and_restored_times_are_states_that_have_existed() {
+    let plan = ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() };
+    let (mut cluster, target) = (TestCluster::start(&plan), small_cluster());
+    let source = client(&cluster);
+    until_healthy(&source);
+    let archive = cluster.directory().join("archive");
+    let backups = [0, 1, 2].map(|it| cluster.directory().join(format!("backup-{it}")));
+    let (is_stopped, written) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let until_more_writes = || {
+        let wanted = written.load(Ordering::Relaxed) + 200;
+        wait::until("writes", RECOVERY_TIMEOUT, || match written.load(Ordering::Relaxed) {
+            count if count >= wanted => Ok(count),
+            count => Err(format!("{count} of {wanted}")),
+        })
+    };
+    let before_the_signal = thread::scope(|scope| {
+        let _stop = StopOnDrop(is_stopped);
+        for writer in 0..WRITERS {
+            let session = source.session().with_timeout(RECOVERY_TIMEOUT);
+            scope.spawn(move || {
+                let keys = keys(writer).into_iter().cycle();
+                for key in keys.take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+                    block_on(session.incr(key, 1)).expect("others take over");
+                    written.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        let archiver = archiving_until(&cluster, &archive, "000001");
+        for (number, backup) in backups.iter().enumerate() {
+            until_more_writes();
+            if number == 1 {
+                let victim = busiest(&until_healthy(&source));
+                cluster.kill(Role::Server(victim)).expect("a running server");
+            }
+            done(&cluster, &["admin", "backup", text(backup)]);
+        }
+        let count = until_more_writes();
+        let (code, log) = stop(archiver);
+        assert_eq!(code, Some(0), "{log}");
+        count
+    });
+
+    let session = client(&target).session().with_timeout(RECOVERY_TIMEOUT);
+    for backup in &backups {
+        done(&target, &["admin", "restore", text(backup)]);
+        assert!(audit(&target, &session) > 0);
+    }
+    let ranges = run(&target, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let restore = |at: String| {
+        restore_ordered(&target, &archive, &at, &[]);
+        audit(&target, &session)
+    };
+    let mut totals: Vec<u64> = times(&ranges[0], 12).map(restore).collect();
+    totals.dedup();
+    assert!(totals.is_sorted() && totals.len() > 3, "{totals:?}");
+    done(&target, &["admin", "restore", text(&archive)]);
+    assert!(audit(&target, &session) >= before_the_signal);
+}

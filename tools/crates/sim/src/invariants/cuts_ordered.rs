@@ -1,0 +1,101 @@
+//! A backup and a restored moment respect the real-time order of writes in different key sets
+//! (rule 42).
+//!
+//! The check is stricter than what clients can observe: a cut must not have an entry that was
+//! logged after the commit of an entry that it lacks.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use tandem_protocol::cut::Cut;
+use tandem_protocol::message::SetRevision;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, Op};
+
+use super::Invariant;
+use crate::oracle::commits::Commit;
+use crate::oracle::{Fact, GroundTruth};
+
+/// The times of an entry that changes a row.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryTimes {
+    pub logged: Time,
+    pub committed: Time,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct CutsOrdered {
+    /// When each uncommitted op was first assigned.
+    logged: BTreeMap<(KeySet, Op), Time>,
+    pub entries: BTreeMap<SetRevision, EntryTimes>,
+}
+
+impl Invariant for CutsOrdered {
+    const NAME: &'static str = "cuts-ordered";
+
+    fn check(&mut self, at: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
+        if let Fact::Logged { set, id, .. } = *fact {
+            self.logged.entry((set, id.op)).or_insert(at);
+        }
+        Ok(())
+    }
+
+    fn check_commit(&mut self, at: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+        let Commit { set, revision, ref entry, .. } = *commit;
+        let logged = self.logged.remove(&(set, revision.op)).unwrap_or_default();
+        if !entry.changes.is_empty() || !entry.resident.is_empty() {
+            self.entries
+                .insert(SetRevision { set, revision }, EntryTimes { logged, committed: at });
+        }
+        Ok(())
+    }
+}
+
+impl CutsOrdered {
+    /// Checks a cut that a backup or an archive would restore.
+    ///
+    /// # Errors
+    /// Names two entries that the cut reverses.
+    pub fn check_cut(&self, cut: &Cut) -> Result<(), String> {
+        // The entries of another loss epoch may be lost.
+        let is_next_to = |end: SetRevision, entry: &SetRevision| {
+            entry.set == end.set && entry.revision.loss_epoch == end.revision.loss_epoch
+        };
+        let last_included = |end: SetRevision| {
+            self.entries.range(..=end).next_back().filter(|it| is_next_to(end, it.0))
+        };
+        let first_excluded = |end: SetRevision| {
+            self.entries.range((Excluded(end), Unbounded)).next().filter(|it| is_next_to(end, it.0))
+        };
+        for (lacking, earlier) in cut.iter().filter_map(first_excluded) {
+            let mut included = cut.iter().filter_map(last_included);
+            if let Some((entry, later)) = included.find(|(_, it)| earlier.committed < it.logged) {
+                return Err(format!(
+                    "{cut:?} has {entry:?} with {later:?}, but lacks {lacking:?} with {earlier:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a cut with a write, but without one that preceded it, is found.
+    //! Method: all cuts of two consecutive entries in different key sets.
+
+    use super::super::tests::revision;
+    use super::*;
+
+    #[test]
+    fn a_reversed_pair_of_writes_is_found() {
+        let mut ordered = CutsOrdered::default();
+        for (set, logged) in [(0, 10), (1, 20)] {
+            let times = EntryTimes { logged: Time(logged), committed: Time(logged + 5) };
+            ordered.entries.insert(SetRevision { set: KeySet(set), revision: revision(1) }, times);
+        }
+        let passes =
+            |ops: [u64; 2]| ordered.check_cut(&ops.into_iter().map(revision).collect()).is_ok();
+        assert_eq!([[0, 0], [1, 0], [1, 1], [0, 1]].map(passes), [true, true, true, false]);
+    }
+}
