@@ -20,6 +20,7 @@ pub mod identity;
 pub mod lateness;
 pub mod limits;
 mod log_entry;
+pub mod merged;
 pub mod message;
 pub mod mutants;
 pub mod overload;

@@ -326,6 +326,8 @@ mutants! {
         "a blocked client that leaves keeps its claim on an element, so no other client pops it";
     MessageOvertakes "message-overtakes"
         "an intent does not lock its channels, so a later message is delivered first";
+    MergedWritesOneEvent "merged-writes-one-event"
+        "a watch gets only the last of the writes of a key that share a commit";
     MessageEvictedSilently "message-evicted-silently"
         "a subscription continues past messages that were evicted from the history";
     MessagesNotBackfilled "messages-not-backfilled"

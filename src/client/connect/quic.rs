@@ -16,9 +16,11 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::IdentityRole;
+use tandem_protocol::merged::without_marks;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
-    FEATURE_FORMAT_2, FEATURE_OUTCOMES, Hello, HelloAck, Refusal, Reply, Request,
+    FEATURE_FORMAT_2, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, Hello, HelloAck, Refusal, Reply,
+    Request,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
@@ -254,6 +256,8 @@ impl Transport for QuicTransport {
         {
             return Err(Refusal::Unsupported);
         }
+        let unmarked = (features & FEATURE_MERGED_WRITES == 0).then(|| without_marks(request));
+        let request = unmarked.as_ref().and_then(Option::as_ref).unwrap_or(request);
         let sent = if features & FEATURE_COMMANDS == 0 {
             send_legacy(
                 connection,

@@ -102,6 +102,9 @@ pub enum StepAction {
     },
     /// Replaces the events of the key's earlier changes in this batch, if there are any (rule 56).
     Describe(#[serde(deserialize_with = "bounded::list::<_, _, STEP_EVENTS_MAX>")] Vec<KeyEvent>),
+    /// The batch merges several transactions that write the key (rule 24). Has the ascending number
+    /// of the transaction of each later step that `writes_key`. Needs `FEATURE_MERGED_WRITES`.
+    Merged(#[serde(deserialize_with = "bounded::list::<_, _, BATCH_STEPS_MAX>")] Vec<u32>),
 }
 
 /// The result of a `Step`.
@@ -256,7 +259,14 @@ impl Step {
             | StepAction::Publish { .. }
             | StepAction::Describe(_) => true,
             StepAction::Collection(operation) => operation.access() != OperationAccess::Read,
+            StepAction::Merged(_) => false,
         }
+    }
+
+    /// Whether the step is a write other than a message.
+    #[must_use]
+    pub fn writes_key(&self) -> bool {
+        self.is_write() && !matches!(self.action, StepAction::Publish { .. })
     }
 
     /// Whether the step may add data. Reads, deletes, pops and TTL changes do not.
@@ -269,7 +279,7 @@ impl Step {
             }
             StepAction::PutWithLease { .. } => true,
             StepAction::Collection(operation) => operation.access() == OperationAccess::Store,
-            StepAction::Publish { .. } | StepAction::Describe(_) => false,
+            StepAction::Publish { .. } | StepAction::Describe(_) | StepAction::Merged(_) => false,
         }
     }
 
@@ -280,6 +290,7 @@ impl Step {
             StepAction::Collection(operation) => operation.bytes(),
             StepAction::Pages(numbers) => 10 * numbers.len(),
             StepAction::Describe(events) => events.len(),
+            StepAction::Merged(transactions) => 5 * transactions.len(),
             _ => 0,
         };
         self.key.len() + operation + self.values().map(Value::len).sum::<usize>()
@@ -292,6 +303,7 @@ impl Step {
             | StepAction::Collection(_)
             | StepAction::Fetch
             | StepAction::Describe(_)
+            | StepAction::Merged(_)
             | StepAction::Pages(_) => (None, None),
             StepAction::Update { update, operand }
             | StepAction::UpdateString { update, operand } => (Some(operand), update.only.value()),
@@ -316,6 +328,7 @@ impl StepAction {
             | StepAction::Fetch
             | StepAction::Publish { .. }
             | StepAction::Describe(_)
+            | StepAction::Merged(_)
             | StepAction::Pages(_) => false,
         }
     }

@@ -151,6 +151,9 @@ pub const FEATURE_COMMIT_HOLDS: u64 = 1 << 37;
 /// and `RegistrationRefusal::WorkerCount`.
 pub const FEATURE_ABANDONED_COPIES: u64 = 1 << 39;
 
+/// A server that accepts `StepAction::Merged`.
+pub const FEATURE_MERGED_WRITES: u64 = 1 << 36;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -187,6 +190,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_RESYNC_FLOW
     | FEATURE_OUTCOMES
     | FEATURE_ABANDONED_COPIES
+    | FEATURE_MERGED_WRITES
     | FEATURE_FORMAT_2
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;

@@ -200,6 +200,11 @@ impl<E: Clone> OrderedPipeline<E> {
         self.steps.iter()
     }
 
+    /// The number of steps of each of the next `commands` commands.
+    pub(super) fn step_counts(&self, commands: usize) -> impl Iterator<Item = usize> {
+        self.commands.iter().take(commands).map(|it| it.steps)
+    }
+
     /// The key set of each of those steps.
     pub(super) fn sets(&self) -> impl Iterator<Item = KeySet> {
         self.steps.iter().map(|it| self.partitioner.key_set(&it.key))

@@ -10,6 +10,7 @@ use super::group_size::GroupSizeLimit;
 use super::health::SuspectSets;
 use super::key_queues::KeyQueues;
 use crate::Machine;
+use crate::merged::mark_merged;
 use crate::message::{Batch, StepResult};
 use crate::mutants::{Mutant, planted};
 use crate::time::{Span, Time, backoff};
@@ -102,6 +103,8 @@ struct RunningBatch<E> {
     owner: BatchOwner,
     members: Vec<BatchMember<E>>,
     extent: Extent,
+    /// The batch starts with so many steps that belong to no command (rule 24).
+    marks: usize,
     started_at: Time,
     /// The key whose queue waits for this batch.
     queue: Option<Key>,
@@ -329,10 +332,15 @@ impl<E: Clone> PipelineScheduler<E> {
         for member in &members {
             steps.extend(member.pipeline.steps().take(member.extent.steps).cloned());
         }
+        let counts = members.iter().flat_map(|it| it.pipeline.step_counts(it.commands));
+        let commands = (0..).zip(counts).flat_map(|(number, it)| std::iter::repeat_n(number, it));
+        let marks = if extent.is_write { mark_merged(&mut steps, commands) } else { 0 };
         let id = self.next_id;
         self.next_id.0 += 1;
-        self.running
-            .insert(id, RunningBatch { owner, members, extent, started_at: now, queue: None });
+        self.running.insert(
+            id,
+            RunningBatch { owner, members, extent, marks, started_at: now, queue: None },
+        );
         let batch = Batch { conditions: Vec::new(), steps };
         effects.push(SchedulerEffect::Execute { id, batch, owner });
         id
@@ -357,7 +365,11 @@ impl<E: Clone> PipelineScheduler<E> {
         }
         match result {
             Ok(results) => {
-                assert_eq!(results.len(), batch.extent.steps, "every step has a result");
+                assert_eq!(
+                    results.len(),
+                    batch.marks + batch.extent.steps,
+                    "every step has a result"
+                );
                 self.suspects.clear(batch.extent);
                 let latency = now.since(batch.started_at);
                 let is_last_group = is_current_group && self.groups.is_empty();
@@ -368,7 +380,7 @@ impl<E: Clone> PipelineScheduler<E> {
                     self.note_write_latency(latency);
                 }
                 self.failures = self.failures.saturating_sub(u32::from(is_last_group));
-                let mut results = results.into_iter();
+                let mut results = results.into_iter().skip(batch.marks);
                 for BatchMember { connection, mut pipeline, commands, .. } in batch.members {
                     pipeline.complete(commands, &mut results);
                     self.schedule(now, connection, pipeline, effects);

@@ -175,6 +175,7 @@ impl RespConnection {
         let options = &self.server.options;
         !self.coalesced.is_empty()
             && !key_command.op.is_collection()
+            && (self.server.is_format_2() || !self.coalesced.writes(&key_command.key))
             && self.coalesced.accepts(
                 key_command,
                 options.is_unordered,

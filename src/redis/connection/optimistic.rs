@@ -46,6 +46,13 @@ pub(super) struct HeldKeys<'a> {
     pub deadline: Time,
 }
 
+/// What counts as one transaction for a watch.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Unit {
+    AllCommands,
+    EachCommand,
+}
+
 impl RespConnection {
     /// The valid keys that commands name, as they are stored.
     pub(super) fn keys_of<'a>(
@@ -74,7 +81,7 @@ impl RespConnection {
         let apply = async |transaction: &mut Transaction| {
             self.read_in_advance(&read, transaction).await?;
             let parse = |it: &QueuedCommand| self.parse_in(it.database, it.command, &it.args);
-            self.apply_all(commands.iter().map(parse), transaction).await
+            self.apply_all(commands.iter().map(parse), Unit::AllCommands, transaction).await
         };
         self.commit_with_retries(&self.session, &mut held, &guards, apply).await
     }
@@ -187,11 +194,15 @@ impl RespConnection {
     pub(super) async fn apply_all(
         &self,
         commands: impl Iterator<Item = ParsedCommand>,
+        unit: Unit,
         transaction: &mut Transaction,
     ) -> Result<Vec<ParsedCommand>, RespReply> {
         let mut results = Vec::new();
         let (mut reply_bytes, mut yielded_at) = (0, clock::now());
         for parsed in commands {
+            if unit == Unit::EachCommand && !results.is_empty() {
+                transaction.start_merged();
+            }
             let result = match parsed {
                 local @ ParsedCommand::Local(..) => local,
                 parsed => {

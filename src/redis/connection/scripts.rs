@@ -17,7 +17,7 @@ use tandem_protocol::types::KeySet;
 use super::RespConnection;
 use super::backlog::cancelled;
 use super::multi::QueuedCommand;
-use super::optimistic::HeldKeys;
+use super::optimistic::{HeldKeys, Unit};
 use crate::commands::CommandSpec;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::execution::errors::{contended, is_unavailable};
@@ -187,7 +187,7 @@ impl RespConnection {
         let apply = async |transaction: &mut Transaction| {
             self.read_in_advance(&keys, transaction).await?;
             let commands = parts.iter().flat_map(|it| &it.commands).cloned();
-            let results = self.apply_all(commands, transaction).await?;
+            let results = self.apply_all(commands, Unit::EachCommand, transaction).await?;
             // A script may have used keys that it did not declare.
             let sets = self.sets_of(transaction.committed_keys());
             if !is_shared {

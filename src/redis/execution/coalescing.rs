@@ -2,8 +2,8 @@
 //! command, an unordered pipeline, or consecutive commands on one key at format 1.
 //!
 //! A session does not preserve order, so a batch has one operation per key. Commands of one kind on
-//! one key are coalesced: reads share one read, the last of several values is stored, and
-//! increments are summed. The batch of an ordered connection has only one key.
+//! one key are coalesced: reads share one read, and at format 2 puts or increments are the steps of
+//! one request, which a watch sees separately. The batch of an ordered connection has only one key.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -12,12 +12,14 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use hashbrown::HashTable;
 use tandem_client::{CommandPipeline, Completion, Error, Session};
-use tandem_protocol::message::Rejection;
+use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::Reply as ServerReply;
+use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome, Step};
+use tandem_protocol::pipeline::fits_in_group;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::errors::{error_reply, is_unavailable};
-use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use super::errors::{error_reply, is_unavailable, unexpected_result};
+use super::key_command::{KeyCommand, KeyOp};
 use super::lease_ttls::lease_ttl_ms;
 use super::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
@@ -42,8 +44,13 @@ pub struct CoalescedCommands {
 /// The operation on one key.
 struct CoalescedOp {
     key: Bytes,
+    /// The operation of the first command.
     op: KeyOp,
+    /// The steps of all commands, if they are several writes.
+    steps: Vec<Step>,
+    /// The number of commands, and the bytes of their keys and values.
     key_commands: usize,
+    bytes: usize,
     answer: Option<Result<ServerReply, Error>>,
 }
 
@@ -51,20 +58,58 @@ struct CoalescedOp {
 struct PendingReply {
     operation: usize,
     format: ReplyFormat,
-    /// For an increment: the sum of the merged increments through this one.
-    partial_sum: i64,
+    /// The index among the commands of the operation.
+    index: usize,
 }
 
-/// Coalesces two operations on one key, if possible.
-fn merge(first: &KeyOp, next: &KeyOp) -> Option<KeyOp> {
-    match (first, next) {
-        (KeyOp::Put(..), KeyOp::Put(..)) => Some(next.clone()),
-        // With equal signs, no intermediate value overflows unless the final one does.
-        (KeyOp::Add(one), KeyOp::Add(other)) if one.signum() == other.signum() => {
-            one.checked_add(*other).map(KeyOp::Add)
+impl CoalescedOp {
+    fn accepts(&self, next: &KeyCommand) -> bool {
+        match (&self.op, &next.op) {
+            (KeyOp::Put(..), KeyOp::Put(..)) | (KeyOp::Add(_), KeyOp::Add(_)) => {
+                fits_in_group(self.key_commands + 1, self.bytes + next.data_bytes())
+            }
+            (first, next) => first == next && !first.is_write(),
         }
-        _ if first == next && !first.is_write() => Some(next.clone()),
-        _ => None,
+    }
+
+    fn add(&mut self, next: &KeyCommand) {
+        if self.op.is_write() {
+            if self.steps.is_empty() {
+                self.steps.push(self.op.step(self.key.clone()));
+            }
+            self.steps.push(next.op.step(self.key.clone()));
+        }
+        self.key_commands += 1;
+        self.bytes += next.data_bytes();
+    }
+
+    fn submit(&mut self, pipeline: &mut CommandPipeline, tag: u64) {
+        if self.steps.is_empty() {
+            return self.op.submit(&self.key, pipeline, tag);
+        }
+        let mut steps = std::mem::take(&mut self.steps);
+        mark_merged(&mut steps, 0..);
+        let (batch, role) = (Batch { conditions: Vec::new(), steps }, BatchRole::Standalone);
+        pipeline.submit(Command::Batch(Box::new(BatchCommand { batch, role })), tag);
+    }
+
+    /// The reply to the command `index`, after the operation has run.
+    fn reply(&mut self, index: usize, format: ReplyFormat) -> RespReply {
+        let outcome = match &self.answer {
+            Some(Ok(ServerReply::Executed { outcome: Outcome::Results(results), .. }))
+                if self.key_commands > 1 =>
+            {
+                // The first result is that of the mark.
+                let result = results.get(index + 1).cloned().ok_or_else(unexpected_result);
+                result.and_then(|it| self.op.step_outcome(it))
+            }
+            _ => {
+                let is_alone = self.key_commands == 1;
+                let answer = if is_alone { self.answer.take() } else { self.answer.clone() };
+                self.op.outcome(answer.expect("the batch has run"))
+            }
+        };
+        outcome.map_or_else(|error| error, |it| format.reply_to(&self.key, &self.op, it))
     }
 }
 
@@ -91,6 +136,12 @@ impl CoalescedCommands {
         self.by_key.find(hash, |it| self.operations[it.1].key == key).map(|it| it.1)
     }
 
+    /// Whether the batch has a write of `key`.
+    #[must_use]
+    pub fn writes(&self, key: &Bytes) -> bool {
+        self.find(hash(key), key).is_some_and(|index| self.operations[index].op.is_write())
+    }
+
     /// Whether a command can join the batch.
     #[must_use]
     pub fn accepts(
@@ -101,44 +152,39 @@ impl CoalescedCommands {
     ) -> bool {
         self.key_commands.len() < COMMANDS_MAX
             && match self.find(hash(&key_command.key), &key_command.key) {
-                Some(index) => merge(&self.operations[index].op, &key_command.op).is_some(),
+                Some(index) => self.operations[index].accepts(key_command),
                 None => is_unordered && self.reads * value_bytes_max < READ_BYTES_MAX,
             }
     }
 
     /// Adds the first command, or a command that `accepts` has allowed.
     pub fn add(&mut self, key_command: KeyCommand) {
+        let (hash, bytes) = (hash(&key_command.key), key_command.data_bytes());
+        let found = self.find(hash, &key_command.key);
+        if let Some(index) = found {
+            self.operations[index].add(&key_command);
+        }
         let KeyCommand { key, op, format } = key_command;
-        let hash = hash(&key);
-        let operation = match self.find(hash, &key) {
-            Some(index) => {
-                let merged = &mut self.operations[index];
-                merged.op = merge(&merged.op, &op).expect("the batch accepts the command");
-                merged.key_commands += 1;
-                index
-            }
-            None => {
-                self.reads += usize::from(op == KeyOp::Get);
-                self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
-                self.operations.push(CoalescedOp { key, op, key_commands: 1, answer: None });
-                self.operations.len() - 1
-            }
-        };
-        let partial_sum = if let KeyOp::Add(by) = self.operations[operation].op { by } else { 0 };
-        self.key_commands.push_back(PendingReply { operation, format, partial_sum });
+        let operation = found.unwrap_or_else(|| {
+            self.reads += usize::from(op == KeyOp::Get);
+            self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
+            let (steps, answer) = (Vec::new(), None);
+            self.operations.push(CoalescedOp { key, op, steps, key_commands: 1, bytes, answer });
+            self.operations.len() - 1
+        });
+        let index = self.operations[operation].key_commands - 1;
+        self.key_commands.push_back(PendingReply { operation, format, index });
     }
 
-    /// Runs all commands. `next_reply` returns their replies.
+    /// Runs all commands concurrently. `next_reply` returns their replies.
     pub async fn run(&mut self, session: &Session, pipeline: &mut CommandPipeline) {
-        self.run_from(0, pipeline).await;
-        // Only an overflow proves that nothing was applied and that some commands can succeed.
-        // After any other error, and above all an unknown outcome, nothing may be sent again.
-        for index in 0..self.operations.len() {
-            let CoalescedOp { key_commands, answer, .. } = &self.operations[index];
-            let overflows =
-                matches!(answer, Some(Err(Error::Rejected { why: Rejection::Overflow, .. })));
-            if overflows && *key_commands > 1 {
-                Box::pin(self.run_separately(index, pipeline)).await;
+        for (tag, operation) in (0..).zip(&mut self.operations) {
+            operation.submit(pipeline, tag);
+        }
+        while pipeline.in_flight() > 0 {
+            pipeline.next_batch(&mut self.completions).await;
+            for (tag, answer) in self.completions.drain(..) {
+                self.operations[tag as usize].answer = Some(answer);
             }
         }
         if self.key_commands.iter().any(|it| it.format.reports_ttl()) {
@@ -167,41 +213,6 @@ impl CoalescedCommands {
         }
     }
 
-    /// Runs the operations from `first` on concurrently.
-    async fn run_from(&mut self, first: usize, pipeline: &mut CommandPipeline) {
-        for (tag, it) in self.operations.iter().enumerate().skip(first) {
-            it.op.submit(&it.key, pipeline, tag as u64);
-        }
-        while pipeline.in_flight() > 0 {
-            pipeline.next_batch(&mut self.completions).await;
-            for (tag, answer) in self.completions.drain(..) {
-                self.operations[tag as usize].answer = Some(answer);
-            }
-        }
-    }
-
-    /// Runs the increments of a merged operation one after the other.
-    async fn run_separately(&mut self, merged: usize, pipeline: &mut CommandPipeline) {
-        let (mut before, mut failure) = (0, None);
-        for index in 0..self.key_commands.len() {
-            let key_command = &mut self.key_commands[index];
-            if key_command.operation != merged {
-                continue;
-            }
-            let by =
-                key_command.partial_sum - std::mem::replace(&mut before, key_command.partial_sum);
-            let operation = self.operations.len();
-            (key_command.operation, key_command.partial_sum) = (operation, by);
-            let (key, answer) = (self.operations[merged].key.clone(), failure.clone().map(Err));
-            self.operations.push(CoalescedOp { key, op: KeyOp::Add(by), key_commands: 1, answer });
-            if failure.is_none() {
-                self.run_from(operation, pipeline).await;
-                let error = self.operations[operation].answer.clone().and_then(Result::err);
-                failure = error.filter(|it| !matches!(it, Error::Rejected { .. }));
-            }
-        }
-    }
-
     /// The key of an operation that timed out or has an unknown outcome, and whether it is a write.
     #[must_use]
     pub fn unavailable(&self) -> Option<(Bytes, bool)> {
@@ -213,16 +224,8 @@ impl CoalescedCommands {
 
     /// Removes the first command of a batch that has run, and returns its reply.
     pub fn next_reply(&mut self) -> Option<RespReply> {
-        let PendingReply { operation, format, partial_sum } = self.key_commands.pop_front()?;
-        let CoalescedOp { key, op, key_commands, answer } = &mut self.operations[operation];
-        let answer = if *key_commands == 1 { answer.take() } else { answer.clone() };
-        let reply = match (op.outcome(answer.expect("the batch has run")), &*op) {
-            (Ok(KeyOutcome::Done(value)), KeyOp::Add(sum)) => {
-                format.reply(KeyOutcome::Done(value - (sum - partial_sum)))
-            }
-            (Ok(outcome), op) => format.reply_to(key, op, outcome),
-            (Err(error), _) => error,
-        };
+        let PendingReply { operation, format, index } = self.key_commands.pop_front()?;
+        let reply = self.operations[operation].reply(index, format);
         if self.key_commands.is_empty() {
             self.operations.clear();
             self.by_key.clear();

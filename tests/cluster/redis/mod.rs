@@ -20,6 +20,7 @@ mod slowlog;
 mod threads;
 mod tools;
 mod transactions;
+mod watches;
 
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::{ClusterSpec, Role};

@@ -86,6 +86,8 @@ pub(super) struct BufferedKey {
     write: Option<BufferedWrite>,
     /// How the commit produces `write`, if that is not one put or delete.
     replay: Option<Box<CollectionReplay>>,
+    /// The steps of the merged transactions that have ended, each with its transaction's number.
+    ended: Vec<(u32, StepAction)>,
     /// The events of the writes that were steps.
     pub(super) events: BufferedEvents,
 }
@@ -121,6 +123,8 @@ struct BufferedWrite {
     /// The sum of the increments, if the writes only incremented an existing string or changed its
     /// TTL. The commit then sends no value, which a quota or a full server could refuse.
     increase: Option<i64>,
+    /// `BufferedKey::ended` has the steps for this state.
+    has_ended: bool,
 }
 
 /// The local monotonic time, on which a transaction computes expiry times.
@@ -144,12 +148,37 @@ impl BufferedKey {
     }
 
     pub(super) fn discard_write(&mut self) {
-        (self.write, self.replay, self.events) = Default::default();
+        (self.write, self.replay, self.ended, self.events) = Default::default();
     }
 
     /// Whether the commit sends operations on a collection.
-    pub(super) fn has_replay(&self) -> bool {
+    fn has_replay(&self) -> bool {
         self.replay.is_some()
+    }
+
+    /// Whether the commit sends more than one update.
+    pub(super) fn needs_batch(&self) -> bool {
+        self.has_replay() || !self.ended.is_empty()
+    }
+
+    /// Ends the merged transaction `number`. Later writes are relative to the state that it leaves.
+    pub(super) fn end_transaction(&mut self, number: u32) {
+        let steps = self.changing_steps(true);
+        self.ended.extend(steps.into_iter().map(|it| (number, it)));
+        self.replay.iter_mut().for_each(|it| it.steps.clear());
+        if let Some(write) = &mut self.write {
+            (write.keeps_expiration, write.increase, write.has_ended) = (true, Some(0), true);
+        }
+    }
+
+    /// All steps that the commit sends, each with the number of its merged transaction.
+    pub(super) fn numbered_steps(
+        &self,
+        current: u32,
+        is_batch: bool,
+    ) -> impl Iterator<Item = (u32, StepAction)> {
+        let steps = self.steps(is_batch).into_iter();
+        self.ended.iter().cloned().chain(steps.map(move |it| (current, it)))
     }
 
     pub(super) fn written_bytes(&self) -> usize {
@@ -198,7 +227,10 @@ impl BufferedKey {
                 StepResult::Unchanged
             }
             (
-                StepAction::PutWithLease { .. } | StepAction::Pages(_) | StepAction::Publish { .. },
+                StepAction::PutWithLease { .. }
+                | StepAction::Pages(_)
+                | StepAction::Publish { .. }
+                | StepAction::Merged(_),
                 _,
             ) => {
                 unreachable!("a transaction does not evaluate {action:?}")
@@ -228,7 +260,7 @@ impl BufferedKey {
         bytes_max: usize,
     ) -> Result<StepResult, Vec<PageNumber>> {
         let Some(operation) = encoded.decode() else { return Ok(StepResult::Corrupt) };
-        let steps = self.replay.as_ref().map_or(0, |it| it.steps.len());
+        let steps = self.ended.len() + self.replay.as_ref().map_or(0, |it| it.steps.len());
         let context = ExecutionContext {
             pages: self,
             unused_id: CollectionId {
@@ -266,6 +298,7 @@ impl BufferedKey {
                 keeps_expiration: keeps_key
                     && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
                 increase: None,
+                has_ended: false,
             };
             let replayed = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
             let replay = self.start_replay();
@@ -285,8 +318,8 @@ impl BufferedKey {
             .get_or_insert_with(|| Box::new(CollectionReplay { steps, ..Default::default() }))
     }
 
-    /// The steps that the commit sends. Unless `is_batch`, a string has at most one update.
-    pub(super) fn steps(&self, is_batch: bool) -> Vec<StepAction> {
+    /// The steps of the current transaction. Unless `is_batch`, a string has at most one update.
+    fn changing_steps(&self, is_batch: bool) -> Vec<StepAction> {
         let update = |(action, operand)| StepAction::Update {
             update: Update { only: Only::Always, action },
             operand,
@@ -294,11 +327,25 @@ impl BufferedKey {
         if let Some(replay) = &self.replay {
             return replay.steps.clone();
         }
-        let (updates, events) = (self.updates(is_batch), self.events.as_slice());
-        let implied = updates.iter().flat_map(|(action, _)| action.events());
-        let is_implied = updates.is_empty() || events.is_empty() || events.iter().eq(implied);
-        let describe = (!is_implied).then(|| StepAction::Describe(events.to_vec()));
-        updates.into_iter().map(update).chain(describe).collect()
+        self.updates(is_batch).into_iter().map(update).collect()
+    }
+
+    /// `changing_steps`, and the events of all writes unless the steps imply them.
+    fn steps(&self, is_batch: bool) -> Vec<StepAction> {
+        let (mut steps, events) = (self.changing_steps(is_batch), self.events.as_slice());
+        let all = || self.ended.iter().map(|it| &it.1).chain(&steps);
+        let implied = all().flat_map(|step| match step {
+            StepAction::Update { update, .. } => update.action.events(),
+            _ => &[],
+        });
+        // A replay has its own `Describe` steps.
+        let is_implied = self.has_replay()
+            || events.is_empty()
+            || all().all(|it| matches!(it, StepAction::Update { .. })) && events.iter().eq(implied);
+        if !is_implied && all().next().is_some() {
+            steps.push(StepAction::Describe(events.to_vec()));
+        }
+        steps
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -347,7 +394,14 @@ impl BufferedKey {
                     ValueKind::String
                 }
             };
-            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration, increase });
+            self.write = Some(BufferedWrite {
+                value,
+                kind,
+                expiry,
+                keeps_expiration,
+                increase,
+                has_ended: false,
+            });
         }
         outcome
     }
@@ -376,7 +430,7 @@ impl BufferedKey {
 
     /// The actions that the primary must apply, and their operands.
     fn updates(&self, is_batch: bool) -> Vec<(Action, Value)> {
-        let Some(write) = &self.write else { return Vec::new() };
+        let Some(write) = self.write.as_ref().filter(|it| !it.has_ended) else { return Vec::new() };
         let Some(value) = write.value.clone() else {
             let action = match &self.read {
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
@@ -486,6 +540,22 @@ mod tests {
         assert_eq!(key.updates(true), [(Action::UNCONDITIONAL_DELETE, Value::new())]);
         let events = StepAction::Describe(vec![KeyEvent::Increment, KeyEvent::RenameFrom]);
         assert_eq!(key.steps(true)[1..], [events]);
+    }
+
+    #[test]
+    fn merged_transactions_keep_their_steps() {
+        let (put, add) = (Action::Put(Ttl::Endless), Action::Increment);
+        let transactions = [&[add(1), put.clone()][..], &[], &[add(2), add(3)], &[Action::Delete]];
+        let mut key = read(Some("7"));
+        for (number, actions) in (0..).zip(transactions) {
+            actions.iter().for_each(|it| apply(&mut key, it.clone()));
+            key.end_transaction(number);
+        }
+        let actions = key.numbered_steps(4, true).filter_map(|(number, step)| match step {
+            StepAction::Update { update, .. } => Some((number, update.action)),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(actions), [(0, put), (2, add(5)), (3, Action::Delete)]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub(crate) mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Refusal, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl,
     Update, UpdateOutcome,
@@ -54,6 +55,8 @@ pub struct Transaction {
     message_bytes: usize,
     /// A write exceeded a size limit and is missing, so the other writes must not be committed.
     is_oversized: bool,
+    /// The number of the current one among the transactions that share this commit (rule 58).
+    merged: u32,
 }
 
 /// The result of [`Transaction::commit`].
@@ -160,6 +163,7 @@ impl Session {
             messages: Vec::new(),
             message_bytes: 0,
             is_oversized: false,
+            merged: 0,
         }
     }
 
@@ -382,7 +386,7 @@ impl Transaction {
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
         let needs_batch = is_batch
-            || self.keys.values().any(BufferedKey::has_replay)
+            || self.keys.values().any(BufferedKey::needs_batch)
             || !self.messages.is_empty();
         let is_small = apart.is_none()
             && !needs_batch
@@ -462,9 +466,15 @@ impl Transaction {
     /// Returns the batch that commits the transaction, or a key whose read contradicts its guard.
     fn batch(&self, has_one_key_set: bool, is_batch: bool) -> std::result::Result<Batch, Key> {
         let mut batch = Batch::default();
+        let mut transactions = Vec::new();
         for (key, buffered) in &self.keys {
-            let steps = buffered.steps(is_batch).into_iter();
-            batch.steps.extend(steps.map(|action| Step { key: key.clone(), action }));
+            for (number, action) in buffered.numbered_steps(self.merged, is_batch) {
+                transactions.push(number);
+                batch.steps.push(Step { key: key.clone(), action });
+            }
+        }
+        if self.merged > 0 {
+            mark_merged(&mut batch.steps, transactions);
         }
         batch.steps.extend_from_slice(&self.messages);
         if let Some(key) = self.lost_lock.as_ref().filter(|_| !batch.steps.is_empty()) {

@@ -58,6 +58,16 @@ impl Transaction {
         };
     }
 
+    /// Starts another transaction that shares this commit. A watch gets its changes separately
+    /// (rule 24). This needs format 2.
+    #[doc(hidden)]
+    pub fn start_merged(&mut self) {
+        for buffered in self.keys.values_mut() {
+            buffered.end_transaction(self.merged);
+        }
+        self.merged += 1;
+    }
+
     /// Makes the commit fail as a whole, because a write has exceeded a size limit. `restore` does
     /// not undo this.
     #[doc(hidden)]

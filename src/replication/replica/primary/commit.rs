@@ -11,6 +11,7 @@ use tandem_protocol::types::{EntryChange, Epoch, Op, Position, ReplicationLogEnt
 use super::Primary;
 use super::progress::FollowerProgress;
 use super::requests::CommitWaiter;
+use super::watch::last_unreserved;
 use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -115,6 +116,7 @@ impl Primary {
             limit = state.log.committed();
         }
         let Some(through) = self.followers.accepted_by_all(limit) else { return };
+        let through = last_unreserved(state, through);
         let before = state.log.committed();
         while state.log.committed() < through
             && let Some(entry) = state.commit_next(ctx)

@@ -242,6 +242,7 @@ impl Primary {
         {
             change.rows.push(ResidentRow::Format(FormatVersion::V2).put());
         }
+        self.reserve_ops(state, ctx, &change);
         let (epoch, op) = (state.epoch(), self.take_op(state, ctx));
         let origin = requester.and_then(|it| it.origin);
         let entry = Rc::new(ReplicationLogEntry {

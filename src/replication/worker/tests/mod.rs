@@ -9,6 +9,7 @@ mod halting;
 mod idle;
 mod leaving;
 mod losses;
+mod merged_writes;
 mod moves;
 mod notifications;
 mod primary_ack;

@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use tandem_protocol::message::{Command, LATENCY_BUCKETS, Refusal, Reply, RequestCounts};
+use tandem_protocol::message::{
+    Command, LATENCY_BUCKETS, Refusal, Reply, RequestCounts, StepAction,
+};
 use tandem_protocol::time::Span;
 use tokio::sync::Notify;
 
@@ -22,7 +24,8 @@ impl RequestCounters {
         match command {
             // The sidecar sends a pipeline of many commands as one batch.
             Command::Batch(it) if !it.batch.steps.is_empty() => {
-                for step in &it.batch.steps {
+                let steps = it.batch.steps.iter();
+                for step in steps.filter(|it| !matches!(it.action, StepAction::Merged(_))) {
                     self.on_operation(step.is_write());
                 }
             }

@@ -79,9 +79,10 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::HoldNotValidated | Mutant::ReadingDatedByReply => {
             Out("no client here holds commits")
         }
-        Mutant::WatchSkipsEvicted | Mutant::ResentEntryRedated | Mutant::RecoveredEntryDated => {
-            Out("no client watches here")
-        }
+        Mutant::WatchSkipsEvicted
+        | Mutant::MergedWritesOneEvent
+        | Mutant::ResentEntryRedated
+        | Mutant::RecoveredEntryDated => Out("no client watches here"),
         Mutant::ClockNotRelayed | Mutant::ClockNotAwaited => Out("no key has a TTL here"),
         Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {
             Out("the loss epoch never changes here")

@@ -76,6 +76,7 @@ fn requests() -> Vec<(&'static str, Request)> {
             Command::ScanRows { set, after: Some(key()), items_max: 9, bytes_max: 999 },
         ),
         ("command.hold_commits", Command::HoldCommits { set, hold_ms: 500 }),
+        ("command.batch.merged", merged_steps()),
         ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
         (
             "command.query_transaction",
@@ -96,6 +97,12 @@ fn requests() -> Vec<(&'static str, Request)> {
         ..Request::new(command)
     };
     commands.map(|(name, command)| (name, request(command))).into()
+}
+
+fn merged_steps() -> Command {
+    let steps = vec![Step { key: bytes("key"), action: StepAction::Merged(vec![0, 300]) }];
+    let batch = Batch { conditions: Vec::new(), steps };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
 }
 
 fn collection_steps() -> Command {

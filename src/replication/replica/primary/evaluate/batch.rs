@@ -228,6 +228,7 @@ impl Evaluator<'_> {
         let result = self.step(step, row, progress, slice)?;
         let new_length = row.length().unwrap_or(0);
         slice.spend(STEP_WORK + (new_length / BYTES_PER_WORK_UNIT) as u64);
+        progress.bytes += row.end_step(step);
         progress.bytes += result.bytes() + new_length.saturating_sub(old_length);
         if progress.bytes > GROWTH_FACTOR_MAX * self.ctx.policy.sizes.batch_bytes_max() as usize {
             return Err(self.too_large().into());
@@ -266,6 +267,10 @@ impl Evaluator<'_> {
             }
             (StepAction::Describe(events), _) => {
                 row.describe(events);
+                StepResult::Unchanged
+            }
+            (StepAction::Merged(transactions), _) => {
+                row.start_versions(transactions, self.state.records_versions());
                 StepResult::Unchanged
             }
             (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),

@@ -106,7 +106,7 @@ fn batch_rows(batch: &Batch) -> TaskRows {
     let steps = batch.steps.iter().filter_map(|it| {
         let needs = match &it.action {
             StepAction::Publish { .. } => return None,
-            StepAction::Describe(_) => RowNeed::Nothing,
+            StepAction::Describe(_) | StepAction::Merged(_) => RowNeed::Nothing,
             StepAction::Get | StepAction::Fetch => RowNeed::Value,
             StepAction::Stat
             | StepAction::PutWithLease { .. }

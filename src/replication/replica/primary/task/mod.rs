@@ -17,6 +17,7 @@ mod pages;
 mod progress;
 mod rows;
 mod slices;
+mod versions;
 
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};

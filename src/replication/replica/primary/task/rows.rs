@@ -1,13 +1,14 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
 use tandem_protocol::collections::{CollectionChange, CollectionSummary, KeyEvent};
-use tandem_protocol::message::CurrentValue;
+use tandem_protocol::message::{CurrentValue, Step};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
 use super::pages::PageChanges;
+use super::versions::{KeyVersions, version_rows};
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// What a task needs of a key.
@@ -64,6 +65,8 @@ pub struct TaskRow {
     pages: Option<Box<PageChanges>>,
     /// The causes of the task's changes, if anybody may be watching them (rule 56).
     events: Option<Vec<KeyEvent>>,
+    /// Set if several transactions of a batch write the key (rule 24).
+    versions: Option<Box<KeyVersions>>,
 }
 
 /// The rows of a task, with distinct keys in ascending order.
@@ -91,6 +94,7 @@ impl TaskRow {
             is_changed: false,
             pages: None,
             events: None,
+            versions: None,
         }
     }
 
@@ -177,6 +181,21 @@ impl TaskRow {
             expiration,
         });
         self.is_changed = true;
+        self.versions.iter_mut().for_each(|it| it.on_change());
+    }
+
+    /// Assigns the key's later write steps to `transactions`.
+    pub fn start_versions(&mut self, transactions: &[u32], is_watched: bool) {
+        self.versions = Some(Box::new(KeyVersions::new(transactions, is_watched)));
+    }
+
+    /// Ends a step. Returns the size of the version that it has added, if any.
+    #[inline]
+    pub fn end_step(&mut self, step: &Step) -> usize {
+        let Some(mut versions) = self.versions.take_if(|_| step.writes_key()) else { return 0 };
+        let bytes = versions.on_write_step(|| self.change());
+        self.versions = Some(versions);
+        bytes
     }
 
     /// Makes garbage of the pages of the key's collection, if it has any (rule 54).
@@ -333,6 +352,8 @@ impl TaskRows {
         let pages = changed().flat_map(|row| row.pages.iter().flat_map(|it| it.changes()));
         let indexes = changed().flat_map(TaskRow::index_changes);
         let events = changed().filter_map(|it| Some(key_events_row(&it.key, it.notable_events()?)));
-        changed().map(TaskRow::change).chain(indexes).chain(pages).chain(events).collect()
+        let versions = changed().filter_map(|it| Some((&it.key, it.versions.as_deref()?)));
+        let notifications = events.chain(version_rows(versions));
+        changed().map(TaskRow::change).chain(indexes).chain(pages).chain(notifications).collect()
     }
 }

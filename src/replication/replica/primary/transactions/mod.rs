@@ -17,6 +17,7 @@ use tandem_protocol::message::{SetRevision, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{IndexEntry, Intent};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
@@ -63,6 +64,11 @@ struct TransactionRecord {
 }
 
 impl TransactionTable {
+    /// The changed rows of each intent.
+    pub fn intent_rows(&self) -> impl Iterator<Item = &[RowChange]> {
+        self.intents.values().map(|it| &it.intent.rows[..])
+    }
+
     pub fn is_empty(&self) -> bool {
         self.intents.is_empty() && self.records.is_empty()
     }

@@ -9,11 +9,14 @@
 
 mod backfill;
 mod hold;
+mod versions;
 mod waiting;
 
 pub use backfill::WatchBackfillProgress;
+pub use versions::last_unreserved;
 pub use waiting::WaitingWatches;
 
+use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::{
@@ -72,14 +75,25 @@ impl Primary {
             // before a restart. The history starts after them, so that it has no wrong ages.
             return ctx.refuse(handle, Refusal::Busy);
         }
+        let committed = state.log.committed();
+        if !self.is_open() && last_unreserved(state, committed) < committed {
+            // A replica that has restarted may have recovered only a part of a commit.
+            return ctx.refuse(handle, Refusal::Busy);
+        }
         state.retain_watch_history(ctx, RETENTION);
-        if let Some((NotificationKind::KeyEvents, _)) = NotificationKind::split(&prefix) {
-            state.record_key_events();
+        match NotificationKind::split(&prefix) {
+            Some((NotificationKind::KeyEvents, _)) => state.record_key_events(),
+            None if !has_system_rows => state.record_versions(),
+            Some(_) | None => {}
         }
         if is_first_watch {
             self.renew_follower_retention(state, ctx);
         }
         let Some(from) = after else {
+            // A watch starts after the writes that were merged while nobody watched.
+            if !has_system_rows && self.will_omit_versions(state, &prefix) {
+                return ctx.refuse(handle, Refusal::Busy);
+            }
             // The current position is a linearizable read: that of a deposed primary is stale.
             return match self.serves_reads(ctx.now, ctx.timing) {
                 true => reply_with_position(state, ctx, handle),
@@ -121,13 +135,16 @@ impl Primary {
         }
         let watches = &mut self.requests.watches;
         if watches.count() > 0 {
+            let first_op = versions::first_op(entry);
             for change in entry.changes().filter(|it| !is_system(it.key)) {
-                watches.on_change(change.key, entry.op);
+                watches.on_change(change.key, first_op);
                 if state.records_key_events() {
                     watches.on_change(&NotificationKind::KeyEvents.row_key(change.key), entry.op);
                 }
             }
-            entry.notifications().for_each(|it| watches.on_change(it.key, entry.op));
+            for row in entry.notifications().filter(|it| VersionKey::decode(it.key).is_none()) {
+                watches.on_change(row.key, entry.op);
+            }
             watches.on_entry(entry.op);
         }
         if watches.has_due() {
@@ -208,8 +225,13 @@ fn watched_page(
 ) -> Option<WatchPage> {
     let Some((kind, name)) = NotificationKind::split(prefix) else {
         let is_visible = |key: &[u8]| !is_system(key) || has_system_rows && !is_notification(key);
-        let mut page = state
-            .watch_page(ctx, after, bytes_max, |key| key.starts_with(prefix) && is_visible(key))?;
+        let is_wanted = |key: &[u8]| match VersionKey::decode(key) {
+            // A backup or an archive needs only the states between commits.
+            Some(version) => !has_system_rows && version.key().starts_with(prefix),
+            None => key.starts_with(prefix) && is_visible(key),
+        };
+        let mut page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
+        page.events = versions::expand(page.events, after)?;
         for event in &mut page.events {
             event.value.iter_mut().for_each(|value| remove_notifications(&event.key, value));
         }

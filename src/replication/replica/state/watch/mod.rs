@@ -48,6 +48,8 @@ pub struct WatchState {
     expires_at: Time,
     /// Whether entries get rows of key events while this replica is primary (rule 56).
     records_key_events: bool,
+    /// A watch of keys has asked this primary, as opposed to a backup or a subscription.
+    has_key_watch: bool,
     pub timers: WatchTimers,
     pub holds: CommitHolds,
 }
@@ -112,6 +114,7 @@ impl ReplicaState {
                 expires_at,
                 records_key_events: false,
                 holds: CommitHolds::default(),
+                has_key_watch: false,
                 timers: WatchTimers {
                     last_renewal: ctx.now,
                     last_sweep: ctx.now,
@@ -130,6 +133,16 @@ impl ReplicaState {
     #[inline]
     pub fn records_key_events(&self) -> bool {
         self.watch.as_ref().is_some_and(|watch| watch.records_key_events)
+    }
+
+    /// Records the superseded versions of merged writes for as long as the key set is watched.
+    pub fn record_versions(&mut self) {
+        self.watch.iter_mut().for_each(|watch| watch.has_key_watch = true);
+    }
+
+    /// Like key events, versions are always recorded with an inherited history.
+    pub fn records_versions(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.has_key_watch || watch.records_key_events)
     }
 
     /// Drops the watch history if its retention has expired. Returns whether it did.

@@ -32,6 +32,7 @@ use crate::failures::FailureLog;
 use crate::nodes::{Edge, Node};
 use crate::relay::NetworkFaults;
 use crate::summary::seconds;
+pub use redis::sequence_position;
 
 /// The prefix of all keys of the applications.
 const PREFIX: &str = "~app/";

@@ -21,6 +21,7 @@ mod limits;
 mod order;
 mod recheck;
 mod restore;
+mod sequences;
 mod state;
 mod watcher;
 mod writes;
@@ -169,6 +170,7 @@ pub fn audit(
 
     let (log, mut failures) = CommitLog::build(trace.key_sets, writes, &events, &losses);
     failures.extend(state::check(&log, &watcher::final_state(&events), end, state::TOLERANCE));
+    failures.extend(sequences::check(&events));
     failure_log.record_all("watch", &failures);
 
     let coverage = Coverage::new(archive.spans, trace.begin..end);

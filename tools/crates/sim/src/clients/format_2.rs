@@ -4,6 +4,7 @@
 //! renews leases that have ended, attaches keys to leases that are waiting, and abandons leases.
 
 use tandem_protocol::database::Database;
+use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Condition, Expect, LeaseAction, LeaseCommand,
     LeaseKind, Only, Requirement, Step, StepAction, Ttl, Update,
@@ -36,7 +37,10 @@ impl Workload {
         unique: u64,
         coordinates: bool,
     ) -> Option<Operation> {
-        if let Some(operation) = self.collection_operation(rng, unique, coordinates) {
+        if let Some(mut operation) = self.collection_operation(rng, unique, coordinates) {
+            if let Operation::Transaction(batch) = &mut operation {
+                self.merge(batch, unique);
+            }
             return Some(operation);
         }
         let features = self.features;
@@ -44,7 +48,7 @@ impl Workload {
             let database = rng.chance(500_000).then_some(Database::DEFAULT);
             return Some(Operation::Command(Command::Count { set: self.any_set(rng), database }));
         }
-        let batch = if features.has(Feature::CrossShard) && rng.chance(self.batches_ppm) {
+        let mut batch = if features.has(Feature::CrossShard) && rng.chance(self.batches_ppm) {
             if rng.chance(150_000) {
                 return Some(Operation::Command(self.other_read(rng)));
             }
@@ -59,11 +63,20 @@ impl Workload {
         } else {
             return None;
         };
+        self.merge(&mut batch, unique);
         if coordinates {
             return Some(Operation::Transaction(batch));
         }
         let role = BatchRole::Standalone;
         Some(Operation::Command(Command::Batch(Box::new(BatchCommand { batch, role }))))
+    }
+
+    /// Makes the steps those of several transactions that share a commit, as a sidecar does.
+    fn merge(&self, batch: &mut Batch, unique: u64) {
+        if self.features.has(Feature::Watches) {
+            let steps_per_transaction = 1 + u32::from(unique.is_multiple_of(3));
+            mark_merged(&mut batch.steps, (0..).map(|step| step / steps_per_transaction));
+        }
     }
 
     fn any_set(&self, rng: &mut Rng) -> KeySet {

@@ -4,10 +4,11 @@
 //! The check keeps its own cursor into the committed history for each watch, and trusts a watcher's
 //! position only where a watch starts or restarts. So a resume must continue exactly where the
 //! delivered events ended. A listing has every key of the starting state, except keys that have
-//! changed since: those come as changes.
+//! changed since: those come as changes. Each transaction of a merged batch is a change of its own.
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::row::{RowChange, StoredValue};
 use tandem_protocol::time::Time;
@@ -48,7 +49,7 @@ struct Cursor {
 }
 
 /// A change in the order of delivery.
-type Change<'a> = (Revision, &'a Key, Option<&'a Value>);
+type Change<'a> = (Revision, &'a [u8], Option<&'a Value>);
 
 fn delivered_value(row: &RowChange) -> Option<&Value> {
     row.value.as_ref().map(|value| visible_value(row.kind, value))
@@ -169,13 +170,18 @@ impl Delivered {
         let skipped = std::mem::take(&mut self.unlisted);
         self.check_skipped(skipped.values(), truth)?;
         let ChangeEvent { key, value, revision, .. } = change;
-        let delivered = Some((*revision, key, value.as_ref()));
+        let delivered = Some((*revision, &key[..], value.as_ref()));
         let mut sets = self.cursors.keys().copied();
         let Some(set) = sets.find(|&set| self.next_change(set, truth) == delivered) else {
             let due: Vec<_> =
                 self.cursors.keys().map(|&set| self.next_change(set, truth)).collect();
             return Err(format!("delivered {change:?}, but the next changes are {due:?}"));
         };
+        let mut versions =
+            truth.committed_at(set, *revision).into_iter().flat_map(|it| &it.versions);
+        if versions.any(|it| VersionKey::decode(&it.key) == Some(VersionKey::Omitted { key })) {
+            return Err(format!("delivered {change:?} as the only event of several writes"));
+        }
         self.cursors.insert(set, Cursor { revision: *revision, key: Some(key.clone()) });
         Ok(())
     }
@@ -186,9 +192,20 @@ impl Delivered {
         let whole = Op(cursor.revision.op.0 - u64::from(cursor.key.is_some()));
         let mut writes = truth.writes_after(set, Revision { op: whole, ..cursor.revision });
         writes.find_map(|(revision, write)| {
-            let changes = write.changes.iter().map(|it| (revision, &it.key, delivered_value(it)));
-            let is_new = |key| revision > cursor.revision || Some(key) > cursor.key.as_ref();
-            changes.filter(|&(_, key, _)| self.scope.contains(key) && is_new(key)).min()
+            let last = write.changes.iter().map(|it| (revision, &it.key[..], delivered_value(it)));
+            let superseded = write.versions.iter().filter_map(|row| {
+                let VersionKey::Superseded { key, distance } = VersionKey::decode(&row.key)? else {
+                    return None;
+                };
+                let op = Op(revision.op.0 - u64::from(distance));
+                Some((Revision { op, ..revision }, key, delivered_value(row)))
+            });
+            let is_new = |&(revision, key, _): &Change<'_>| match &cursor.key {
+                Some(last) => (revision, key) > (cursor.revision, &last[..]),
+                // A watch that starts among the versions of an entry would miss some.
+                None => true,
+            };
+            last.chain(superseded).filter(|it| self.scope.contains(it.1) && is_new(it)).min()
         })
     }
 }

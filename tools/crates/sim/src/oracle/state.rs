@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use tandem_protocol::collections::{CollectionSummary, PageNumber, Subtree};
+use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{LeaseState, Outcome, SetRevision, TransactionNonce};
 use tandem_protocol::row::{Expiration, LeaseId, RowChange, StoredValue};
 use tandem_protocol::system::{
@@ -31,6 +32,8 @@ pub struct Committed {
     pub pages: Vec<RowChange>,
     /// The notification rows of published messages.
     pub messages: Vec<RowChange>,
+    /// The version rows of merged writes (rule 24).
+    pub versions: Vec<RowChange>,
     /// The new resident rows; `None` for a delete.
     pub resident: Vec<(ResidentKey, Option<ResidentRow>)>,
     pub is_format_2: bool,
@@ -81,6 +84,7 @@ impl Committed {
             index,
             pages,
             messages: rows.iter().flat_map(|it| messages_of(&it.rows)).cloned().collect(),
+            versions: rows.iter().flat_map(|it| versions_of(&it.rows)).cloned().collect(),
             resident,
             is_format_2: rows.is_some(),
             written: entry.written,
@@ -167,6 +171,11 @@ pub fn messages_of(rows: &[RowChange]) -> impl Iterator<Item = &RowChange> {
     rows.iter().filter(|it| {
         matches!(NotificationKind::split(&it.key), Some((NotificationKind::Message, _)))
     })
+}
+
+/// The version rows among the rows of an entry or an intent.
+pub fn versions_of(rows: &[RowChange]) -> impl Iterator<Item = &RowChange> {
+    rows.iter().filter(|it| VersionKey::decode(&it.key).is_some())
 }
 
 fn page_changes(rows: &[RowChange]) -> impl Iterator<Item = (PageKey, Option<&Value>)> {

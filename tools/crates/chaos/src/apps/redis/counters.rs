@@ -11,6 +11,7 @@ use super::sequence::{SequencedCall, check_counter, check_log, entry, new_id, po
 use super::workload::{
     CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
 };
+use crate::apps::PREFIX;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 enum Verb {
@@ -33,6 +34,15 @@ impl Counters {
             Verb::Incr => self.generations.key(generation, "counter"),
             Verb::Append => self.generations.key(generation, "log"),
         }
+    }
+}
+
+/// The number of writes that lead to a value, if `key` is a counter or a log of this workload.
+pub fn sequence_position(key: &str, value: &str, value_bytes: usize) -> Option<u64> {
+    match key.strip_prefix(PREFIX)?.split_once('-')?.0 {
+        "counter" => value.parse().ok(),
+        "log" => Some((value_bytes / entry(0).len()) as u64),
+        _ => None,
     }
 }
 

@@ -15,6 +15,8 @@ mod sidecars;
 mod transfers;
 mod workload;
 
+pub use counters::sequence_position;
+
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! The sequential specification of a batch (rule 48), in one key set or in many.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::collections::{CollectionId, PageNumber};
+use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Condition, Only, Outcome, Requirement, Step, StepAction,
     StepResult,
@@ -10,10 +11,10 @@ use tandem_protocol::message::{
 use tandem_protocol::row::RowChange;
 use tandem_protocol::types::{Expiry, Key, Value};
 
-use super::current_value;
 use super::step::ModelRow;
+use super::{current_value, visible_value};
 use crate::oracle::model::CollectionModel;
-use crate::oracle::state::{Committed, State, messages_of};
+use crate::oracle::state::{Committed, State, messages_of, versions_of};
 
 /// The results and the changes of a batch's steps.
 #[derive(Clone, Debug)]
@@ -21,6 +22,8 @@ pub struct Execution {
     pub results: Vec<StepResult>,
     /// The last change of each key. The value of a collection is that of its model.
     pub changes: BTreeMap<Key, RowChange>,
+    /// For the keys of merged transactions: the row that each transaction has changed it to.
+    versions: BTreeMap<Key, BTreeMap<u32, RowChange>>,
 }
 
 /// Whether `condition` can have this result in `state`.
@@ -50,15 +53,25 @@ pub fn execute(
     collection: impl Fn(&Key) -> Option<CollectionModel>,
 ) -> Execution {
     let (mut rows, mut results) = (BTreeMap::new(), Vec::new());
-    for Step { key, action } in &batch.steps {
+    let (mut transactions, mut versions) = (BTreeMap::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    for step @ Step { key, action } in &batch.steps {
         let row = rows.entry(key).or_insert_with(|| ModelRow::new(key, state, collection(key)));
+        let changes_before = row.changes;
         results.push(match action {
             StepAction::Pages(numbers) => pages(key, numbers, state),
             action => row.step(action, now),
         });
+        if let StepAction::Merged(numbers) = action {
+            transactions.insert(key, numbers.iter());
+        } else if step.writes_key()
+            && let Some(&number) = transactions.get_mut(key).and_then(Iterator::next)
+            && row.changes > changes_before
+        {
+            versions.entry(key.clone()).or_default().insert(number, row.row().clone());
+        }
     }
     let changes = rows.into_iter().filter_map(|(key, row)| Some((key.clone(), row.into_change()?)));
-    Execution { results, changes: changes.collect() }
+    Execution { results, changes: changes.collect(), versions }
 }
 
 /// The pages of an unchanged collection. Any page outside of it is expected to be empty.
@@ -72,6 +85,28 @@ fn pages(key: &Key, numbers: &[PageNumber], state: &State) -> StepResult {
 }
 
 impl Execution {
+    /// Whether `rows` have each superseded version in the order of the transactions, or say that
+    /// they omit them. `watches` checks that no watch misses an omitted version.
+    fn has_versions<'a>(&self, rows: impl IntoIterator<Item = &'a RowChange>) -> bool {
+        let superseded =
+            || self.versions.values().flat_map(|by_number| by_number.iter().rev().skip(1));
+        let numbers = BTreeSet::from_iter(superseded().map(|(number, _)| *number));
+        let visible = |key: Key, row: &RowChange| {
+            let value = row.value.as_ref().map(|it| visible_value(row.kind, it).clone());
+            (key, value, row.kind, row.expiration.lease(), row.expiration.deadline().is_some())
+        };
+        let recorded = superseded().map(|(number, row)| {
+            let distance = numbers.range(number..).count() as u32;
+            visible(VersionKey::Superseded { key: &row.key, distance }.encode(), row)
+        });
+        let omitted = superseded().map(|(_, row)| {
+            let key = VersionKey::Omitted { key: &row.key }.encode();
+            visible(key.clone(), &RowChange::delete(key))
+        });
+        let actual = BTreeSet::from_iter(rows.into_iter().map(|it| visible(it.key.clone(), it)));
+        actual == recorded.collect() || actual == omitted.collect()
+    }
+
     /// Whether `results` are correct.
     #[must_use]
     pub fn has_results(&self, results: &[StepResult]) -> bool {
@@ -140,6 +175,7 @@ pub(super) fn fits(
                                 .iter()
                                 .all(|it| it.message_row().is_some() || is_locked(&it.key))
                             && messages_of(&intent.rows).eq(&messages)
+                            && execution.has_versions(versions_of(&intent.rows))
                             && super::are_same(
                                 expected,
                                 &state.logical_changes(&intent.rows),
@@ -155,6 +191,7 @@ pub(super) fn fits(
                     };
                     entry.new_record() == record
                         && entry.messages == messages
+                        && execution.has_versions(&entry.versions)
                         && super::are_same(
                             expected,
                             &state.logical_changes(&entry.data_rows()),

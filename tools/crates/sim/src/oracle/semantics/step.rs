@@ -20,7 +20,8 @@ pub(super) struct ModelRow {
     model: Option<CollectionModel>,
     /// `None` if the key is absent or changed.
     revision: Option<Revision>,
-    is_changed: bool,
+    /// The number of steps that have changed the key.
+    pub changes: usize,
 }
 
 impl ModelRow {
@@ -32,11 +33,15 @@ impl ModelRow {
             expiration: it.expiration,
             kind: it.kind,
         });
-        ModelRow { row, model, revision: stored.map(|it| it.revision), is_changed: false }
+        ModelRow { row, model, revision: stored.map(|it| it.revision), changes: 0 }
     }
 
     pub fn into_change(self) -> Option<RowChange> {
-        self.is_changed.then_some(self.row)
+        (self.changes > 0).then_some(self.row)
+    }
+
+    pub fn row(&self) -> &RowChange {
+        &self.row
     }
 
     pub fn step(&mut self, action: &StepAction, now: Expiry) -> StepResult {
@@ -66,7 +71,9 @@ impl ModelRow {
                 _,
             ) => self.update(update, operand, now),
             (StepAction::Collection(operation), _) => self.run(operation, metadata),
-            (StepAction::Publish { .. } | StepAction::Describe(_), _) => StepResult::Unchanged,
+            (StepAction::Publish { .. } | StepAction::Describe(_) | StepAction::Merged(_), _) => {
+                StepResult::Unchanged
+            }
             (StepAction::Pages(_), _) => unreachable!("a model has no pages"),
         }
     }
@@ -86,7 +93,7 @@ impl ModelRow {
 
     fn change(&mut self, row: RowChange) {
         self.model.take_if(|_| row.kind == ValueKind::String);
-        (self.row, self.revision, self.is_changed) = (row, None, true);
+        (self.row, self.revision, self.changes) = (row, None, self.changes + 1);
     }
 
     fn update(&mut self, update: &Update, operand: &Value, now: Expiry) -> StepResult {
