@@ -82,6 +82,8 @@ pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError, TIMEOUT};
 #[doc(hidden)]
 pub use api::pipeline::{CommandPipeline, Completion};
 #[doc(hidden)]
+pub use api::removals::{REMOVAL_TIMEOUT, Recipient, RecipientGuard};
+#[doc(hidden)]
 pub use api::scan::HELD_BYTES_MAX;
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};

@@ -7,7 +7,7 @@ use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     Action, Batch, Condition, Only, Refusal, Step, StepResult, Ttl, Update,
 };
-use tandem_protocol::session::NotDoneReason;
+use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Position, Value};
 use tokio::sync::oneshot;
@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::answers::{ErrorContext, Item};
 use super::error::{Error, OVERSIZED_TRANSACTION, Result};
 use super::handle::Session;
+use super::removals::{REMOVAL_TIMEOUT, Recipient, takes_data, until_all_left};
 use crate::runtime::mailbox::EventLoopMessage;
 
 /// The result of `Session::execute_batch`.
@@ -128,7 +129,10 @@ impl Session {
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
         let subject = ErrorContext::of_batch(&batch);
         let mut timeout = Span::from(self.timeout());
-        if let Some(commit_timeout) = self.commit_timeout.filter(|_| !batch.is_read_only()) {
+        let is_awaited = self.recipients().iter().any(Recipient::is_waiting);
+        let is_removal = is_awaited && takes_data(&batch);
+        let commit_timeout = if is_removal { Some(REMOVAL_TIMEOUT) } else { self.commit_timeout };
+        if let Some(commit_timeout) = commit_timeout.filter(|_| !batch.is_read_only()) {
             limits.patience.get_or_insert(timeout);
             timeout = commit_timeout;
         }
@@ -145,7 +149,15 @@ impl Session {
                     SubmittedTransaction::new(session, batch, limits, by)
                 }
             };
-            batch_result(&subject, (&mut submitted.outcome).await.ok())
+            let outcome = tokio::select! {
+                biased;
+                outcome = &mut submitted.outcome => outcome.ok(),
+                () = until_all_left(submitted.session.recipients()), if is_removal => {
+                    let reason = UnknownOutcomeReason::Deadline { waiting: Waiting::Answer };
+                    Some(TransactionOutcome::Unknown(reason))
+                }
+            };
+            batch_result(&subject, outcome)
         }
     }
 

@@ -27,6 +27,7 @@ use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
 use super::format::FormatCache;
 use super::pipeline::{CommandPipeline, PipelineBatch};
+use super::removals::Recipient;
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
 use crate::compat::ttl_list::list_ttls;
@@ -99,7 +100,7 @@ impl Client {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         let (timeout, terms) = (self.shared.timeout, ConsistencyOptions::default());
-        Session { open, timeout, commit_timeout: None, terms }
+        Session { open, timeout, commit_timeout: None, recipients: None, terms }
     }
 
     /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
@@ -280,6 +281,8 @@ pub struct Session {
     timeout: Span,
     /// See `with_commit_timeout`.
     pub(super) commit_timeout: Option<Span>,
+    /// See `with_recipients`.
+    pub(super) recipients: Option<Arc<[Recipient]>>,
     terms: ConsistencyOptions,
 }
 
@@ -353,6 +356,20 @@ impl Session {
     #[must_use]
     pub fn with_commit_timeout(&self, timeout: Duration) -> Session {
         Session { commit_timeout: Some(timeout.into()), ..self.clone() }
+    }
+
+    /// Returns a handle that retries a removal of data while one of `recipients` waits (rule 49).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_recipients(&self, recipients: impl IntoIterator<Item = Recipient>) -> Session {
+        Session { recipients: Some(recipients.into_iter().collect()), ..self.clone() }
+    }
+
+    /// See `with_recipients`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recipients(&self) -> &[Recipient] {
+        self.recipients.as_deref().unwrap_or_default()
     }
 
     /// The timeout of this handle's operations.

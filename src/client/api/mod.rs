@@ -14,6 +14,7 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod options;
 pub(crate) mod pipeline;
+pub(crate) mod removals;
 pub(crate) mod scan;
 pub(crate) mod snapshot;
 pub(crate) mod start;

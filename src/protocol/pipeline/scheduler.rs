@@ -195,6 +195,11 @@ impl<E: Clone> PipelineScheduler<E> {
         }
     }
 
+    /// The connections whose commands a running batch has.
+    pub fn members(&self, id: BatchId) -> impl Iterator<Item = ConnectionId> {
+        self.running[&id].members.iter().map(|it| it.connection)
+    }
+
     /// Decides how a pipeline continues.
     fn schedule(
         &mut self,

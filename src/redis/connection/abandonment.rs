@@ -1,7 +1,7 @@
-//! Ends the attempt of a blocking command whose client has left (rule 55).
+//! Ends the commands that wait beyond `--timeout` for a client that has left (rules 49 and 55).
 //!
 //! An attempt that is dropped sends no further request, so it cannot take elements after an outage.
-//! Only a pop in flight continues, because the sidecar must push its elements back.
+//! Only a blocking pop in flight continues, because the sidecar must push its elements back.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -24,6 +24,35 @@ use crate::server::RespServer;
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 impl RespConnection {
+    /// Runs commands that do not block. If they may have removed data, they outlast `--timeout`
+    /// only while the client is connected.
+    pub(super) async fn while_connected<T>(&mut self, work: impl AsyncFnOnce(&Self) -> T) -> T {
+        let (mut input, mut recipient) = (self.take_input(), self.recipient.take());
+        let departure = async {
+            tokio::time::sleep(self.server.options.timeout).await;
+            tokio::select! {
+                () = until_ended(&mut input, &self.server) => {}
+                () = self.server.until_draining() => {}
+            }
+            recipient = None;
+            std::future::pending().await
+        };
+        let output = tokio::select! {
+            biased;
+            output = work(self) => output,
+            never = departure => never,
+        };
+        (self.input, self.recipient) = (input, recipient);
+        output
+    }
+
+    /// Takes the input, so that it can be read while a command borrows the connection.
+    fn take_input(&mut self) -> ConnectionReader {
+        let parser = RequestParser::new(self.server.limits(), false);
+        let no_input = ConnectionReader::new(Box::new(tokio::io::empty()), parser);
+        std::mem::replace(&mut self.input, no_input)
+    }
+
     /// Runs an attempt, which fails by `deadline` unless its write may have been applied. Returns
     /// `None` if the client has left. A move that stalls gives up `client`, its place in the queue,
     /// because the cause may be its destination.
@@ -38,11 +67,7 @@ impl RespConnection {
         let timeout = self.server.options.timeout.min(left.max(RETRY_DELAY));
         let session = self.session.with_timeout(timeout).with_commit_timeout(ATTEMPT_TIMEOUT);
         let session = std::mem::replace(&mut self.session, session);
-        // The attempt borrows the connection, while the input is read and the slot is released.
-        let parser = RequestParser::new(self.server.limits(), false);
-        let no_input = ConnectionReader::new(Box::new(tokio::io::empty()), parser);
-        let (mut input, mut slot) =
-            (std::mem::replace(&mut self.input, no_input), self.slot.take());
+        let (mut input, mut slot) = (self.take_input(), self.slot.take());
         let (keys, is_popping) = (plan.keys.clone(), Cell::new(false));
         let is_move = plan.destination().is_some();
         let stall = async {

@@ -32,7 +32,7 @@ use crate::resp::reply::RespReply;
 
 /// How long a write that may have been applied is retried, whatever the timeouts of its command and
 /// of the sidecar.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_nanos(tandem_client::REMOVAL_TIMEOUT.0);
 
 /// The limit on the keys of one command, each of which needs a poll.
 const KEYS_MAX: usize = 16_384;

@@ -234,7 +234,8 @@ impl RespConnection {
             ParsedCommand::Local(local, _) => return self.run_local(local, args).await,
             _ if self.is_cancelled(Some(&parsed)) => return cancelled(),
             ParsedCommand::SingleKey(key_command) if key_command.op.is_collection() => {
-                self.run_compound(ParsedCommand::SingleKey(key_command)).await
+                let parsed = ParsedCommand::SingleKey(key_command);
+                self.while_connected(async |it| it.run_compound(parsed).await).await
             }
             ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
             ParsedCommand::Keyspace(
@@ -249,7 +250,10 @@ impl RespConnection {
                         .await;
                 reply.map(|it| self.server.limit_reply(it))
             }
-            parsed => self.run_atomically(command, args, parsed).await,
+            parsed => {
+                self.while_connected(async |it| it.run_atomically(command, args, parsed).await)
+                    .await
+            }
         };
         if result.as_ref().is_err_and(is_unavailable) && !self.is_cancelled(None) {
             self.note_failure(None).await;

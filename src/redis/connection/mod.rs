@@ -23,7 +23,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_client::{CommandPipeline, Session};
+use tandem_client::{CommandPipeline, Recipient, RecipientGuard, Session};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::pipeline::RecentKeySets;
@@ -59,6 +59,8 @@ pub struct RespConnection {
     pub server: Rc<RespServer>,
     pub id: u64,
     pub session: Session,
+    /// Dropped when the client no longer waits for a reply; see `abandonment.rs`.
+    recipient: Option<RecipientGuard>,
     /// Sends the requests of `coalesced`.
     pub requests: CommandPipeline,
     pub version: RespVersion,
@@ -105,10 +107,12 @@ impl RespConnection {
         writer: Box<dyn AsyncWrite + Unpin>,
     ) -> RespConnection {
         let (needs_auth, now) = (server.options.password.is_some(), clock::now());
+        let (recipient, guard) = Recipient::new();
         RespConnection {
             id: record.id,
             requests: session.command_pipeline(),
-            session,
+            session: session.with_recipients([recipient]),
+            recipient: Some(guard),
             version: RespVersion::Resp2,
             record,
             unanswered: UnansweredCommands::default(),

@@ -159,17 +159,18 @@ impl RespConnection {
                     guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
                 let has_collections =
                     parsed.iter().flat_map(|it| it.operations()).any(|it| it.op.is_collection());
-                match self.exec_steps(parsed, conditions.collect()).await {
+                let run = async |it: &Self| it.exec_steps(parsed, conditions.collect()).await;
+                match self.while_connected(run).await {
                     Err(error) if may_split && error.transaction_limit().is_some() => {
                         return Ok(self.run_separately(commands).await);
                     }
                     Err(error) if has_collections && error.transaction_limit().is_some() => {
-                        self.run_optimistically(&commands, guards).await?
+                        self.exec_optimistically(&commands, guards).await?
                     }
                     result => result.map_err(|error| error_reply(&error))?,
                 }
             }
-            None => self.run_optimistically(&commands, guards).await?,
+            None => self.exec_optimistically(&commands, guards).await?,
         };
         let Some(results) = results else { return Ok(RespReply::NullArray) };
         // Commands about the connection take effect once, and only after a commit.
@@ -181,6 +182,14 @@ impl RespConnection {
             });
         }
         Ok(RespReply::Array(replies))
+    }
+
+    async fn exec_optimistically(
+        &mut self,
+        commands: &[QueuedCommand],
+        guards: BTreeMap<Bytes, Only>,
+    ) -> Result<Option<Vec<ParsedCommand>>, RespReply> {
+        self.while_connected(async |it| it.run_optimistically(commands, guards).await).await
     }
 
     /// Runs commands as one batch. The results are like those of `run_optimistically`.

@@ -134,7 +134,8 @@ impl RespConnection {
             };
             if outcome.is_none() {
                 let (id, session) = (ConnectionId(self.id), self.session.clone());
-                let Some(returned) = self.server.pipelines.run(id, session, pipeline).await else {
+                let run = async |it: &Self| it.server.pipelines.run(id, session, pipeline).await;
+                let Some(returned) = self.while_connected(run).await else {
                     return self.abort();
                 };
                 (pipeline, self.now) = (returned, clock::now());
@@ -156,7 +157,8 @@ impl RespConnection {
                     if is_write { reply } else { self.server.limit_reply(reply) }
                 }
                 CommandOutcome::Failed(error) if command.is_oversized(&error) => {
-                    let result = Box::pin(self.run_oversized(command)).await;
+                    let run = async |it: &Self| Box::pin(it.run_oversized(command)).await;
+                    let result = self.while_connected(run).await;
                     self.now = clock::now();
                     if result.as_ref().is_err_and(is_unavailable) {
                         pipeline.cancel_rest();

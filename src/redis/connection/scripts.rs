@@ -62,7 +62,8 @@ impl RespConnection {
         let mut scripts = std::mem::take(&mut self.scripts);
         scripts.sets = self.sets_of(scripts.keys.iter());
         scripts.recent_sets = self.recent_sets.borrow().clone();
-        let replies = self.run_in_group(scripts).await;
+        scripts.recipients = self.session.recipients().to_vec();
+        let replies = self.while_connected(async |it| it.run_in_group(scripts).await).await;
         if replies.iter().any(|(_, has_failed)| *has_failed) && !self.is_cancelled(None) {
             self.note_failure(None).await;
         }
@@ -202,6 +203,7 @@ impl RespConnection {
         if is_shared {
             let timeout = self.server.options.timeout;
             session = session.with_timeout(self.stall_timeout()).with_commit_timeout(timeout);
+            session = session.with_recipients(parts.iter().flat_map(|it| it.recipients.clone()));
         }
         let results = self.commit_with_retries(&session, held, &BTreeMap::new(), apply).await?;
         let results = results.expect("no key is watched").into_iter();

@@ -95,16 +95,21 @@ async fn drive(
         for effect in effects.drain(..) {
             match effect {
                 SchedulerEffect::Execute { id, batch, owner } => {
+                    let shared_session = || {
+                        let members = scheduler.members(id).map(|it| &owners[&it].session);
+                        group_session
+                            .with_recipients(members.flat_map(Session::recipients).cloned())
+                    };
                     let (session, patience) = match owner {
-                        BatchOwner::Connection(it) => (&owners[&it].session, None),
-                        BatchOwner::SameKey => (&group_session, None),
-                        BatchOwner::Group { patience } => (&group_session, Some(patience)),
+                        BatchOwner::Connection(it) => (owners[&it].session.clone(), None),
+                        BatchOwner::SameKey => (shared_session(), None),
+                        BatchOwner::Group { patience } => (shared_session(), Some(patience)),
                     };
                     // A slow participant must leave time for the commit, or its outcome is unknown.
                     let patience = patience.map(|it| it.min((group_timeout / 2).into()));
-                    let limits = transaction_limits(session, reply_bytes_max);
+                    let limits = transaction_limits(&session, reply_bytes_max);
                     let limits = TransactionLimits { patience, ..limits };
-                    running.push(execute(session.clone(), id, batch, limits));
+                    running.push(execute(session, id, batch, limits));
                 }
                 SchedulerEffect::Return { connection, pipeline } => {
                     let owner = owners.remove(&connection).expect("a pipeline has an owner");

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tandem_client::Recipient;
 use tandem_protocol::pipeline::RecentKeySets;
 use tandem_protocol::types::KeySet;
 use tokio::sync::oneshot;
@@ -36,6 +37,8 @@ pub struct OptimisticCommands {
     pub sets: BTreeSet<KeySet>,
     /// The key sets that their connection uses.
     pub recent_sets: RecentKeySets,
+    /// The recipients of their connection's session.
+    pub recipients: Vec<Recipient>,
 }
 
 impl OptimisticCommands {

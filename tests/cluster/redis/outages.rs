@@ -160,3 +160,42 @@ fn a_stream_read_ends_with_its_client_and_is_dated_at_its_delivery() {
     let ended_ms = 1_000 * number(&String::from_utf8_lossy(seconds));
     assert!(number(delivered_ms.expect("an entry is pending")) >= ended_ms, "{info}");
 }
+
+/// The timeout of a plain write, which is sent last, proves that those of the removals have passed.
+#[test]
+fn a_removal_that_was_sent_returns_its_data_after_the_timeout() {
+    let outage = Outage::prepare();
+    let sidecar = outage.sidecar("2s");
+    let [list, taken, replaced, counter] =
+        ["list", "taken", "replaced", "counter"].map(stalled_key);
+    let mut plain = sidecar.connect();
+    plain.until_ok(&format!("MSET {taken} job {replaced} job"));
+    assert_eq!(plain.ask(&["LPUSH", &list, "job", "job"]), Integer(2));
+    outage.start();
+    let commands: [&[&str]; 4] =
+        [&["RPOP", &list], &["RPOP", &list], &["GETDEL", &taken], &["GETSET", &replaced, "x"]];
+    let consumers = commands.map(|command| {
+        let mut consumer = sidecar.connect();
+        consumer.send(command);
+        consumer
+    });
+    for _ in 0..2 {
+        assert!(matches!(plain.ask(&["INCR", &counter]), OwnedFrame::Error(_)));
+    }
+    outage.end();
+    assert_eq!(consumers.map(|mut it| it.receive()), ["job"; 4].map(text));
+}
+
+/// The sidecar cannot tell a half-closed client from one that has left, and still replies to it.
+#[test]
+fn a_removal_is_not_retried_for_a_client_that_has_left() {
+    let outage = Outage::prepare();
+    let sidecar = outage.sidecar("2s");
+    let (list, mut consumer) = (stalled_key("list"), sidecar.connect());
+    assert_eq!(consumer.ask(&["LPUSH", &list, "job"]), Integer(1));
+    outage.start();
+    consumer.send(&["RPOP", &list]);
+    consumer.stream.shutdown(Shutdown::Write).expect("it is open");
+    assert_error(&consumer.receive(), "UNCERTAIN");
+    outage.end();
+}

@@ -1,8 +1,7 @@
 //! A job queue on real lists: `LPUSH` of jobs, and `BLMOVE`, `BRPOP` and `RPOP` from both sidecars.
 //!
-//! Every acknowledged job must be popped once, or remain in one of the lists. Only an `RPOP` with
-//! an unknown outcome may have taken a job that no client has received: a blocking command waits
-//! for its outcome. A job must reach the second list if and only if its move was acknowledged.
+//! Every acknowledged job must be popped once, or remain in one of the lists, whatever errors the
+//! pops have returned. A job must reach the second list if and only if its move was acknowledged.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +43,6 @@ struct QueueHistory {
     moved: Vec<u64>,
     popped_waiting: Vec<u64>,
     popped_started: Vec<u64>,
-    /// The most jobs that the `RPOP`s with an unknown outcome have taken.
-    uncertain_pops: u64,
 }
 
 impl JobQueues {
@@ -77,9 +74,9 @@ impl Workload for JobQueues {
                 push[2].insert_str(0, &"0".repeat(LARGE_JOB_BYTES - JOB_BYTES));
             }
         }
-        let (pop, may_lose) = match (rng.below(3), rng.between(1, JOBS_MAX)) {
-            (0, _) => (format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"), 0),
-            (_, count) => (format!("RPOP {waiting} {count}"), count),
+        let pop = match (rng.below(3), rng.between(1, JOBS_MAX)) {
+            (0, _) => format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"),
+            (_, count) => format!("RPOP {waiting} {count}"),
         };
         // The move is sent first, so that it blocks if the queue is empty.
         let start = format!("BLMOVE {waiting} {started} RIGHT LEFT {BLOCK_SECONDS}");
@@ -98,12 +95,7 @@ impl Workload for JobQueues {
         match counts.write(outcome_of(&replies[1])?) {
             CommandOutcome::Applied(jobs) if is_started => history.popped_started.extend(jobs),
             CommandOutcome::Applied(jobs) => history.popped_waiting.extend(jobs),
-            CommandOutcome::NotApplied => {}
-            CommandOutcome::Uncertain => {
-                history.uncertain_pops += may_lose;
-                // Each uncertain pop that was not applied could hide a later loss.
-                self.generations.retire(generation);
-            }
+            CommandOutcome::NotApplied | CommandOutcome::Uncertain => {}
         }
         Ok(counts)
     }
@@ -168,11 +160,8 @@ impl QueueHistory {
         let acknowledged = self.pushes.iter().filter(|it| *it.1 == CommandOutcome::Applied(()));
         let known: BTreeSet<u64> = acknowledged.map(|it| *it.0).chain(moved).collect();
         let missing = Vec::from_iter(known.difference(&found));
-        if missing.len() as u64 > self.uncertain_pops {
-            failures.push(format!(
-                "lost: the jobs {missing:?} are gone, and uncertain pops took at most {}",
-                self.uncertain_pops
-            ));
+        if !missing.is_empty() {
+            failures.push(format!("lost: the jobs {missing:?} are gone"));
         }
         failures
     }
@@ -180,7 +169,7 @@ impl QueueHistory {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a lost or duplicated job is detected, and an uncertain command may have either effect.
+    //! Goal: a lost or duplicated job is detected, and an uncertain push may have either effect.
     //! Method: five pushes, one pop and one move, with several final states.
 
     use super::CommandOutcome::{Applied, NotApplied, Uncertain};
@@ -196,13 +185,13 @@ mod tests {
         }
     }
 
-    fn check(uncertain_pops: u64, waiting: &[u64], started: &[u64]) -> String {
-        QueueHistory { uncertain_pops, ..history() }.check(waiting, started).concat()
+    fn check(waiting: &[u64], started: &[u64]) -> String {
+        history().check(waiting, started).concat()
     }
 
     #[test]
     fn a_job_changes_its_list_only_by_a_move() {
-        assert!(check(0, &[], &[2, 3, 4]).contains("the jobs [3, 4] were moved"));
+        assert!(check(&[], &[2, 3, 4]).contains("the jobs [3, 4] were moved"));
         let from_started = QueueHistory { popped_started: vec![2], ..history() };
         assert_eq!(from_started.check(&[3], &[]).concat(), "");
         let from_waiting = QueueHistory { popped_waiting: vec![1, 2], ..history() };
@@ -222,14 +211,13 @@ mod tests {
 
     #[test]
     fn every_acknowledged_job_is_popped_once_or_remains() {
-        assert_eq!(check(0, &[3], &[2]), "");
-        assert_eq!(check(0, &[3, 4], &[2]), "");
-        assert_eq!(check(1, &[], &[2]), "");
-        assert!(check(0, &[], &[2]).contains("lost: the jobs [3]"));
-        assert!(check(1, &[], &[]).contains("lost: the jobs [2, 3]"));
-        assert!(check(0, &[1, 3], &[2]).contains("duplicated: job 1"));
-        assert!(check(0, &[3], &[2, 3]).contains("duplicated: job 3"));
-        assert!(check(0, &[2, 3], &[]).contains("job 2 was still waiting"));
-        assert!(check(0, &[3, 5], &[2]).contains("failed or was not sent"));
+        assert_eq!(check(&[3], &[2]), "");
+        assert_eq!(check(&[3, 4], &[2]), "");
+        assert!(check(&[], &[2]).contains("lost: the jobs [3]"));
+        assert!(check(&[], &[]).contains("lost: the jobs [2, 3]"));
+        assert!(check(&[1, 3], &[2]).contains("duplicated: job 1"));
+        assert!(check(&[3], &[2, 3]).contains("duplicated: job 3"));
+        assert!(check(&[2, 3], &[]).contains("job 2 was still waiting"));
+        assert!(check(&[3, 5], &[2]).contains("failed or was not sent"));
     }
 }
