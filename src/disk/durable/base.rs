@@ -146,5 +146,21 @@ pub trait BaseStore: Send + Sync {
 
     /// Runs a major compaction to free the space of deleted and overwritten records, if the disk
     /// has enough space for it. This is slow, and nothing waits for it.
-    fn reclaim(&self) -> Result<(), BaseStoreError>;
+    fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError>;
+}
+
+/// A request to free the space of deleted and overwritten records.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MajorCompaction {
+    /// The estimated size of the store afterwards, if it is known.
+    pub live_bytes: Option<u64>,
+}
+
+impl MajorCompaction {
+    /// The free space that the new tables need. The estimate is doubled, because a compaction that
+    /// fills the disk also stops the log.
+    #[must_use]
+    pub fn needed_bytes(self, stored_bytes: u64) -> u64 {
+        self.live_bytes.map_or(stored_bytes, |live| stored_bytes.min(live.saturating_mul(2)))
+    }
 }

@@ -15,7 +15,7 @@ use tandem_replication::effect::ResyncCapacity;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 
-use super::base::{BaseStore, BaseStoreError, CheckpointMeta};
+use super::base::{BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction};
 use super::counts::CountTask;
 use super::layers::Tombstones;
 use super::{DurableEngine, GroupCommitBatch, Overlay};
@@ -30,13 +30,18 @@ const MEMTABLE_FACTOR: u64 = 2;
 /// about half of this, so they do not cause writers to be throttled.
 const LAG_PER_RESYNC: u64 = 2 << 20;
 
+/// Upper estimates of the space that is not data: the header, index entry and filter bits of each
+/// key, and the replica states of a store.
+const KEY_OVERHEAD_BYTES: u64 = 64;
+const STORE_OVERHEAD_BYTES: u64 = 4 << 20;
+
 /// A checkpoint that is ready to be written.
 pub struct PreparedCheckpoint {
     changes: Arc<Overlay>,
     meta: CheckpointMeta,
     base: Arc<dyn BaseStore>,
     counts: CountTask,
-    reclaims: bool,
+    reclaim: Option<MajorCompaction>,
 }
 
 /// Deletes whose records still occupy space in the base store.
@@ -46,6 +51,8 @@ pub struct UnreclaimedDeletes {
     pub keys: u64,
     /// Whether a key set was cleared.
     pub cleared: bool,
+    /// Whether `request_reclaim` was called.
+    pub is_requested: bool,
 }
 
 impl DurableEngine {
@@ -107,11 +114,26 @@ impl DurableEngine {
         self.layers.frozen.is_none() && (grown || self.reclaims())
     }
 
+    /// Makes a checkpoint due, after which the store has all deletes, and a major compaction.
+    pub fn request_reclaim(&mut self) {
+        self.pending_deletes.is_requested = true;
+    }
+
+    /// The estimated size of the store after a major compaction. `None` until all key sets have
+    /// been recounted after a restart.
+    #[must_use]
+    pub fn live_bytes(&self) -> Option<u64> {
+        self.layers.recent.sets().try_fold(STORE_OVERHEAD_BYTES, |bytes, (set, _)| {
+            let size = self.layers.size(set)?;
+            Some(bytes + size.bytes + size.keys * KEY_OVERHEAD_BYTES)
+        })
+    }
+
     /// Whether the next checkpoint should reclaim space.
     fn reclaims(&self) -> bool {
-        let UnreclaimedDeletes { keys, cleared } = self.pending_deletes;
+        let UnreclaimedDeletes { keys, cleared, is_requested } = self.pending_deletes;
         let many = || keys > 0 && keys >= self.layers.base.count() / RECLAIM_DELETED_DIVISOR;
-        self.is_tight && (cleared || many())
+        is_requested || self.is_tight && (cleared || many())
     }
 
     /// Starts a checkpoint of all effects performed so far. `holdings` is the current state of the
@@ -136,14 +158,14 @@ impl DurableEngine {
             |it: RecoveredReplica| (it.set, encode_row(&it, self.layers.tombstones(it.set)));
         let sets = sets.into_iter().map(encode).collect();
         self.since_checkpoint = 0;
-        let reclaims = self.reclaims();
-        if reclaims {
+        let reclaim = self.reclaims().then(|| MajorCompaction { live_bytes: self.live_bytes() });
+        if reclaim.is_some() {
             self.pending_deletes = UnreclaimedDeletes::default();
         }
         let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets, counts: None };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
         let counts = self.counter.seal(&mut self.layers, changes.clone());
-        (batch, PreparedCheckpoint { changes, meta, base, counts, reclaims })
+        (batch, PreparedCheckpoint { changes, meta, base, counts, reclaim })
     }
 
     /// The changes of the checkpoint in progress. Freeing them is slow, so the last reference
@@ -177,11 +199,10 @@ impl PreparedCheckpoint {
         self.base.checkpoint(&self.changes, &self.meta)
     }
 
-    /// Whether this checkpoint should reclaim the space of deleted records, in which case the
-    /// caller also runs `BaseStore::reclaim`.
+    /// Set if the caller should run `BaseStore::reclaim` after this checkpoint.
     #[must_use]
-    pub fn reclaims(&self) -> bool {
-        self.reclaims
+    pub fn reclaim(&self) -> Option<MajorCompaction> {
+        self.reclaim
     }
 }
 

@@ -179,10 +179,8 @@ fn reclaim_if_due(
         // After a mass delete, all workers compact at the same time.
         let copies = store.live_bytes * workers as u64;
         let peak = thresholds.level(space.used + copies, space.capacity, space.level);
-        if trigger.observe(clock::now(), store)
-            && peak < SpaceLevel::High
-            && runtime.engine.reclaim(machine)
-        {
+        if trigger.observe(clock::now(), store) && peak < SpaceLevel::High {
+            runtime.engine.reclaim(machine);
             trigger.on_started(store);
         }
     });

@@ -108,29 +108,37 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
     });
 }
 
+/// The disk has no space for a second copy of the store, but it has for the remaining data.
 #[test]
 fn deleted_data_leaves_the_disk_without_further_writes() {
-    let settings = vec!["checkpoint_log = \"4MiB\"".to_owned()];
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&ClusterSpec { settings, ..plan });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
-    let store = cluster.config().servers()[0].state.join("worker-0/store");
-    let until_stored = |megabytes: std::ops::Range<u64>| {
-        wait::until("the size of the store", Duration::from_secs(60), || {
-            let held = files::held(&store).map_err(|error| error.to_string())? / 1_000_000;
-            megabytes.contains(&held).then_some(()).ok_or_else(|| format!("{held} MB"))
-        });
-    };
-    let value = Bytes::from(vec![7; 500_000]);
-    for key in 0..40 {
-        block_on(session.put(key.to_string(), value.clone())).expect("a put");
-    }
-    until_stored(12..u64::MAX);
-    for key in 1..40 {
-        block_on(session.delete(key.to_string())).expect("a delete");
-    }
-    until_stored(0..3);
-    until_size(&cluster, 1, 500_001);
+    isolated(|| {
+        run("ip", "link set lo up");
+        let settings = vec!["checkpoint_log = \"4MiB\"".to_owned()];
+        let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
+        let mut cluster = TestCluster::create(&ClusterSpec { settings, spawn: false, ..plan });
+        let state = cluster.config().servers()[0].state.clone();
+        let mut disk = Disk::mount(&state, "320m");
+        cluster.start_all().expect("the binary starts");
+        let client = client(&cluster);
+        until_healthy(&client);
+        let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+        let store = state.join("worker-0/store");
+        let until_stored = |megabytes: std::ops::Range<u64>| {
+            wait::until("the size of the store", Duration::from_secs(60), || {
+                let held = files::held(&store).map_err(|error| error.to_string())? / 1_000_000;
+                megabytes.contains(&held).then_some(()).ok_or_else(|| format!("{held} MB"))
+            });
+        };
+        let value = Bytes::from(vec![7; 500_000]);
+        for key in 0..240 {
+            block_on(session.put(key.to_string(), value.clone())).expect("a put");
+        }
+        until_stored(112..130);
+        disk.take(70);
+        for key in 1..240 {
+            block_on(session.delete(key.to_string())).expect("a delete");
+        }
+        until_stored(0..3);
+        until_size(&cluster, 1, 500_001);
+    });
 }

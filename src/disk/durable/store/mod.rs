@@ -14,7 +14,7 @@
 //!
 //! Tombstones occupy space until they are compacted into the lowest level. That happens only as
 //! levels grow (`compaction`), so not under a delete-only workload. `reclaim` runs a major
-//! compaction, which temporarily needs as much free space as the store's size.
+//! compaction, which temporarily needs free space for a copy of the live records.
 //!
 //! On a full disk, the partial output of a failed ingestion or compaction stays until the next
 //! open. The store is therefore reopened, and continues from the state that a restart would
@@ -37,7 +37,7 @@ use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{KeySet, Record};
 use tandem_store::RangeReadPage;
 
-use super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction, ScanLimit};
 use super::files;
 use super::overlay::Overlay;
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
@@ -227,11 +227,11 @@ impl BaseStore for FjallStore {
         Ok(())
     }
 
-    fn reclaim(&self) -> Result<(), BaseStoreError> {
+    fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
         let free = files::usage(&self.path).map(|it| it.capacity.saturating_sub(it.used));
         let free = free.map_err(io)?;
-        if free < self.bytes() {
+        if free < compaction.needed_bytes(self.bytes()) {
             // There is no space for a major compaction, so compact incrementally.
             while self.compact_once()? {}
             return Ok(());
@@ -319,7 +319,7 @@ mod tests {
             for _ in 0..2 {
                 scope.spawn(|| {
                     while !over.load(Ordering::Relaxed) {
-                        store.reclaim().expect("the disk has space");
+                        store.reclaim(MajorCompaction::default()).expect("the disk has space");
                         store.merge().expect("the disk has space");
                         store.refresh().expect("it is open");
                     }

@@ -9,7 +9,7 @@ use tandem_protocol::limits::KEY_BYTES_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision};
 use tempfile::{TempDir, tempdir};
 
-use super::super::base::{BaseStore as _, CheckpointMeta, ScanLimit};
+use super::super::base::{BaseStore as _, CheckpointMeta, MajorCompaction, ScanLimit};
 use super::super::store::FjallStore;
 use super::model::Model;
 use super::{FILE_BYTES, KEY_SETS, Overlay, RESOURCES};
@@ -29,7 +29,7 @@ fn the_longest_keys_are_kept() {
         changes.put(KeySet(0), key, Some(b"value"), revision(op));
         store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     }
-    store.reclaim().expect("the disk has space");
+    store.reclaim(MajorCompaction::default()).expect("the disk has space");
     drop(store);
     let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
     for (key, op) in keys.iter().zip(1..) {
@@ -144,7 +144,7 @@ fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);
     store.checkpoint(&large, &CheckpointMeta::default()).expect("a checkpoint");
-    store.reclaim().expect("the disk has space");
+    store.reclaim(MajorCompaction::default()).expect("the disk has space");
     for number in 2..=100 {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         store.merge().expect("the disk has space");

@@ -33,7 +33,7 @@ use tempfile::{TempDir, tempdir};
 use self::crash_cycles::{FaultMode, WorkerRun, open, run_crash_cycles};
 use self::model::{EffectGenerator, KINDS, KINDS_WITHOUT_CHANGES, Model};
 use self::sim_disk::SimDisk;
-use super::base::{BaseStore, CheckpointMeta, ScanLimit};
+use super::base::{BaseStore, CheckpointMeta, MajorCompaction, ScanLimit};
 use super::files::FsLogDirectory;
 use super::log::{InjectedLogBug, LogError, WriteAheadLog};
 use super::store::FjallStore;
@@ -261,7 +261,7 @@ fn reclaim_frees_the_space_of_deleted_records() {
     }
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     assert!(store.bytes() >= before, "deletes are rows too");
-    store.reclaim().expect("the disk has space");
+    store.reclaim(MajorCompaction::default()).expect("the disk has space");
     let after = store.bytes();
     assert!(after < before / 3, "a quarter of {before} bytes is left: {after}");
     let left = |set| store.range(KeySet(set), Bound::Unbounded, ScanLimit::ALL).expect("records");
@@ -273,7 +273,7 @@ fn reclaim_frees_the_space_of_deleted_records() {
 fn compactions_leave_no_files_behind() {
     let (directory, store) = filled_store();
     for _ in 0..10 {
-        store.reclaim().expect("the disk has space");
+        store.reclaim(MajorCompaction::default()).expect("the disk has space");
     }
     let (stored, held) =
         (store.bytes(), super::files::held(directory.path()).expect("a temporary directory"));

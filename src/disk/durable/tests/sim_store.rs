@@ -11,7 +11,9 @@ use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
-use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit, StoredCounts};
+use super::super::base::{
+    BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction, ScanLimit, StoredCounts,
+};
 use super::super::files::LogDirectory;
 use super::super::overlay::Overlay;
 use crate::durable::tests::sim_disk::SimDisk;
@@ -153,7 +155,7 @@ impl BaseStore for SimStore {
         1
     }
 
-    fn reclaim(&self) -> Result<(), BaseStoreError> {
+    fn reclaim(&self, _: MajorCompaction) -> Result<(), BaseStoreError> {
         Ok(())
     }
 }

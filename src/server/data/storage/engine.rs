@@ -127,29 +127,25 @@ impl WorkerStorage {
         }
     }
 
-    /// Starts a checkpoint if one is due and can start.
+    /// Starts a checkpoint if one is due, the log has a file for it, and the replicas have taken
+    /// over the recovered state.
     pub fn checkpoint_if_due(&mut self, machine: &Worker) {
-        if self.durable().is_some_and(|engine| engine.wants_checkpoint()) {
-            self.start_checkpoint(machine);
+        if let WorkerStorage::Durable(engine, disk) = self
+            && engine.wants_checkpoint()
+            && disk.can_checkpoint()
+            && let Some(replicas) = machine.snapshot_replicas()
+        {
+            let (batch, checkpoint) = engine.begin_checkpoint(replicas);
+            disk.checkpoint(batch, checkpoint);
         }
     }
 
-    /// Starts a checkpoint, so that the store has all deletes, and then a major compaction. Returns
-    /// false if no checkpoint can start now.
-    pub fn reclaim(&mut self, machine: &Worker) -> bool {
-        self.start_checkpoint(machine).map(DiskThreads::reclaim_after_checkpoint).is_some()
-    }
-
-    /// Starts a checkpoint if none is in progress, the log has a file for it, and the replicas have
-    /// taken over the recovered state. Returns the threads that write it.
-    fn start_checkpoint(&mut self, machine: &Worker) -> Option<&mut DiskThreads> {
-        let WorkerStorage::Durable(engine, disk) = self else { return None };
-        if engine.frozen().is_some() || !disk.can_checkpoint() {
-            return None;
+    /// Frees the space of deleted records, as soon as a checkpoint can start.
+    pub fn reclaim(&mut self, machine: &Worker) {
+        if let WorkerStorage::Durable(engine, _) = self {
+            engine.request_reclaim();
         }
-        let (batch, checkpoint) = engine.begin_checkpoint(machine.snapshot_replicas()?);
-        disk.checkpoint(batch, checkpoint);
-        Some(disk)
+        self.checkpoint_if_due(machine);
     }
 
     /// Whether writes are waiting to be submitted.

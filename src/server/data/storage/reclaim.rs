@@ -14,11 +14,6 @@ use tandem_protocol::time::{Span, Time};
 /// A compaction is due at this multiple of the space amplification that it can achieve.
 const AMPLIFICATION_FACTOR: f64 = 2.0;
 
-/// Upper estimates of the space that is not data: the header, index entry and filter bits of each
-/// key, and the replica states of a store.
-const KEY_OVERHEAD_BYTES: u64 = 64;
-const STORE_OVERHEAD_BYTES: u64 = 4 << 20;
-
 /// A worker is quiet below this write rate, at which level 0 takes more than an hour to fill.
 const QUIET_BYTES_PER_SECOND: u64 = 256 << 10;
 
@@ -43,14 +38,8 @@ pub struct StoreFootprint {
 impl StoreFootprint {
     /// `None` until all key sets have been recounted after a restart.
     pub fn of(engine: &DurableEngine) -> Option<StoreFootprint> {
-        let layers = engine.layers();
-        let mut live_bytes = STORE_OVERHEAD_BYTES;
-        for (set, _) in layers.recent.sets() {
-            let size = layers.size(set)?;
-            live_bytes += size.bytes + size.keys * KEY_OVERHEAD_BYTES;
-        }
         let (stored_bytes, backlog) = (engine.base().bytes(), engine.backlog());
-        Some(StoreFootprint { stored_bytes, live_bytes, backlog })
+        Some(StoreFootprint { stored_bytes, live_bytes: engine.live_bytes()?, backlog })
     }
 
     fn amplification(self) -> f64 {

@@ -20,7 +20,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
-use tandem_disk::durable::base::{BaseStore, BaseStoreError};
+use tandem_disk::durable::base::{BaseStore, BaseStoreError, MajorCompaction};
 use tandem_disk::durable::log::{LogError, WriteAheadLog};
 use tandem_disk::durable::{
     CountAnswer, DiskReadResult, DurableEngine, GroupCommitBatch, Overlay, PreparedCheckpoint,
@@ -77,10 +77,6 @@ pub struct DiskThreads {
     warned_at: Option<Time>,
     /// The latest value of `WriteAheadLog::can_cut`.
     can_cut: Arc<AtomicBool>,
-    /// Wakes the compaction thread.
-    merges: mpsc::Sender<bool>,
-    /// Whether a major compaction follows the checkpoint in progress.
-    is_reclaiming: bool,
 }
 
 impl DiskThreads {
@@ -107,7 +103,7 @@ impl DiskThreads {
         let writer = WalWriter {
             log,
             events,
-            merges: merges.clone(),
+            merges,
             waiting: VecDeque::new(),
             full: false,
             syncs,
@@ -117,16 +113,7 @@ impl DiskThreads {
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads {
-            work,
-            readers,
-            counter,
-            hold_max,
-            warned_at: None,
-            can_cut,
-            merges,
-            is_reclaiming: false,
-        })
+        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None, can_cut })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -151,18 +138,9 @@ impl DiskThreads {
         self.ask(LogWriterTask::Checkpoint(batch, checkpoint));
     }
 
-    /// Runs a major compaction when the checkpoint in progress has been written.
-    pub fn reclaim_after_checkpoint(&mut self) {
-        self.is_reclaiming = true;
-    }
-
     /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
     pub fn on_checkpointed(&mut self, file: u64, written: Option<Arc<Overlay>>) {
         self.ask(LogWriterTask::Forget(file, written));
-        if std::mem::take(&mut self.is_reclaiming) {
-            // The compaction thread exits only after it has reported its error.
-            let _ = self.merges.send(true);
-        }
     }
 
     /// Starts the disk reads and counts that `engine` is waiting for.
@@ -195,22 +173,22 @@ impl LogWriterTask {
 }
 
 /// Compacts tables at startup and after every checkpoint. For each checkpoint, `awaited` receives
-/// whether its purpose was to free space.
+/// its request to free space, if it has one.
 fn merge(
     base: &dyn BaseStore,
-    awaited: &mpsc::Receiver<bool>,
+    awaited: &mpsc::Receiver<Option<MajorCompaction>>,
     events: &queue::UnboundedSender<DiskEvent>,
 ) {
-    let mut reclaims = false;
+    let mut reclaim = None;
     loop {
-        let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };
+        let reclaimed = reclaim.map_or(Ok(()), |it| base.reclaim(it));
         if let Err(error) = reclaimed.and_then(|()| base.merge()) {
             // The receiver is dropped only when the process exits.
             let _ = events.send(DiskEvent::Failed(Error::from(error).context("compaction failed")));
             return;
         }
         let Ok(first) = awaited.recv() else { return };
-        reclaims = awaited.try_iter().fold(first, |all, it| all || it);
+        reclaim = awaited.try_iter().flatten().last().or(first);
     }
 }
 
@@ -218,7 +196,7 @@ struct WalWriter {
     log: WriteAheadLog,
     events: queue::UnboundedSender<DiskEvent>,
     /// Wakes the compaction thread.
-    merges: mpsc::Sender<bool>,
+    merges: mpsc::Sender<Option<MajorCompaction>>,
     /// The pending tasks.
     waiting: VecDeque<LogWriterTask>,
     /// The first task in `waiting` failed because the disk is full.
@@ -375,7 +353,7 @@ impl WalWriter {
             // The worker's receiver is dropped only when the process exits. The compaction thread
             // exits only after it has reported its error.
             let _ = events.send(outcome);
-            let _ = merges.send(checkpoint.reclaims());
+            let _ = merges.send(checkpoint.reclaim());
         };
         thread.spawn(write).context("cannot start the checkpoint thread")?;
         Ok(())
