@@ -80,13 +80,14 @@ impl Replica {
         self.is_primary() || self.is_secondary() || self.state.sealed_for.is_some()
     }
 
-    /// Whether the write `origin` is in the window, or has a recorded outcome or reply.
+    /// Whether the write `origin` is being evaluated, is in the window, or has a recorded outcome or reply.
     #[must_use]
     pub fn has_logged(&self, origin: &Origin) -> bool {
         let is_write = |it: Origin| (it.session, it.number) == (origin.session, origin.number);
         self.state.dedup.contains(origin)
             || self.state.outcomes.get(origin).is_some()
             || self.log().window().any(|entry| entry.origin.is_some_and(is_write))
+            || self.suspended_writes().any(|it| is_write(it.origin))
     }
 
     /// The state that a restart would recover if all pending store effects were durable.
