@@ -110,6 +110,12 @@ struct RunningBatch<E> {
     queue: Option<Key>,
 }
 
+/// For each step of a batch, the number of its command.
+fn command_numbers<E: Clone>(members: &[BatchMember<E>]) -> impl Iterator<Item = u32> {
+    let counts = members.iter().flat_map(|it| it.pipeline.step_counts(it.commands));
+    (0..).zip(counts).flat_map(|(number, steps)| std::iter::repeat_n(number, steps))
+}
+
 /// Splits pipelines into groups whose members all use the group's record key set, which is its
 /// highest. Reads need no record. The group with the oldest pipeline comes first.
 fn split_by_record_set<E: Clone>(members: Vec<BatchMember<E>>) -> Vec<Vec<BatchMember<E>>> {
@@ -337,9 +343,8 @@ impl<E: Clone> PipelineScheduler<E> {
         for member in &members {
             steps.extend(member.pipeline.steps().take(member.extent.steps).cloned());
         }
-        let counts = members.iter().flat_map(|it| it.pipeline.step_counts(it.commands));
-        let commands = (0..).zip(counts).flat_map(|(number, it)| std::iter::repeat_n(number, it));
-        let marks = if extent.is_write { mark_merged(&mut steps, commands) } else { 0 };
+        let marks =
+            if extent.is_write { mark_merged(&mut steps, command_numbers(&members)) } else { 0 };
         let id = self.next_id;
         self.next_id.0 += 1;
         self.running.insert(
