@@ -21,7 +21,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::manifest::{self, BackupManifest};
 use super::log;
 
+/// The format of a new segment, and of a segment whose log may have ordered cuts.
 const FORMAT: u32 = 2;
+const FORMAT_WITH_CUTS: u32 = 3;
 
 const METADATA: &str = "segment.json";
 /// The previous version of the metadata, which `persist::replace` keeps.
@@ -94,9 +96,9 @@ impl SegmentMetadata {
     fn read(path: &Path) -> io::Result<SegmentMetadata> {
         let ChecksummedSegmentMetadata { segment, xxh3 } =
             serde_json::from_slice(&fs::read(path)?)?;
-        if segment.format != FORMAT {
-            let found = segment.format;
-            return Err(io::Error::other(format!("it has format {found}, expected {FORMAT}")));
+        if !(FORMAT..=FORMAT_WITH_CUTS).contains(&segment.format) {
+            let (found, expected) = (segment.format, format!("{FORMAT} to {FORMAT_WITH_CUTS}"));
+            return Err(io::Error::other(format!("it has format {found}, expected {expected}")));
         }
         if segment.checksum()? != xxh3 {
             return Err(io::Error::other("checksum mismatch"));
@@ -277,6 +279,15 @@ impl ArchiveSegment {
 
     pub fn metadata(&self) -> Option<&SegmentMetadata> {
         if let SegmentMarker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
+    }
+
+    /// Raises the format before the first cuts are logged, so that an older version names the format
+    /// instead of reporting a corrupt log.
+    pub fn allow_cuts(&mut self) -> io::Result<()> {
+        if self.metadata().is_some_and(|it| it.format == FORMAT_WITH_CUTS) {
+            return Ok(());
+        }
+        self.update(|it| it.format = FORMAT_WITH_CUTS)
     }
 
     /// The id of the cluster whose data the segment has.

@@ -130,6 +130,7 @@ impl SegmentWriter {
 
     /// Appends the cuts of the checkpoint that follows.
     pub fn append_cuts(&mut self, proven: &ProvenCuts, now: ClockReadings) -> io::Result<()> {
+        self.segment.allow_cuts()?;
         self.write_batch()?;
         self.timeline.observe(now);
         let archived = |cut: &OrderedCut| ArchivedCut {
