@@ -264,10 +264,12 @@ mutants! {
         "a cut is used without making it consistent";
     HoldNotValidated "hold-not-validated"
         "a backup trusts its holds, and does not compare the second reads of the commit points";
-    ReadingDatedByReply "reading-dated-by-reply"
-        "an archive assumes that a commit point was still current when its reply arrived";
+    CutByTimestamp "cut-by-timestamp"
+        "an archive orders the writes of different key sets by their estimated times";
     ResentEntryRedated "resent-entry-redated"
         "a follower dates an entry by the latest time at which it was sent again";
+    DeposedCommitDated "deposed-commit-dated"
+        "a primary without a lease dates its entries by their commit";
     RecoveredEntryDated "recovered-entry-dated"
         "a restarted follower dates its recovered entries by the start of its watch history";
     CutLacksRecord "cut-lacks-record"

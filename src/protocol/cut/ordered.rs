@@ -141,9 +141,7 @@ impl OrderedCutFinder {
 
     pub fn on_reading(&mut self, reading: CommitPointReading) {
         let CommitPointReading { point, sent_at, received_at } = reading;
-        let left_after = if planted(Mutant::ReadingDatedByReply) { received_at } else { sent_at };
-        let bounds =
-            RevisionBounds { reached_by: received_at.into(), left_after: left_after.into() };
+        let bounds = RevisionBounds { reached_by: received_at.into(), left_after: sent_at.into() };
         let limit = self.revisions_max();
         let set = &mut self.sets[usize::from(point.set.0)];
         set.narrow(point.revision, bounds);
@@ -277,6 +275,7 @@ impl CutFrontier {
             let mut first_left = self.left.iter().take(2);
             first_left.all(|(left_after, other)| other == set || reached_by <= left_after)
         });
+        let is_ordered = is_ordered || planted(Mutant::CutByTimestamp);
         is_ordered.then_some(self.reached.last()?.0..self.left.first()?.0)
     }
 }

@@ -183,7 +183,14 @@ fn a_removal_that_was_sent_returns_its_data_after_the_timeout() {
         assert!(matches!(plain.ask(&["INCR", &counter]), OwnedFrame::Error(_)));
     }
     outage.end();
-    assert_eq!(consumers.map(|mut it| it.receive()), ["job"; 4].map(text));
+    for (mut consumer, command) in consumers.into_iter().zip(commands) {
+        let mut reply = consumer.receive();
+        // The server may refuse a command when it wakes up, which has no effect.
+        while matches!(&reply, OwnedFrame::Error(error) if error.starts_with("TRYAGAIN")) {
+            reply = consumer.ask(command);
+        }
+        assert_eq!(reply, text("job"), "{command:?}");
+    }
 }
 
 /// The sidecar cannot tell a half-closed client from one that has left, and still replies to it.

@@ -53,9 +53,12 @@ fn each_acknowledged_write_is_an_event() {
         redis.ask(&["DEL", &key]);
 
         let (mut values, mut revisions) = (Vec::new(), Vec::new());
-        while let WatchEvent::Changed { value: Some(value), revision, .. } =
-            block_on(watch.next()).expect("an event")
-        {
+        loop {
+            let (value, revision) = match block_on(watch.next()).expect("an event") {
+                WatchEvent::Changed { value: Some(value), revision, .. } => (value, revision),
+                WatchEvent::CollectionChanged { revision, .. } => ("".into(), revision),
+                _ => break,
+            };
             values.push(String::from_utf8_lossy(&value).into_owned());
             revisions.push(revision);
             watch = session.watch_key(key.clone(), WatchFrom::Position(watch.position().clone()));

@@ -117,7 +117,12 @@ impl Primary {
         }
         let Some(through) = self.followers.accepted_by_all(limit) else { return };
         let through = last_unreserved(state, through);
-        let before = state.log.committed();
+        let (epoch, before) = (state.epoch(), state.log.committed());
+        if let Some(watch) = state.watch.as_mut().filter(|_| through > before)
+            && (self.serves_reads(ctx.now, ctx.timing) || planted(Mutant::DeposedCommitDated))
+        {
+            watch.on_leased_commit(epoch, through);
+        }
         while state.log.committed() < through
             && let Some(entry) = state.commit_next(ctx)
         {

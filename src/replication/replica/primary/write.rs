@@ -272,6 +272,9 @@ impl Primary {
         let affects_tables =
             matches!(entry.change, EntryChange::Rows(_)) || !self.leases.is_empty();
         let appended = affects_tables.then(|| entry.clone());
+        if let Some(watch) = &mut state.watch {
+            watch.on_entries_received(ctx.now, std::slice::from_ref(&entry));
+        }
         state.log.push(entry);
         state.mark_dirty(ctx);
         if let Some(entry) = appended {

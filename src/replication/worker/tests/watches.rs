@@ -350,3 +350,19 @@ fn a_learner_dates_a_delayed_entry_by_its_send_time() {
     harness.learn(configuration(2, 9, &[1]), &[]);
     assert_eq!(ages_after_promotion(harness), Some(vec![2_000]));
 }
+
+#[test]
+fn a_primary_without_a_lease_dates_an_entry_by_the_time_of_its_request() {
+    for (has_lease, age_ms) in [(true, 0), (false, 5_000)] {
+        let mut harness = open_primary(limits());
+        let request = watch_from(&mut harness, SET, "", Some(0));
+        harness.put("value");
+        harness.settle();
+        let stale = harness.ack(1, 1);
+        harness.now += Span::from_millis(5_000);
+        harness.peer(10, if has_lease { harness.ack(1, 1) } else { stale });
+        harness.settle();
+        let Some(Reply::Events { events, .. }) = harness.answer(request) else { panic!("a page") };
+        assert_eq!(events.iter().map(|it| it.age_ms).collect::<Vec<_>>(), [age_ms]);
+    }
+}

@@ -76,12 +76,11 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {
             Out("no write is answered early here")
         }
-        Mutant::HoldNotValidated | Mutant::ReadingDatedByReply => {
-            Out("no client here holds commits")
-        }
+        Mutant::HoldNotValidated | Mutant::CutByTimestamp => Out("no client here holds commits"),
         Mutant::WatchSkipsEvicted
         | Mutant::MergedWritesOneEvent
         | Mutant::ResentEntryRedated
+        | Mutant::DeposedCommitDated
         | Mutant::RecoveredEntryDated => Out("no client watches here"),
         Mutant::ClockNotRelayed | Mutant::ClockNotAwaited => Out("no key has a TTL here"),
         Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {

@@ -25,6 +25,10 @@ use tandem_simulate::trace_file::{self, ReplaySpec};
 
 use crate::summary::Summary;
 
+/// The system allocator took about a tenth of a run's time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// One seed in this many is run twice.
 const TWICE: u64 = 100;
 

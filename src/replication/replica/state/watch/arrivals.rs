@@ -1,8 +1,11 @@
-//! How a follower dates the entries in its watch history (rule 24).
+//! How a replica dates the entries in its watch history (rule 24).
 //!
 //! A follower can learn of a commit long after the client. So it dates an entry by its first
 //! arrival, which is after the client's request and before the acknowledgement. No acknowledgement
 //! waits for a learner or for a backfill, so those use the time at which the primary sent them.
+//!
+//! A primary dates its own entries by their commit, but only under a lease. Without one, its
+//! successor may have acknowledged them long ago, so it uses the time at which it logged them.
 
 use std::collections::VecDeque;
 
@@ -41,7 +44,12 @@ impl EntryArrivals {
         }
     }
 
-    /// The date of `entry`, which commits `now`. A primary's own entries have no arrival.
+    /// Dates the entries of `epoch` up to the op `through` by their commit instead.
+    pub fn forget(&mut self, epoch: Epoch, through: Op) {
+        self.batches.retain(|it| it.epoch != epoch || it.last > through);
+    }
+
+    /// The date of `entry`, which commits `now`.
     pub fn on_commit(&mut self, entry: &ReplicationLogEntry, now: Time) -> Option<Time> {
         while self.batches.pop_front_if(|it| it.last < entry.op).is_some() {}
         let has_entry = |it: &&ArrivedBatch| it.epoch == entry.first_epoch && it.last >= entry.op;

@@ -16,7 +16,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::system::{is_index, is_notification};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Expiry, KeyChange, LinkId, Op, ReplicationLogEntry};
+use tandem_protocol::types::{Epoch, Expiry, KeyChange, LinkId, Op, ReplicationLogEntry};
 
 use self::arrivals::{EntryArrivals, SendTimeEstimator};
 use self::hold::CommitHolds;
@@ -96,12 +96,12 @@ impl ReplicaState {
     /// Keeps a watch history for the next `duration`.
     pub fn retain_watch_history(&mut self, ctx: &ReplicaContext<'_>, duration: Span) {
         let expires_at = ctx.now + duration.min(RETENTION);
-        let (epoch, is_primary) = (self.epoch(), self.primary() == Some(ctx.me));
+        let epoch = self.epoch();
         let watch = self.watch.get_or_insert_with(|| {
             // An earlier primary may have acknowledged its entries long ago, for example before
             // this replica restarted. The current primary's were uncommitted a moment ago.
             let mut arrivals = EntryArrivals::default();
-            for entry in self.log.window().filter(|_| !is_primary) {
+            for entry in self.log.window() {
                 let is_recent = entry.first_epoch == epoch || planted(Mutant::RecoveredEntryDated);
                 arrivals.record(entry, is_recent.then_some(ctx.now));
             }
@@ -200,9 +200,14 @@ impl WatchState {
         self.history.after()
     }
 
-    /// A follower has appended `entries`, which count as received `at`.
+    /// The replica has appended `entries`, which count as received `at`.
     pub fn on_entries_received(&mut self, at: Time, entries: &[Rc<ReplicationLogEntry>]) {
         entries.iter().for_each(|entry| self.arrivals.record(entry, Some(at)));
+    }
+
+    /// The primary of `epoch` has a lease, and is about to commit up to the op `through`.
+    pub fn on_leased_commit(&mut self, epoch: Epoch, through: Op) {
+        self.arrivals.forget(epoch, through);
     }
 
     /// A follower has received a `Prepare` that its primary sent at `sent` on its own clock.

@@ -50,7 +50,7 @@ enum ArchiverCall {
 }
 
 impl World {
-    pub fn add_archiver(&mut self) {
+    pub fn add_archiver(&mut self) -> ClientId {
         let client = self.add_client(None, None);
         self.archiver = Some(ArchiverClient {
             client,
@@ -63,6 +63,7 @@ impl World {
             wakes_at: None,
         });
         self.wake_archiver(self.now());
+        client
     }
 
     fn watcher_of_rows(&self) -> Watcher {

@@ -1,6 +1,9 @@
 //! The age of a change is never much less than the time since its commit (rule 24). Otherwise a
 //! point-in-time restore would omit an acknowledged write.
 //!
+//! An entry that a new primary commits counts from that primary's opening, before which no client
+//! gets its acknowledgement.
+//!
 //! A learner and a backfill date a change by a message, so the date can be late by the time for
 //! which messages of its key set were delayed. Clock drift scales an age.
 
@@ -9,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::{ChangeEvent, Reply, SetRevision};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
-use tandem_protocol::types::{KeySet, Op};
+use tandem_protocol::types::{Epoch, KeySet, Op};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
@@ -26,6 +29,9 @@ pub struct ChangesDated {
     /// When the uncommitted entries of those key sets were logged.
     logged: BTreeMap<(KeySet, Op), Time>,
     commits: BTreeMap<SetRevision, Time>,
+    /// The latest epoch whose primary has opened, and the commits that wait for an opening.
+    opened: BTreeMap<KeySet, Epoch>,
+    unopened: Vec<SetRevision>,
     /// The disjoint periods in which a message of each key set was delayed, oldest first.
     delays: BTreeMap<KeySet, Vec<(Time, Time)>>,
 }
@@ -38,6 +44,11 @@ impl Invariant for ChangesDated {
             Fact::Logged { set, id, .. } if self.watched.contains(&set) => {
                 self.logged.insert((set, id.op), at);
             }
+            Fact::Opened { set, epoch, .. } => {
+                self.opened.insert(set, epoch);
+                let commits = self.unopened.extract_if(.., |it| it.set == set);
+                self.commits.extend(commits.map(|it| (it, at)));
+            }
             Fact::Answered { set, answer: Reply::Events { events, .. }, .. } => {
                 self.watched.insert(set);
                 events.iter().try_for_each(|event| self.check_age(at, set, event))?;
@@ -47,10 +58,20 @@ impl Invariant for ChangesDated {
         Ok(())
     }
 
-    fn check_commit(&mut self, at: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(
+        &mut self,
+        at: Time,
+        commit: &Commit,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
         let Commit { set, revision, .. } = *commit;
         if self.logged.remove(&(set, revision.op)).is_some() {
-            self.commits.insert(SetRevision { set, revision }, at);
+            let latest = truth.configurations.get(&set).map(|it| &it.epoch);
+            if self.opened.get(&set) == latest {
+                self.commits.insert(SetRevision { set, revision }, at);
+            } else {
+                self.unopened.push(SetRevision { set, revision });
+            }
         }
         Ok(())
     }

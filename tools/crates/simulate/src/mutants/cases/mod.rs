@@ -10,6 +10,7 @@ mod collections;
 mod consistency;
 mod disks;
 mod format;
+mod histories;
 mod member;
 mod metaserver;
 mod moves;
@@ -487,6 +488,42 @@ pub const ALL: &[Case] = &[
         against: Mutant::ExMemberKept,
         check: "acknowledged-kept",
         run: replication::floor_lowered_after_a_removal,
+    },
+    Case {
+        name: "merged-writes",
+        against: Mutant::MergedWritesOneEvent,
+        check: "watches",
+        run: histories::merged_writes,
+    },
+    Case {
+        name: "commit-after-a-pause",
+        against: Mutant::DeposedCommitDated,
+        check: "changes-dated",
+        run: histories::commit_after_a_pause,
+    },
+    Case {
+        name: "two-failovers",
+        against: Mutant::ResentEntryRedated,
+        check: "changes-dated",
+        run: histories::two_failovers,
+    },
+    Case {
+        name: "two-failovers-and-a-restart",
+        against: Mutant::RecoveredEntryDated,
+        check: "changes-dated",
+        run: histories::two_failovers_and_a_restart,
+    },
+    Case {
+        name: "delayed-archiver",
+        against: Mutant::CutByTimestamp,
+        check: "cuts-ordered",
+        run: histories::delayed_archiver,
+    },
+    Case {
+        name: "delayed-archiver-without-holds",
+        against: Mutant::HoldNotValidated,
+        check: "cuts-ordered",
+        run: histories::delayed_archiver_without_holds,
     },
 ];
 
