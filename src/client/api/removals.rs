@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::collections::OperationAccess;
-use tandem_protocol::message::{Action, Batch, Step, StepAction};
+use tandem_protocol::message::{Action, Batch, Condition, Only, Requirement, Step, StepAction};
 use tandem_protocol::time::Span;
 use tokio::sync::watch;
 
@@ -44,27 +44,41 @@ pub(super) async fn until_all_left(recipients: &[Recipient]) {
     }
 }
 
-/// Whether `batch` consumes elements, or replaces a key that the transaction has read. The reads of
+/// Whether `batch` consumes elements, or overwrites data that the transaction has read. The reads of
 /// an optimistic transaction are its conditions.
 pub(super) fn takes_data(batch: &Batch) -> bool {
     if batch.steps.iter().any(consumes) {
         return true;
     }
-    let reads = batch.steps.iter().filter(|it| !it.is_write() && it.action != StepAction::Stat);
-    let conditions = batch.conditions.iter().map(|it| &it.key);
-    let read: BTreeSet<_> = reads.map(|it| &it.key).chain(conditions).collect();
-    batch.steps.iter().any(|step| replaces(step) && read.contains(&step.key))
+    let reads = batch.steps.iter().filter(|it| returns_data(it)).map(|it| &it.key);
+    let conditions = batch.conditions.iter().filter(|it| has_read_data(it)).map(|it| &it.key);
+    let read: BTreeSet<_> = reads.chain(conditions).collect();
+    batch.steps.iter().any(|step| read.contains(&step.key) && may_overwrite(step))
 }
 
 fn consumes(step: &Step) -> bool {
     matches!(&step.action, StepAction::Collection(it) if it.access() == OperationAccess::Consume)
 }
 
-fn replaces(step: &Step) -> bool {
+fn returns_data(step: &Step) -> bool {
+    !step.is_write() && !matches!(step.action, StepAction::Stat | StepAction::Merged(_))
+}
+
+fn has_read_data(condition: &Condition) -> bool {
+    match &condition.requires {
+        Requirement::Key(only) | Requirement::Uncontended(only) => {
+            !matches!(only, Only::Absent | Only::AbsentSince(_))
+        }
+        Requirement::Lease { .. } => false,
+    }
+}
+
+fn may_overwrite(step: &Step) -> bool {
     match &step.action {
         StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
-            matches!(update.action, Action::Put(_) | Action::Delete)
+            !matches!(update.action, Action::Append | Action::Increment(_) | Action::Check)
         }
+        StepAction::Collection(_) | StepAction::PutWithLease { .. } => step.is_write(),
         _ => false,
     }
 }
@@ -76,7 +90,7 @@ mod tests {
 
     use tandem_protocol::collections::Operation;
     use tandem_protocol::collections::list::{ListEnd, ListOperation};
-    use tandem_protocol::message::{Only, Update};
+    use tandem_protocol::message::{Ttl, Update, When};
 
     use super::*;
 
@@ -90,6 +104,15 @@ mod tests {
         assert!(takes(vec![Step::get("a".into()), delete.clone()]));
         assert!(takes(vec![list(ListOperation::Range { start: 0, stop: -1 }), delete.clone()]));
         assert!(!takes(vec![list(ListOperation::push(ListEnd::Left, vec!["x".into()]))]));
-        assert!(!takes(vec![Step::get("b".into()), Step::stat("a".into()), delete]));
+        assert!(!takes(vec![Step::get("b".into()), Step::stat("a".into()), delete.clone()]));
+
+        let action = Action::Expire(Ttl::Milliseconds(1), When::Always);
+        let expire = Step::update("a".into(), Update { only: Only::Always, action }, "".into());
+        assert!(takes(vec![Step::get("a".into()), expire]));
+        let deletes_if = |only| {
+            let conditions = vec![Condition::new("a".into(), only)];
+            takes_data(&Batch { conditions, steps: vec![delete.clone()] })
+        };
+        assert_eq!([Only::Present, Only::Absent].map(deletes_if), [true, false]);
     }
 }

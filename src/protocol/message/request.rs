@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BATCH_STEPS_MAX, Batch, Command, KeyFootprint, KeyUpdate, Refusal, SizeLimits,
-    TRANSACTION_KEYS_MAX,
+    BATCH_STEPS_MAX, Batch, Command, KeyFootprint, KeyUpdate, Refusal, SizeLimits, Step,
+    StepAction, TRANSACTION_KEYS_MAX,
 };
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, Revision, Value};
@@ -161,7 +161,9 @@ fn validate_batch(batch: &Batch, limits: SizeLimits) -> Result<(), Refusal> {
     batch.keys().try_for_each(|key| validate_key(key, limits))?;
     batch.values().try_for_each(|value| validate_value(value, limits))?;
     let bytes_max = limits.batch_bytes_max();
-    if batch.is_empty() {
+    let is_unordered =
+        |step: &Step| matches!(&step.action, StepAction::Merged(it) if !it.is_sorted());
+    if batch.is_empty() || batch.steps.iter().any(is_unordered) {
         Err(Refusal::Malformed)
     } else if batch.conditions.len().max(batch.steps.len()) > BATCH_STEPS_MAX {
         Err(Refusal::TooManySteps { steps_max: BATCH_STEPS_MAX as u32 })

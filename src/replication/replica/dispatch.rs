@@ -89,6 +89,7 @@ impl Replica {
                 state.retain_watch_history(ctx, keep);
                 // After a failover, writes can precede the first request of a subscriber.
                 state.record_key_events();
+                state.watch.iter_mut().for_each(|it| it.prefixes.inherit(it.expires_at()));
             }
             (_, PeerMessage::Backfill { after, through, changes, .. }) => {
                 if let Some(watch) = &mut state.watch {

@@ -433,6 +433,8 @@ impl BufferedKey {
         let Some(write) = self.write.as_ref().filter(|it| !it.has_ended) else { return Vec::new() };
         let Some(value) = write.value.clone() else {
             let action = match &self.read {
+                // An earlier merged transaction may have created or deleted the key.
+                _ if !self.ended.is_empty() => Action::UNCONDITIONAL_DELETE,
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
                 Some(_) if self.events.as_slice().is_empty() => return Vec::new(),
                 // A key that was created and deleted again has changed, as far as `WATCH` is
@@ -555,7 +557,10 @@ mod tests {
             StepAction::Update { update, .. } => Some((number, update.action)),
             _ => None,
         });
-        assert_eq!(Vec::from_iter(actions), [(0, put), (2, add(5)), (3, Action::Delete)]);
+        assert_eq!(
+            Vec::from_iter(actions),
+            [(0, put), (2, add(5)), (3, Action::UNCONDITIONAL_DELETE)]
+        );
     }
 
     #[test]

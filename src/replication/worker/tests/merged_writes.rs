@@ -62,6 +62,7 @@ fn read(harness: &mut WorkerHarness, prefix: &'static str, after: Option<u64>) -
 fn each_transaction_is_a_change() {
     let harness = &mut primary();
     let waiting = watch(harness, "a", Some(0));
+    watch(harness, "b", None);
     send_merged(harness);
     acknowledge(harness, 2);
     assert_eq!(read(harness, "", None), "0", "reserved ops commit only with their entry");
@@ -86,4 +87,14 @@ fn a_watch_does_not_pass_omitted_versions() {
     let after = Some(position(0));
     let archive = harness.request(Command::WatchRows { set: SET, after, bytes_max: 1 });
     assert!(page(harness, archive).starts_with("a5@1 b6@1"));
+}
+
+#[test]
+fn only_watched_keys_have_versions() {
+    let harness = &mut primary();
+    watch(harness, "b", None);
+    send_merged(harness);
+    acknowledge(harness, 2);
+    assert_eq!(read(harness, "b", Some(0)), "b2@1 b6@2 2");
+    assert!(read(harness, "a", Some(0)).contains("ChangesForgotten"));
 }

@@ -270,7 +270,10 @@ impl Evaluator<'_> {
                 StepResult::Unchanged
             }
             (StepAction::Merged(transactions), _) => {
-                row.start_versions(transactions, self.state.records_versions());
+                row.start_versions(
+                    transactions,
+                    self.state.records_versions(self.ctx.now, &step.key),
+                );
                 StepResult::Unchanged
             }
             (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),

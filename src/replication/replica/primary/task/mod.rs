@@ -113,6 +113,12 @@ impl Tasks {
         })
     }
 
+    /// Whether a suspended batch does not record the versions of a key with this prefix.
+    pub fn omit_versions(&self, prefix: &[u8]) -> bool {
+        let mut rows = self.loading.values().flat_map(|it| it.task.rows.as_slice());
+        rows.any(|row| row.omits_versions() && row.key.starts_with(prefix))
+    }
+
     /// Schedules the maintenance of a key. Returns false if it is scheduled already.
     pub fn schedule(&mut self, upkeep: KeyUpkeep, key: &Key) -> bool {
         let is_new = self.upkeep.insert((upkeep, key.clone()));

@@ -189,6 +189,10 @@ impl TaskRow {
         self.versions = Some(Box::new(KeyVersions::new(transactions, is_watched)));
     }
 
+    pub fn omits_versions(&self) -> bool {
+        self.versions.as_ref().is_some_and(|it| !it.are_recorded())
+    }
+
     /// Ends a step. Returns the size of the version that it has added, if any.
     #[inline]
     pub fn end_step(&mut self, step: &Step) -> usize {

@@ -29,6 +29,10 @@ impl KeyVersions {
         }
     }
 
+    pub fn are_recorded(&self) -> bool {
+        self.recorded.is_some()
+    }
+
     pub fn on_change(&mut self) {
         self.is_changed = true;
     }
@@ -67,7 +71,7 @@ pub fn version_rows<'a>(
     let transactions = Vec::from_iter(transactions);
     let mut rows = Vec::new();
     for (key, versions) in keys.filter(|(_, it)| it.count > 1) {
-        if versions.recorded.is_none() || transactions.len() > RESERVED_OPS_MAX {
+        if !versions.are_recorded() || transactions.len() > RESERVED_OPS_MAX {
             rows.push(RowChange::delete(VersionKey::Omitted { key }.encode()));
             continue;
         }

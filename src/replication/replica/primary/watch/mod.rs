@@ -83,7 +83,9 @@ impl Primary {
         state.retain_watch_history(ctx, RETENTION);
         match NotificationKind::split(&prefix) {
             Some((NotificationKind::KeyEvents, _)) => state.record_key_events(),
-            None if !has_system_rows => state.record_versions(),
+            None if !has_system_rows => {
+                state.watch.iter_mut().for_each(|it| it.prefixes.insert(&prefix))
+            }
             Some(_) | None => {}
         }
         if is_first_watch {

@@ -30,8 +30,12 @@ impl Primary {
 
     /// Whether a merged write of a key with this prefix will be applied without its versions.
     pub(super) fn will_omit_versions(&self, state: &ReplicaState, prefix: &[u8]) -> bool {
-        let omits = |change: &EntryChange| matches!(change, EntryChange::Rows(it) if omits_versions(&it.rows, prefix));
-        state.log.window().any(|entry| omits(&entry.change))
+        let omits = |entry: &ReplicationLogEntry| match &entry.change {
+            EntryChange::Rows(change) => omits_versions(&change.rows, prefix),
+            _ => false,
+        };
+        state.log.window().any(|entry| omits(entry))
+            || self.requests.tasks.omit_versions(prefix)
             || self.transactions.intent_rows().any(|rows| omits_versions(rows, prefix))
     }
 }
@@ -43,7 +47,10 @@ pub(super) fn first_op(entry: &ReplicationLogEntry) -> Op {
 
 /// The highest op up to `through` that no later entry of the window has reserved.
 pub fn last_unreserved(state: &ReplicaState, through: Op) -> Op {
-    let is_empty = |entry: &ReplicationLogEntry| matches!(&entry.change, EntryChange::Rows(it) if it.rows.is_empty());
+    let is_empty = |entry: &ReplicationLogEntry| match &entry.change {
+        EntryChange::Rows(change) => change.rows.is_empty(),
+        _ => false,
+    };
     let next = state.log.window_after(through).find(|entry| !is_empty(entry));
     next.map_or(through, |entry| through.min(Op(first_op(entry).0.saturating_sub(1))))
 }

@@ -8,6 +8,7 @@
 
 mod arrivals;
 mod hold;
+mod prefixes;
 
 use std::rc::Rc;
 
@@ -16,10 +17,11 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::system::{is_index, is_notification};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Epoch, Expiry, KeyChange, LinkId, Op, ReplicationLogEntry};
+use tandem_protocol::types::{Epoch, Expiry, Key, KeyChange, LinkId, Op, ReplicationLogEntry};
 
 use self::arrivals::{EntryArrivals, SendTimeEstimator};
 use self::hold::CommitHolds;
+use self::prefixes::WatchedPrefixes;
 use super::ReplicaState;
 use super::log::entry_bytes;
 use super::watch_history::{CHANGE_BYTES, WatchHistory, WatchHistoryEntry};
@@ -48,8 +50,7 @@ pub struct WatchState {
     expires_at: Time,
     /// Whether entries get rows of key events while this replica is primary (rule 56).
     records_key_events: bool,
-    /// A watch of keys has asked this primary, as opposed to a backup or a subscription.
-    has_key_watch: bool,
+    pub prefixes: WatchedPrefixes,
     pub timers: WatchTimers,
     pub holds: CommitHolds,
 }
@@ -114,7 +115,7 @@ impl ReplicaState {
                 expires_at,
                 records_key_events: false,
                 holds: CommitHolds::default(),
-                has_key_watch: false,
+                prefixes: WatchedPrefixes::default(),
                 timers: WatchTimers {
                     last_renewal: ctx.now,
                     last_sweep: ctx.now,
@@ -135,14 +136,9 @@ impl ReplicaState {
         self.watch.as_ref().is_some_and(|watch| watch.records_key_events)
     }
 
-    /// Records the superseded versions of merged writes for as long as the key set is watched.
-    pub fn record_versions(&mut self) {
-        self.watch.iter_mut().for_each(|watch| watch.has_key_watch = true);
-    }
-
-    /// Like key events, versions are always recorded with an inherited history.
-    pub fn records_versions(&self) -> bool {
-        self.watch.as_ref().is_some_and(|watch| watch.has_key_watch || watch.records_key_events)
+    /// Whether the superseded versions of merged writes of `key` are recorded.
+    pub fn records_versions(&self, now: Time, key: &Key) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.prefixes.covers(now, key))
     }
 
     /// Drops the watch history if its retention has expired. Returns whether it did.

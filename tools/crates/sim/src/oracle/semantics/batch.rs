@@ -86,25 +86,26 @@ fn pages(key: &Key, numbers: &[PageNumber], state: &State) -> StepResult {
 
 impl Execution {
     /// Whether `rows` have each superseded version in the order of the transactions, or say that
-    /// they omit them. `watches` checks that no watch misses an omitted version.
+    /// they omit those of a key. `watches` checks that no watch misses an omitted version.
     fn has_versions<'a>(&self, rows: impl IntoIterator<Item = &'a RowChange>) -> bool {
-        let superseded =
-            || self.versions.values().flat_map(|by_number| by_number.iter().rev().skip(1));
-        let numbers = BTreeSet::from_iter(superseded().map(|(number, _)| *number));
         let visible = |key: Key, row: &RowChange| {
             let value = row.value.as_ref().map(|it| visible_value(row.kind, it).clone());
             (key, value, row.kind, row.expiration.lease(), row.expiration.deadline().is_some())
         };
-        let recorded = superseded().map(|(number, row)| {
+        let omission = |row: &RowChange| {
+            let key = VersionKey::Omitted { key: &row.key }.encode();
+            visible(key.clone(), &RowChange::delete(key))
+        };
+        let actual = BTreeSet::from_iter(rows.into_iter().map(|it| visible(it.key.clone(), it)));
+        let superseded = self.versions.values().flat_map(|it| it.iter().rev().skip(1));
+        let (omitted, recorded): (Vec<_>, Vec<_>) =
+            superseded.partition(|(_, row)| actual.contains(&omission(row)));
+        let numbers = BTreeSet::from_iter(recorded.iter().map(|(number, _)| **number));
+        let recorded = recorded.into_iter().map(|(number, row)| {
             let distance = numbers.range(number..).count() as u32;
             visible(VersionKey::Superseded { key: &row.key, distance }.encode(), row)
         });
-        let omitted = superseded().map(|(_, row)| {
-            let key = VersionKey::Omitted { key: &row.key }.encode();
-            visible(key.clone(), &RowChange::delete(key))
-        });
-        let actual = BTreeSet::from_iter(rows.into_iter().map(|it| visible(it.key.clone(), it)));
-        actual == recorded.collect() || actual == omitted.collect()
+        actual == recorded.chain(omitted.into_iter().map(|(_, row)| omission(row))).collect()
     }
 
     /// Whether `results` are correct.

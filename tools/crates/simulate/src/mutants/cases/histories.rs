@@ -97,7 +97,7 @@ fn read_after_two_failovers(delay: Span, restarts: bool) -> Result<(), String> {
     world.submit(client, put(KEY, 1), TIMEOUT);
     world.run(delay);
     members[1..].iter().for_each(|&secondary| world.cut(first, secondary));
-    world.run(Span::from_millis(10));
+    world.run(Span::from_millis(120));
     world.kill(first);
     if restarts {
         for stopped in [Node::Meta, last] {
@@ -107,8 +107,10 @@ fn read_after_two_failovers(delay: Span, restarts: bool) -> Result<(), String> {
         for stopped in [Node::Meta, last] {
             world.start(stopped);
         }
+        world.run(PAUSE.scaled(3, 1));
     }
-    world.run(PAUSE.scaled(3, 1));
+    // The allowance for clock drift grows with the age, so the second failure follows soon.
+    world.run(Span::from_millis(600));
     let second = current_configuration(&world)?;
     if second.copies() > 1 {
         world.kill(node(second.primary));
