@@ -120,6 +120,12 @@ impl CommandSpec {
         }
     }
 
+    /// Whether parsing the command uses the script cache.
+    #[must_use]
+    pub fn is_scripting(&self) -> bool {
+        self.name.starts_with("eval") || self.name == "script"
+    }
+
     /// The arguments that are keys.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         let KeySpec { first, last, stride } = self.keys;

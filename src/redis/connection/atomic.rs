@@ -14,6 +14,7 @@ use crate::execution::errors::error_reply;
 use crate::execution::format1;
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::lease_ttls::LeaseTtlResolver;
+use crate::execution::offload::build_reply;
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 use crate::server::transaction_limits;
@@ -67,7 +68,7 @@ impl RespConnection {
         match (self.execute_steps(std::slice::from_ref(&parsed), Vec::new()).await, parsed) {
             (Ok(results), parsed) => {
                 let is_write = parsed.has_write_step();
-                let reply = parsed.reply(&mut results.expect("there is no condition").into_iter());
+                let reply = build_reply(parsed, &mut results.expect("there is no condition")).await;
                 Ok(if is_write { reply } else { self.server.limit_reply(reply) })
             }
             (Err(error), parsed) if parsed.is_oversized(&error) => {

@@ -22,7 +22,8 @@ use crate::commands::{CommandSpec, blocking, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
 use crate::execution::key_command::KeyCommand;
 use crate::execution::keyspace;
-use crate::resp::parser::RespRequest;
+use crate::execution::offload::{ELEMENTS_MIN, offload};
+use crate::resp::parser::{Args, RespRequest};
 use crate::resp::reply::{RespReply, RespVersion};
 
 impl RespConnection {
@@ -58,7 +59,7 @@ impl RespConnection {
                 Err(error) => self.reject(error).await,
             };
         }
-        let mut parsed = self.parse(command, &args);
+        let mut parsed = self.parse_received(command, &args).await;
         if !matches!(parsed, ParsedCommand::Reply(_))
             && let Some(plan) = blocking::plan(command.name, &args)
         {
@@ -78,7 +79,7 @@ impl RespConnection {
             self.server.refresh_format();
             self.flush().await;
             // An absolute expiry time is converted to a TTL when the command is parsed.
-            parsed = self.parse(command, &args);
+            parsed = self.parse_received(command, &args).await;
         }
         if !is_coalesced && matches!(parsed, ParsedCommand::SingleKey(_)) {
             if self.is_cancelled(Some(&parsed)) {
@@ -140,6 +141,17 @@ impl RespConnection {
         self.reply(error).await;
     }
 
+    /// Like `parse`, but a large command is parsed on another thread. Scripts are not, because
+    /// parsing them uses the thread's Lua state.
+    async fn parse_received(&self, command: &'static CommandSpec, args: &Args) -> ParsedCommand {
+        if args.len() < ELEMENTS_MIN || command.is_scripting() {
+            return self.parse(command, args);
+        }
+        let shared = args.clone();
+        let parsed = Box::pin(offload(move || command.parse(&shared))).await;
+        self.bind(self.database, command, args, parsed)
+    }
+
     /// Parses a command at the current time. An invalid argument becomes an error reply.
     pub(super) fn parse(&self, command: &CommandSpec, args: &[Bytes]) -> ParsedCommand {
         self.parse_in(self.database, command, args)
@@ -155,7 +167,18 @@ impl RespConnection {
             let text = RespReply::Bulk(args.get(1).cloned().unwrap_or_default());
             return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
         }
-        let checked = command.parse(args).and_then(|parsed| {
+        self.bind(database, command, args, command.parse(args))
+    }
+
+    /// Checks the keys of a parsed command, and places them in `database`.
+    fn bind(
+        &self,
+        database: Database,
+        command: &CommandSpec,
+        args: &[Bytes],
+        parsed: Result<ParsedCommand, RespReply>,
+    ) -> ParsedCommand {
+        let checked = parsed.and_then(|parsed| {
             if matches!(
                 parsed,
                 ParsedCommand::SingleKey(_)

@@ -32,6 +32,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::coalescing::CoalescedCommands;
+use crate::execution::offload::has_many_elements;
 use crate::execution::script_groups::OptimisticCommands;
 use crate::introspection::clients::ClientRecord;
 use crate::resp::parser::{ProtocolError, RequestParser};
@@ -239,8 +240,12 @@ impl RespConnection {
     async fn reply_in_batch(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
-        if self.note_reply(&reply, self.now) {
-            self.output.push(&self.explain_denial(reply), self.version);
+        match self.note_reply(&reply, self.now) {
+            true if has_many_elements(&reply) => {
+                Box::pin(self.output.push_large(reply, self.version)).await;
+            }
+            true => self.output.push(&self.explain_denial(reply), self.version),
+            false => {}
         }
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();

@@ -212,9 +212,7 @@ impl RespConnection {
     /// Parses the commands, unless one of them needs an optimistic transaction.
     fn parse_steps(&self, commands: &[QueuedCommand]) -> Option<Vec<ParsedCommand>> {
         // Parsing these changes the script cache, which must not happen ahead of their turn.
-        let is_scripting =
-            |it: &QueuedCommand| it.command.name.starts_with("eval") || it.command.name == "script";
-        if commands.iter().any(is_scripting) {
+        if commands.iter().any(|it| it.command.is_scripting()) {
             return None;
         }
         let parsed = commands.iter().map(|it| self.parse_in(it.database, it.command, &it.args));

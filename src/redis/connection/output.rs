@@ -10,6 +10,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use crate::execution::offload::offload;
 use crate::resp::reply::{RespReply, RespVersion};
 
 /// How long a closed TCP socket has to answer a write with a reset.
@@ -34,6 +35,18 @@ impl ConnectionWriter {
     pub fn push(&mut self, reply: &RespReply, version: RespVersion) {
         if self.writer.is_some() {
             reply.write(version, &mut self.buffer);
+        }
+    }
+
+    /// Like `push`, but encodes and frees the reply on another thread.
+    pub async fn push_large(&mut self, reply: RespReply, version: RespVersion) {
+        if self.writer.is_some() {
+            let mut buffer = std::mem::take(&mut self.buffer);
+            let encode = move || {
+                reply.write(version, &mut buffer);
+                buffer
+            };
+            self.buffer = offload(encode).await;
         }
     }
 

@@ -9,6 +9,7 @@ use super::backlog::cancelled;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::errors::{error_reply, is_unavailable};
 use crate::execution::lease_ttls::LeaseTtlResolver;
+use crate::execution::offload::build_reply;
 use crate::execution::pipelines::RespPipeline;
 use crate::resp::reply::{RespReply, value_bytes};
 
@@ -126,7 +127,7 @@ impl RespConnection {
         if std::mem::take(&mut self.was_refused) {
             pipeline.isolate();
         }
-        let mut lease_ttls = LeaseTtlResolver::default();
+        let (mut lease_ttls, mut results) = (LeaseTtlResolver::default(), Vec::new());
         for command in commands.drain(..) {
             let mut outcome = match command.operations().next() {
                 Some(_) => pipeline.next_outcome(),
@@ -145,15 +146,12 @@ impl RespConnection {
             let is_write = command.has_write_step();
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done => {
-                    let mut results = std::iter::from_fn(|| pipeline.next_result());
-                    let reply = if command.operations().any(|it| it.format.reports_ttl()) {
-                        let mut own = Vec::from_iter(results.take(command.operations().count()));
-                        lease_ttls.resolve(&self.session, command.operations(), &mut own).await;
+                    results.extend(command.operations().filter_map(|_| pipeline.next_result()));
+                    if command.operations().any(|it| it.format.reports_ttl()) {
+                        lease_ttls.resolve(&self.session, command.operations(), &mut results).await;
                         self.now = clock::now();
-                        command.reply(&mut own.into_iter())
-                    } else {
-                        command.reply(&mut results)
-                    };
+                    }
+                    let reply = build_reply(command, &mut results).await;
                     if is_write { reply } else { self.server.limit_reply(reply) }
                 }
                 CommandOutcome::Failed(error) if command.is_oversized(&error) => {

@@ -20,6 +20,7 @@ pub mod key_command;
 pub mod key_locks;
 pub mod keyspace;
 pub mod lease_ttls;
+pub mod offload;
 pub mod pipelines;
 pub mod procedure;
 pub mod reads;

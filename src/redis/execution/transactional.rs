@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tandem_client::{Error, KeyCheckpoint, MissingData, Transaction};
 use tandem_protocol::message::{Step, StepResult};
-use tokio::task::JoinError;
 
+use super::offload::offload;
 use super::procedure::{Interrupted, StepExecutor};
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
@@ -79,7 +79,9 @@ pub async fn apply_to_transaction(
     loop {
         let result;
         if has_many_elements || fetched_pages >= LARGE_PAGES_MIN {
-            (result, parsed, *transaction) = try_apply_elsewhere(parsed, transaction.clone()).await;
+            let mut copy = transaction.clone();
+            let apply = move || (try_apply(&parsed, &mut copy), parsed, copy);
+            (result, parsed, *transaction) = offload(apply).await;
         } else {
             result = try_apply(&parsed, transaction);
         }
@@ -91,20 +93,6 @@ pub async fn apply_to_transaction(
             fetched_pages += pages.len();
         }
         transaction.fetch(&missing).await?;
-    }
-}
-
-/// `try_apply` on a thread of the blocking pool. It hands its arguments back.
-async fn try_apply_elsewhere(
-    parsed: ParsedCommand,
-    mut transaction: Transaction,
-) -> (Result<RespReply, MissingData>, ParsedCommand, Transaction) {
-    let apply = move || (try_apply(&parsed, &mut transaction), parsed, transaction);
-    match tokio::task::spawn_blocking(apply).await.map_err(JoinError::try_into_panic) {
-        Ok(applied) => applied,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and drops this task too.
-        Err(Err(_)) => std::future::pending().await,
     }
 }
 

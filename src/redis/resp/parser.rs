@@ -3,13 +3,13 @@
 //! General RESP parsers do not fit: they reject inline commands, allow unlimited nesting, and
 //! restart whenever another fragment arrives. The tests use one as a reference.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
 /// A command: its name and its arguments, never empty. A clone changes none of the arguments'
 /// atomic reference counts.
-pub type Args = Rc<[Bytes]>;
+pub type Args = Arc<[Bytes]>;
 
 /// A parsed request.
 #[derive(Clone, Debug, Eq, PartialEq)]
