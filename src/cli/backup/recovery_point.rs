@@ -49,10 +49,11 @@ impl RecoveryPoint {
     ) -> Result<RecoveryPoint, CommandError> {
         let Some(segments) = directory::segments(directory)? else {
             let manifest = BackupManifest::load(directory)?;
-            if at.is_some() {
+            if at.is_some() || by_timestamp {
+                let option = if at.is_some() { "--at" } else { "--by-timestamp" };
                 let directory = directory.display();
                 let message = format!(
-                    "{directory} is a backup, not an archive; --at (point-in-time recovery) needs \
+                    "{directory} is a backup, not an archive; {option} (point-in-time recovery) needs \
                      an archive"
                 );
                 return Err(CommandError::usage(message));

@@ -172,7 +172,19 @@ impl Session {
     /// # Errors
     /// See [`Watch::next`].
     pub async fn watch_position(&self) -> Result<WatchPosition> {
-        let watcher = Watcher::new(WatchScope::Prefix(Key::new()), WatchStart::Now);
+        self.position_of(Watcher::new(WatchScope::Prefix(Key::new()), WatchStart::Now)).await
+    }
+
+    /// Like `watch_position`, for a watch with system rows. No key counts as watched because of it
+    /// (rule 24). This needs format 2.
+    #[doc(hidden)]
+    pub async fn row_watch_position(&self) -> Result<WatchPosition> {
+        let mut watcher = Watcher::new(WatchScope::Prefix(Key::new()), WatchStart::Now);
+        watcher.include_system_rows();
+        self.position_of(watcher).await
+    }
+
+    async fn position_of(&self, watcher: Watcher) -> Result<WatchPosition> {
         let queries = self.with_timeout(TIMEOUT).command_pipeline().with_times();
         let mut watch = Watch::with(watcher, self, queries, POSITION_QUERIES_MAX);
         watch.ready().await?;

@@ -9,7 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use tandem::client::{Session, block_on};
+use tandem_client::BatchOutcome;
 use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::merged::mark_merged;
+use tandem_protocol::message::{Action, Batch, Only, Step, Update};
 use tandem_protocol::placement;
 
 use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
@@ -107,4 +110,23 @@ fn backups_and_restored_times_are_states_that_have_existed() {
     assert!(totals.is_sorted() && totals.len() > 3, "{totals:?}");
     done(&target, &["admin", "restore", text(&archive)]);
     assert!(audit(&target, &session) >= before_the_signal);
+}
+
+/// Each superseded version takes an op, which an archive does not need (rule 24).
+#[test]
+fn an_archiver_does_not_separate_merged_writes() {
+    let cluster = small_cluster();
+    let session = client(&cluster).session().with_timeout(RECOVERY_TIMEOUT);
+    let archiver = archiving_until(&cluster, &cluster.directory().join("archive"), "000001");
+    let commit = || {
+        let update = Update { only: Only::Always, action: Action::Append };
+        let mut steps = vec![Step::update("key".into(), update, "x".into()); 3];
+        mark_merged(&mut steps, 0..);
+        match block_on(session.execute_batch(Batch { conditions: Vec::new(), steps })) {
+            Ok(BatchOutcome::Committed { position: Some(position), .. }) => position.op,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(commit().next(), commit());
+    assert_eq!(stop(archiver).0, Some(0));
 }

@@ -4,6 +4,7 @@
 //!   directory, segment, log   the files, and the proof that they are Tandem's
 //!   writer     appends to one segment, with times from its `timeline`
 //!   survey     finds the restorable range and the damage of a segment
+//!   unordered  finds the periods in which the order of the writes is not known
 //!   report     verifies all segments
 //!   retention  deletes the segments that `--keep` does not need
 //! ```
@@ -17,6 +18,7 @@ pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod timeline;
+pub mod unordered;
 pub mod writer;
 
 use std::io;

@@ -1,5 +1,7 @@
 //! Verifies an archive, and reports its restorable ranges, its gaps and its damage.
 
+use std::ops::Range;
+
 use super::segment::{ArchiveSegment, SegmentMarker, SegmentState};
 use super::survey::{self, SegmentEnd, SegmentRecoveryWindow, SegmentScan};
 use crate::backup::verify::verify_backup;
@@ -14,6 +16,8 @@ pub struct SegmentRecoveryRange {
     /// The last recovery point of the previous range, if the recovery points between the two are
     /// not restorable.
     pub gap_from: Option<u64>,
+    /// See `SegmentScan::unordered`.
+    pub unordered: Vec<Range<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -50,13 +54,27 @@ impl ArchiveReport {
     }
 
     fn add_range(&mut self, survey: SegmentScan<'_>) {
-        let SegmentScan { segment, manifest: Some(manifest), range: Some(range), end, .. } = survey
+        let SegmentScan {
+            segment,
+            manifest: Some(manifest),
+            range: Some(range),
+            end,
+            unordered,
+            ..
+        } = survey
         else {
             return;
         };
         let gap_from = self.ranges.last().map(|it| it.times.to).filter(|&to| to < range.from);
         let (segment, cluster) = (segment.name(), manifest.cluster);
-        self.ranges.push(SegmentRecoveryRange { segment, cluster, times: range, end, gap_from });
+        self.ranges.push(SegmentRecoveryRange {
+            segment,
+            cluster,
+            times: range,
+            end,
+            gap_from,
+            unordered,
+        });
     }
 }
 

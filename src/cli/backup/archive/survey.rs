@@ -10,6 +10,7 @@ use tandem_protocol::system::is_system;
 use super::super::manifest::BackupManifest;
 use super::log::{self, ArchiveLogError, ArchiveRecord};
 use super::segment::{ArchiveSegment, SegmentState};
+use super::unordered::UnorderedPeriods;
 use crate::backup::format_time;
 
 /// How the log of a segment ends.
@@ -53,6 +54,8 @@ pub struct SegmentScan<'a> {
     /// The last checkpoint before any damage.
     pub checkpoint: Option<ArchiveCheckpoint>,
     pub end: SegmentEnd,
+    /// The parts of `range` that can be restored only by timestamp.
+    pub unordered: Vec<Range<u64>>,
 }
 
 /// The segments that have or had recovery points, oldest first. A log is read when the iterator
@@ -78,8 +81,14 @@ impl SegmentScan<'_> {
             Some(SegmentState::Closed | SegmentState::Superseded) => SegmentEnd::Closed,
             Some(SegmentState::Adopted | SegmentState::Unconfirmed) | None => SegmentEnd::Unknown,
         };
-        let mut survey =
-            SegmentScan { segment, manifest: None, range: None, checkpoint: None, end };
+        let mut survey = SegmentScan {
+            segment,
+            manifest: None,
+            range: None,
+            checkpoint: None,
+            end,
+            unordered: Vec::new(),
+        };
         if let Some(damage) = &segment.damage {
             survey.damage(damage.clone());
         }
@@ -159,23 +168,41 @@ impl SegmentScan<'_> {
     }
 
     fn read_records(&mut self, reader: &mut log::ArchiveLogReader) -> Result<(), ArchiveLogError> {
-        let (mut count, mut to, mut written_at) = (0, 0, None);
+        let mut unordered = UnorderedPeriods::default();
+        let result = self.follow_records(reader, &mut unordered);
+        self.unordered = self.range.map_or_else(Vec::new, |it| unordered.finish(it.from..it.to));
+        result
+    }
+
+    fn follow_records(
+        &mut self,
+        reader: &mut log::ArchiveLogReader,
+        unordered: &mut UnorderedPeriods,
+    ) -> Result<(), ArchiveLogError> {
+        let (mut count, mut to, mut written_at, mut has_cuts) = (0, 0, None, false);
         loop {
             let start = reader.offset();
             match reader.next()? {
                 Some(ArchiveRecord::Complete { at, position }) => {
                     // In format 1, times follow the wall clock when it steps backwards.
                     to = at.max(to);
+                    if !std::mem::take(&mut has_cuts) {
+                        unordered.on_checkpoint_without_cuts(to);
+                    }
                     let from = self.segment.taken_ms.filter(|&from| from <= to);
                     self.range =
                         from.map(|from| SegmentRecoveryWindow { from, to, changes: count });
                     let (offsets, written_at) = (start..reader.offset(), written_at.take());
                     self.checkpoint = Some(ArchiveCheckpoint { position, offsets, written_at });
                 }
-                Some(ArchiveRecord::Cuts { written_at: at, .. }) => written_at = Some(at),
+                Some(ArchiveRecord::Cuts { cuts, lacks_holds, written_at: at }) => {
+                    (written_at, has_cuts) = (Some(at), !lacks_holds);
+                    cuts.iter().filter(|_| has_cuts).for_each(|cut| unordered.on_cut(cut));
+                }
                 Some(record) => {
-                    let rows = record.into_rows().into_iter().flat_map(|(_, rows)| rows);
-                    count += rows.filter(|it| !is_system(&it.change.key)).count() as u64;
+                    let Some((set, rows)) = record.into_rows() else { continue };
+                    rows.iter().for_each(|row| unordered.on_change(set, &row.change));
+                    count += rows.iter().filter(|it| !is_system(&it.change.key)).count() as u64;
                 }
                 None => return Ok(()),
             }

@@ -19,17 +19,15 @@ use super::cut::CutSearch;
 use super::ordered::OrderedSelection;
 use crate::backup::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedChange, ArchivedRow};
 use crate::backup::archive::survey::SegmentRecoveryWindow;
+use crate::backup::archive::unordered::EARLIER_MAX_MS;
 use crate::backup::manifest::BackupManifest;
 use crate::backup::row::{LiveLeases, SavedRow};
 use crate::backup::system::SystemRows;
 use crate::backup::{damaged, format_time};
 use crate::failure::CommandError;
 
-/// How much earlier than requested a restore may be.
+/// How much earlier than requested a restore may be without a warning.
 const ACCURACY_MS: u64 = 50;
-
-/// The same, with a warning.
-const EARLIER_MAX_MS: u64 = 1_000;
 
 /// The point in time to restore from an archive.
 #[derive(Clone, Copy, Debug, Default)]

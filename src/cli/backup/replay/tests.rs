@@ -17,6 +17,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
 use tempfile::TempDir;
 
+use crate::backup::archive::segment::ArchiveSegment;
+use crate::backup::archive::survey::SegmentScan;
 use crate::backup::archive::timeline::ClockReadings;
 use crate::backup::archive::writer::{ProvenCuts, SegmentWriter};
 use crate::backup::file::{BackupBlock, BackupFileWriter};
@@ -280,6 +282,15 @@ fn a_restore_ends_at_an_ordered_cut_and_reports_its_time() {
     );
     assert_eq!(outcome(&archive, 1_500, true), Ok((1, time(1_500), 0)));
     assert_eq!(outcome(&archive, 2_010, false), Ok((2, time(2_010), 0)));
+}
+
+#[test]
+fn the_times_that_a_restore_refuses_are_reported() {
+    for (lacks_holds, expected) in [(false, Some(T0 + 99..T0 + 2_010)), (true, None)] {
+        let archive = reversed_writes(lacks_holds);
+        let segments = ArchiveSegment::list(archive.directory.path()).expect("readable");
+        assert_eq!(SegmentScan::of(&segments[0]).unordered, Vec::from_iter(expected));
+    }
 }
 
 #[test]

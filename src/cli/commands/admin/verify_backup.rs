@@ -89,6 +89,7 @@ fn print_range(range: &SegmentRecoveryRange, format: OutputFormat) -> Result<(),
         SegmentEnd::Torn(_) => ("torn", "torn tail"),
         SegmentEnd::Damaged(_) => ("damaged", "damaged"),
     };
+    let unordered = range.unordered.iter().map(|it| (format_time(it.start), format_time(it.end)));
     match format {
         OutputFormat::Json => output::json(&json!({
             "from": from,
@@ -98,6 +99,7 @@ fn print_range(range: &SegmentRecoveryRange, format: OutputFormat) -> Result<(),
             "cluster": cluster,
             "end": end,
             "gap_from": gap_from,
+            "unordered": Vec::from_iter(unordered.map(|it| json!({ "from": it.0, "to": it.1 }))),
         }))?,
         OutputFormat::Table => {
             if let Some(gap_from) = gap_from {
@@ -108,6 +110,12 @@ fn print_range(range: &SegmentRecoveryRange, format: OutputFormat) -> Result<(),
                  cluster {cluster}, {ending})",
                 changes = counted(changes, "change")
             ))?;
+            for (from, to) in unordered {
+                output::line(format_args!(
+                    "  between {from} and {to} the order of the writes is not known: these times \
+                     need --by-timestamp"
+                ))?;
+            }
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ mod resident;
 mod watch;
 mod watch_history;
 
-pub use watch::{RETENTION, WatchHistoryPart, WatchPage, WatchState};
+pub use watch::{RETENTION, WatchHistoryPart, WatchInterest, WatchPage, WatchState};
 
 use std::rc::Rc;
 

@@ -210,7 +210,7 @@ impl Archiver<'_, '_> {
         }
         let from = self.resume()?;
         let mut watch = self.watch_all(&session, from);
-        let mut marking = Box::pin(mark(&session, Duration::ZERO));
+        let mut marking = Box::pin(mark(&session, self.format, Duration::ZERO));
         let mut awaited: Option<TimedWatchPosition> = None;
         let mut stop: Option<PendingShutdown> = None;
         let mut warn_at = Some(clock::now() + STALL_WARNING);
@@ -260,7 +260,7 @@ impl Archiver<'_, '_> {
                         watch = self.watch_all(&session, WatchFrom::Now);
                         // The new watch never passes a mark of an earlier loss epoch.
                         awaited = None;
-                        marking.set(mark(&session, Duration::ZERO));
+                        marking.set(mark(&session, self.format, Duration::ZERO));
                     }
                 },
                 // The position can advance without an event.
@@ -269,7 +269,7 @@ impl Archiver<'_, '_> {
             }
             if is_signalled {
                 stop = Some(PendingShutdown { requested: clock::now(), checkpoints: 0 });
-                marking.set(mark(&session, Duration::ZERO));
+                marking.set(mark(&session, self.format, Duration::ZERO));
             }
             // A watch of format 1 is not told of changes of system rows, so it may never reach a
             // mark.
@@ -288,7 +288,7 @@ impl Archiver<'_, '_> {
                     watch = self.watch_all(&session, WatchFrom::Now);
                 }
                 if !matches!(finalized, Ok(false)) {
-                    marking.set(mark(&session, OUTAGE_RETRY_DELAY));
+                    marking.set(mark(&session, self.format, OUTAGE_RETRY_DELAY));
                     continue;
                 }
             }
@@ -307,7 +307,11 @@ impl Archiver<'_, '_> {
                 }
             }
             let pause = (time + interval).since(clock::now()).into();
-            marking.set(mark(&session, if stop.is_some() { SHORT_PAUSE } else { pause }));
+            marking.set(mark(
+                &session,
+                self.format,
+                if stop.is_some() { SHORT_PAUSE } else { pause },
+            ));
         }
     }
 
@@ -542,11 +546,18 @@ async fn next_event(watch: &mut Watch) -> client::Result<WatchProgress> {
 }
 
 /// Takes a mark after `pause`. During an outage it waits until every key set answers.
-async fn mark(session: &Session, pause: Duration) -> client::Result<TimedWatchPosition> {
+async fn mark(
+    session: &Session,
+    format: FormatVersion,
+    pause: Duration,
+) -> client::Result<TimedWatchPosition> {
     sleep(pause).await;
     retry_during_outage(async || {
         let time = clock::now();
-        let position = session.watch_position().await?;
+        let position = match format {
+            FormatVersion::V1 => session.watch_position().await?,
+            _ => session.row_watch_position().await?,
+        };
         let has_format_2 = session.supports_format_2().await.unwrap_or(false);
         Ok(TimedWatchPosition { time, position, has_format_2 })
     })

@@ -272,7 +272,7 @@ impl Evaluator<'_> {
             (StepAction::Merged(transactions), _) => {
                 row.start_versions(
                     transactions,
-                    self.state.records_versions(self.ctx.now, &step.key),
+                    self.state.watch_interest(self.ctx.now, &step.key),
                 );
                 StepResult::Unchanged
             }

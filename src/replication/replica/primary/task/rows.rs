@@ -9,7 +9,7 @@ use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
 use super::pages::PageChanges;
 use super::versions::{KeyVersions, version_rows};
-use crate::replica::state::{ReplicaState, ValueIfPresent};
+use crate::replica::state::{ReplicaState, ValueIfPresent, WatchInterest};
 
 /// What a task needs of a key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -185,8 +185,8 @@ impl TaskRow {
     }
 
     /// Assigns the key's later write steps to `transactions`.
-    pub fn start_versions(&mut self, transactions: &[u32], is_watched: bool) {
-        self.versions = Some(Box::new(KeyVersions::new(transactions, is_watched)));
+    pub fn start_versions(&mut self, transactions: &[u32], interest: WatchInterest) {
+        self.versions = Some(Box::new(KeyVersions::new(transactions, interest)));
     }
 
     pub fn omits_versions(&self) -> bool {
@@ -197,7 +197,7 @@ impl TaskRow {
     #[inline]
     pub fn end_step(&mut self, step: &Step) -> usize {
         let Some(mut versions) = self.versions.take_if(|_| step.writes_key()) else { return 0 };
-        let bytes = versions.on_write_step(|| self.change());
+        let bytes = versions.on_write_step(step.data_bytes(), || self.change());
         self.versions = Some(versions);
         bytes
     }

@@ -6,6 +6,12 @@ use tandem_protocol::merged::{RESERVED_OPS_MAX, VersionKey};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::types::{Key, Value};
 
+use crate::replica::state::WatchInterest;
+
+/// Without a known watch, a version may be only this much larger than the step that made it. Small
+/// edits of a large value would otherwise exceed the size of a batch, and need a commit each.
+const INHERITED_BYTES_MAX: usize = 4 << 10;
+
 /// The versions of one key, as far as the batch has run.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct KeyVersions {
@@ -15,17 +21,19 @@ pub struct KeyVersions {
     is_changed: bool,
     /// The number of transactions that have changed the key.
     count: usize,
-    /// Each of those transactions with the row that it left. `None` if nobody watches.
+    /// Each of those transactions with the row that it left. `None` if they are omitted.
     recorded: Option<Vec<(u32, RowChange)>>,
+    interest: WatchInterest,
 }
 
 impl KeyVersions {
-    pub fn new(transactions: &[u32], is_watched: bool) -> KeyVersions {
+    pub fn new(transactions: &[u32], interest: WatchInterest) -> KeyVersions {
         KeyVersions {
             remaining: transactions.iter().rev().copied().collect(),
             is_changed: false,
             count: 0,
-            recorded: is_watched.then(Vec::new),
+            recorded: (interest != WatchInterest::Nobody).then(Vec::new),
+            interest,
         }
     }
 
@@ -38,7 +46,7 @@ impl KeyVersions {
     }
 
     /// Ends a write step, after which the key is `row`. Returns the bytes that this has kept.
-    pub fn on_write_step(&mut self, row: impl FnOnce() -> RowChange) -> usize {
+    pub fn on_write_step(&mut self, step_bytes: usize, row: impl FnOnce() -> RowChange) -> usize {
         let Some(transaction) = self.remaining.pop() else { return 0 };
         if self.remaining.last() == Some(&transaction) || !std::mem::take(&mut self.is_changed) {
             return 0;
@@ -51,6 +59,10 @@ impl KeyVersions {
             row.value = Some(Value::new());
         }
         let bytes = row.bytes();
+        if self.interest == WatchInterest::Inherited && bytes > step_bytes + INHERITED_BYTES_MAX {
+            self.recorded = None;
+            return 0;
+        }
         recorded.push((transaction, row));
         bytes
     }
@@ -82,4 +94,28 @@ pub fn version_rows<'a>(
         }
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only a known watch makes small edits record copies of a large value.
+    //! Method: two steps of one byte on values of two sizes.
+
+    use super::*;
+
+    #[test]
+    fn an_inherited_interest_records_only_small_versions() {
+        let records = |(interest, bytes)| {
+            let mut versions = KeyVersions::new(&[0, 1], interest);
+            for _ in 0..2 {
+                let value = Some(Value::from(vec![0; bytes]));
+                versions.on_change();
+                versions.on_write_step(1, || RowChange { value, ..RowChange::delete("k".into()) });
+            }
+            versions.are_recorded()
+        };
+        let (inherited, large) = (WatchInterest::Inherited, 2 * INHERITED_BYTES_MAX);
+        let cases = [(inherited, 100), (inherited, large), (WatchInterest::Watched, large)];
+        assert_eq!(cases.map(records), [true, false, true]);
+    }
 }

@@ -84,7 +84,7 @@ impl Primary {
         match NotificationKind::split(&prefix) {
             Some((NotificationKind::KeyEvents, _)) => state.record_key_events(),
             None if !has_system_rows => {
-                state.watch.iter_mut().for_each(|it| it.prefixes.insert(&prefix))
+                state.watch.iter_mut().for_each(|it| it.prefixes.insert(ctx.now, &prefix))
             }
             Some(_) | None => {}
         }

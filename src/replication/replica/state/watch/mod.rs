@@ -21,6 +21,7 @@ use tandem_protocol::types::{Epoch, Expiry, Key, KeyChange, LinkId, Op, Replicat
 
 use self::arrivals::{EntryArrivals, SendTimeEstimator};
 use self::hold::CommitHolds;
+pub use self::prefixes::WatchInterest;
 use self::prefixes::WatchedPrefixes;
 use super::ReplicaState;
 use super::log::entry_bytes;
@@ -136,9 +137,8 @@ impl ReplicaState {
         self.watch.as_ref().is_some_and(|watch| watch.records_key_events)
     }
 
-    /// Whether the superseded versions of merged writes of `key` are recorded.
-    pub fn records_versions(&self, now: Time, key: &Key) -> bool {
-        self.watch.as_ref().is_some_and(|watch| watch.prefixes.covers(now, key))
+    pub fn watch_interest(&self, now: Time, key: &Key) -> WatchInterest {
+        self.watch.as_ref().map_or(WatchInterest::Nobody, |watch| watch.prefixes.interest(now, key))
     }
 
     /// Drops the watch history if its retention has expired. Returns whether it did.
