@@ -53,8 +53,8 @@ impl RecoveryPoint {
                 let option = if at.is_some() { "--at" } else { "--by-timestamp" };
                 let directory = directory.display();
                 let message = format!(
-                    "{directory} is a backup, not an archive; {option} (point-in-time recovery) needs \
-                     an archive"
+                    "{directory} is a backup, not an archive; {option} (point-in-time recovery) \
+                     needs an archive"
                 );
                 return Err(CommandError::usage(message));
             }

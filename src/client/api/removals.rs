@@ -44,8 +44,8 @@ pub(super) async fn until_all_left(recipients: &[Recipient]) {
     }
 }
 
-/// Whether `batch` consumes elements, or overwrites data that the transaction has read. The reads of
-/// an optimistic transaction are its conditions.
+/// Whether `batch` consumes elements, or overwrites data that the transaction has read. The reads
+/// of an optimistic transaction are its conditions.
 pub(super) fn takes_data(batch: &Batch) -> bool {
     if batch.steps.iter().any(consumes) {
         return true;

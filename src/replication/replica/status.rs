@@ -80,7 +80,8 @@ impl Replica {
         self.is_primary() || self.is_secondary() || self.state.sealed_for.is_some()
     }
 
-    /// Whether the write `origin` is being evaluated, is in the window, or has a recorded outcome or reply.
+    /// Whether the write `origin` is being evaluated, is in the window, or has a recorded outcome
+    /// or reply.
     #[must_use]
     pub fn has_logged(&self, origin: &Origin) -> bool {
         let is_write = |it: Origin| (it.session, it.number) == (origin.session, origin.number);
