@@ -325,6 +325,8 @@ impl Primary {
         let (Some(Command::Batch(command)), Some(progress)) = (command, &mut task.progress) else {
             return false;
         };
+        // These steps may grow, even if the server was full before and is full again afterwards.
+        progress.start.is_full &= self.full_server(ctx).is_some();
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
         let mut slice = ctx.pending.slices.current;
