@@ -142,6 +142,21 @@ fn a_write_is_refused_if_the_server_becomes_full_between_its_slices() {
 }
 
 #[test]
+fn a_write_is_refused_if_the_server_had_space_only_between_its_slices() {
+    let mut node = node();
+    let space = |level| WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } };
+    let stats = || std::iter::repeat_n(Step::stat(key(0, 0)), 200);
+    let steps = stats().chain([put(&key(0, 0), "new")]).chain(stats().cycle().take(4_000));
+    node.turn(space(SpaceLevel::Hard));
+    let sent = node.start(standalone(steps.collect()));
+    node.turn(space(SpaceLevel::Ok));
+    (0..20).for_each(|_| node.turn(WorkerInput::Tick));
+    node.turn(space(SpaceLevel::Hard));
+    assert_eq!(node.finish(sent).0, Reply::Refused(Refusal::Busy));
+    assert_eq!(node.stored(&key(0, 0)), None);
+}
+
+#[test]
 fn a_primary_that_steps_down_abandons_the_evaluation() {
     let mut node = node();
     let sent = node.start(standalone(vec![add(&key(0, 0), 0..MEMBERS)]));
