@@ -67,7 +67,7 @@ fn an_unavailable_key_set_delays_one_round_only() {
     assert_eq!(queries(&mut reader), [(0, Some(100))]);
     reply(&mut reader, 61, 0, 9);
     assert_eq!(queries(&mut reader), [(0, Some(0))]);
-    // The reply of the earlier round is no part of this one, and its hold is released.
+    // The reply of the earlier round does not count for this one, and its hold is released.
     reply(&mut reader, 62, 1, 3);
     assert_eq!(queries(&mut reader), [(1, Some(0))]);
     reply(&mut reader, 63, 1, 3);
