@@ -50,6 +50,10 @@ pub(super) fn takes_data(batch: &Batch) -> bool {
     if batch.steps.iter().any(consumes) {
         return true;
     }
+    // Most batches only read or only write, and need no set of keys.
+    if !batch.steps.iter().any(may_overwrite) {
+        return false;
+    }
     let reads = batch.steps.iter().filter(|it| returns_data(it)).map(|it| &it.key);
     let conditions = batch.conditions.iter().filter(|it| has_read_data(it)).map(|it| &it.key);
     let read: BTreeSet<_> = reads.chain(conditions).collect();

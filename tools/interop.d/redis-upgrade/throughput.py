@@ -15,7 +15,8 @@ COMMANDS = [
     "lpush list:__rand_int__ item",
 ]
 # The number of requests in one measurement, by the depth of the pipelines.
-REQUESTS = {1: 10_000, 16: 40_000}
+# The first pipelines of a new connection share fewer commits, so they must be a small part.
+REQUESTS = {1: 10_000, 16: 160_000}
 
 
 def measure(port: int, command: str, depth: int) -> float:
