@@ -108,6 +108,18 @@ fn a_primary_without_its_leases_reports_no_position() {
 }
 
 #[test]
+fn only_a_primary_with_its_leases_rejects_a_position_from_a_later_epoch() {
+    let mut harness = open_primary(limits());
+    let after = Some(Position { epoch: Epoch(2), op: Op(5), ..Position::default() });
+    let watch = Command::Watch { set: SET, prefix: "".into(), after, bytes_max: u32::MAX };
+    let while_leased = harness.send(Request::new(watch.clone()));
+    assert_eq!(delivered(&harness, while_leased), None);
+    harness.now += Timing::default().lease;
+    let when_deposed = harness.send(Request::new(watch));
+    assert_eq!(harness.answer(when_deposed), Some(&Reply::Refused(Refusal::Busy)));
+}
+
+#[test]
 fn a_watch_skips_no_op_entries() {
     let mut harness = successor_with_a_write();
     let ack = harness.ack(2, 1);

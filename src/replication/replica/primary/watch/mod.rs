@@ -105,6 +105,10 @@ impl Primary {
         let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max) as usize;
         let page = watched_page(state, ctx, from.op, bytes_max, &prefix, has_system_rows)
             .filter(|_| is_in_log(state, from));
+        if page.is_none() && from.epoch > state.epoch() && !self.serves_reads(ctx.now, ctx.timing) {
+            // The position may be from a successor, which has the changes after it.
+            return ctx.refuse(handle, Refusal::Busy);
+        }
         // A watch of all keys is also answered for no-op entries, so that it sees every position.
         let is_empty = |page: &&WatchPage| {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
