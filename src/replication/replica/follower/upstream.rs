@@ -95,9 +95,14 @@ impl StreamFromPrimary {
             new.push(entry);
         }
         let is_member = state.watch.is_some() && state.is_member(ctx.me);
+        let epoch = state.epoch();
         if let Some(watch) = &mut state.watch {
             let sent_at = watch.on_prepare(ctx.now, sender.link, sent);
-            watch.on_entries_received(if is_member { ctx.now } else { sent_at }, &new);
+            if is_member {
+                watch.on_entries_received(ctx.now, &new);
+            } else {
+                watch.on_entries_learned(sent_at, epoch, &new);
+            }
         }
         if !new.is_empty() {
             ctx.effect(StoreEffect::Append { set: state.set, entries: new });

@@ -4,7 +4,7 @@
 
 use tandem_protocol::message::{ChangeEvent, Rejection, Request};
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::types::{KeySet, Position, RecoveryId, Revision};
+use tandem_protocol::types::{KeySet, Position, RecoveryId, ReplicationLogEntry, Revision};
 use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
 use super::*;
@@ -361,6 +361,32 @@ fn a_learner_dates_a_delayed_entry_by_its_send_time() {
     harness.input(WorkerInput::ChunkStored { set, run, through: None });
     harness.learn(configuration(2, 9, &[1]), &[]);
     assert_eq!(ages_after_promotion(harness), Some(vec![2_000]));
+}
+
+#[test]
+fn a_learner_does_not_date_an_entry_of_an_earlier_primary() {
+    let mut harness = WorkerHarness::new(limits());
+    let configuration_2 = configuration(2, 9, &[]);
+    harness.learn(configuration_2.clone(), &[]);
+    harness.accept(9, 20);
+    let run = CopyRunId(1);
+    let start = PeerMessage::RunStart {
+        set: SET,
+        run,
+        configuration: configuration_2,
+        committed: Op(0),
+        dedup: Default::default(),
+        lease_request: harness.ask(),
+    };
+    let inherited = ReplicationLogEntry { first_epoch: Epoch(1), ..(*entry(2, 1)).clone() };
+    let messages = [start, WATCHED, harness.prepare(2, vec![inherited.into()], 1)];
+    messages.into_iter().for_each(|message| harness.peer(20, message));
+    harness.input(WorkerInput::ChunkStored { set: SET, run, through: None });
+    harness.learn(configuration(3, 9, &[1]), &[]);
+    harness.learn(configuration(4, 1, &[]), &[9]);
+    harness.settle();
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(delivered(&harness, request), None);
 }
 
 #[test]

@@ -201,6 +201,19 @@ impl WatchState {
         entries.iter().for_each(|entry| self.arrivals.record(entry, Some(at)));
     }
 
+    /// A learner has appended `entries`, which the primary of `epoch` sent at `sent_at`. An earlier
+    /// primary may have acknowledged its own entries long before, so those get no date.
+    pub fn on_entries_learned(
+        &mut self,
+        sent_at: Time,
+        epoch: Epoch,
+        entries: &[Rc<ReplicationLogEntry>],
+    ) {
+        for entry in entries {
+            self.arrivals.record(entry, (entry.first_epoch == epoch).then_some(sent_at));
+        }
+    }
+
     /// The primary of `epoch` has a lease, and is about to commit up to the op `through`.
     pub fn on_leased_commit(&mut self, epoch: Epoch, through: Op) {
         self.arrivals.forget(epoch, through);
