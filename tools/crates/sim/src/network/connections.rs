@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::{FEATURES, LinkPurpose};
+use tandem_protocol::message::{FEATURES, LinkPurpose, ToServer};
 use tandem_protocol::session::{AttemptId, SessionInput};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
@@ -218,7 +218,8 @@ impl World {
             && dialler.phase == LinkPhase::Dialling
             && acceptor.phase == LinkPhase::Dialling;
         let cut = self.network.is_cut(dialler.node, acceptor.node);
-        if !fits || !alive || cut || self.is_frozen(acceptor.node) {
+        let is_paused = self.is_frozen(acceptor.node) || self.has_unread_registration(dialler.node);
+        if !fits || !alive || cut || is_paused {
             let delay = self.delay();
             self.events.schedule(self.now(), Event::Down { link, side: Side::Acceptor });
             self.events.schedule(self.now() + delay, Event::Down { link, side: Side::Dialler });
@@ -243,6 +244,15 @@ impl World {
         }
         let delay = self.delay();
         self.events.schedule(self.now() + delay, Event::Up { link });
+    }
+
+    /// Whether a paused server has yet to read its registration. A real server reads its previous
+    /// link to the end before it dials, so it never states an outdated identity in a handshake.
+    fn has_unread_registration(&mut self, node: Node) -> bool {
+        let is_registration = |(_, input): &(Process, Input)| {
+            matches!(input, Input::Worker(WorkerInput::FromMeta(ToServer::Registered { .. })))
+        };
+        self.host_mut(node).is_some_and(|host| host.deferred.iter().any(is_registration))
     }
 
     /// The member that runs at a server's node; incarnation 0 before its registration.
