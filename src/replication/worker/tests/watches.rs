@@ -390,6 +390,16 @@ fn a_learner_does_not_date_an_entry_of_an_earlier_primary() {
 }
 
 #[test]
+fn a_primary_without_a_lease_starts_no_history_before_its_uncommitted_entries() {
+    let mut harness = open_primary(limits());
+    harness.put("value");
+    harness.settle();
+    harness.now += Timing::default().lease;
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(harness.answer(request), Some(&Reply::Refused(Refusal::Busy)));
+}
+
+#[test]
 fn a_primary_without_a_lease_dates_an_entry_by_the_time_of_its_request() {
     for (has_lease, age_ms) in [(true, 0), (false, 5_000)] {
         let mut harness = open_primary(limits());

@@ -75,6 +75,10 @@ impl Primary {
             // before a restart. The history starts after them, so that it has no wrong ages.
             return ctx.refuse(handle, Refusal::Busy);
         }
+        if is_first_watch && state.log.window_ops() > 0 && !self.serves_reads(ctx.now, ctx.timing) {
+            // A successor may have acknowledged the uncommitted entries, also at an unknown time.
+            return ctx.refuse(handle, Refusal::Busy);
+        }
         let committed = state.log.committed();
         if !self.is_open() && last_unreserved(state, committed) < committed {
             // A replica that has restarted may have recovered only a part of a commit.
