@@ -50,8 +50,17 @@ pub fn refuse_binary(head: &[u8]) -> Result<(), String> {
                 .to_owned()
         }
         _ if is_resp(head) => format!("it is a Redis append-only file, {REDIS_ADVICE}"),
+        _ if is_aof_manifest(head) => {
+            format!("it is the manifest of a Redis append-only directory, {REDIS_ADVICE}")
+        }
         _ => return Ok(()),
     })
+}
+
+/// A first line such as `file appendonly.aof.1.base.rdb seq 1 type b`.
+fn is_aof_manifest(head: &[u8]) -> bool {
+    let words = Vec::from_iter(head.split(u8::is_ascii_whitespace).take(6));
+    matches!(words[..], [b"file", _, b"seq", _, b"type", b"b" | b"h" | b"i"])
 }
 
 fn has_at(head: &[u8], offset: usize, magic: &[u8]) -> bool {

@@ -199,10 +199,11 @@ fn verbatim_lines_are_bytes() {
 #[test]
 fn binary_files_are_named() {
     let at = |offset: usize, magic: &[u8]| [&vec![0; offset], magic].concat();
-    let table: [(&[u8], &str); 11] = [
+    let table: [(&[u8], &str); 12] = [
         (b"REDIS0010\xfa\x09redis-ver\x067.0.15\xff", "error: Redis RDB file"),
         (b"VALKEY080\xfa\x0avalkey-ver", "error: Redis RDB file"),
         (b"*2\r\n$6\r\nSELECT\r\n", "error: append-only file, which import cannot read: load it"),
+        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "error: append-only directory"),
         (&at(16, b"\xed\xda\x0c\xed\x02"), "error: etcd snapshot"),
         (&at(257, b"ustar\x0000"), "error: tar archive"),
         (b"SQLite format 3\0", "error: SQLite"),
