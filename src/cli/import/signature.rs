@@ -59,8 +59,11 @@ pub fn refuse_binary(head: &[u8]) -> Result<(), String> {
 
 /// A first line such as `file appendonly.aof.1.base.rdb seq 1 type b`.
 fn is_aof_manifest(head: &[u8]) -> bool {
-    let words = Vec::from_iter(head.split(u8::is_ascii_whitespace).take(6));
-    matches!(words[..], [b"file", _, b"seq", _, b"type", b"b" | b"h" | b"i"])
+    let line = head.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end();
+    let last_words = Vec::from_iter(line.rsplit(|byte| *byte == b' ').take(4));
+    line.starts_with(b"file ")
+        && !line.contains(&b'\t')
+        && matches!(last_words[..], [b"b" | b"h" | b"i", b"type", _, b"seq"])
 }
 
 fn has_at(head: &[u8], offset: usize, magic: &[u8]) -> bool {
@@ -79,4 +82,18 @@ fn is_resp(head: &[u8]) -> bool {
     let Some(rest) = head.strip_prefix(b"*") else { return false };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     digits > 0 && has_at(rest, digits, b"\r\n$")
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only a manifest is taken for one, whatever its file names.
+    //! Method: a quoted name, and a table with the same words.
+
+    use super::*;
+
+    #[test]
+    fn a_manifest_is_recognized_by_its_first_line() {
+        assert!(is_aof_manifest(b"file \"my app.aof.1.base.rdb\" seq 1 type b\n"));
+        assert!(!is_aof_manifest(b"file\treport.pdf\nseq\t12\ntype\tb\n"));
+    }
 }
