@@ -24,6 +24,7 @@ mod connection;
 mod execution;
 mod introspection;
 mod pubsub;
+mod random;
 mod resp;
 mod script;
 mod server;

@@ -5,8 +5,8 @@ use tandem_client::Action;
 
 use super::parsed::ParsedCommand;
 use super::{ParseResult, is_keyword, number, single_key, syntax_error};
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::{BitRange, ReplyFormat};
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::{BitRange, ReplyFormat};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 

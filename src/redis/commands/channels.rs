@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::parsed::{LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, read, write};
 use super::{CommandSpec, ParseResult, single_key};
-use crate::execution::key_command::KeyOp;
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::key_command::KeyOp;
+use crate::commands::reply_format::ReplyFormat;
 use crate::pubsub::SubscriptionKind::{Channel, Pattern, ShardChannel};
 
 /// Channels belong to no database, so their names are not keys.

@@ -9,9 +9,9 @@ use super::sets::SetFormat;
 use super::sorted_sets::SortedSetFormat;
 use super::streams::StreamFormat;
 use super::{ParseResult, single_key};
-use crate::execution::errors::unexpected_result;
-use crate::execution::key_command::KeyOp;
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::errors::unexpected_result;
+use crate::commands::key_command::KeyOp;
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 /// How the reply of an operation is converted to a Redis reply.

@@ -13,10 +13,10 @@ use tandem_protocol::message::{Step, StepResult};
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandSpec, ParseResult, number};
-use crate::execution::errors::unexpected_result;
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::procedure::{Interrupted, StepExecutor};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::errors::unexpected_result;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::reply_format::ReplyFormat;
 use crate::pubsub::SubscriberCounts;
 use crate::resp::reply::RespReply;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_protocol::collections::{ElementScan, REPEATED_ELEMENTS_MAX, RandomPick};
 
 use super::{is_keyword, number, syntax_error};
-use crate::execution::keyspace::random_number;
+use crate::random::random_number;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 

@@ -7,8 +7,8 @@ use tandem_os::clock;
 use super::parsed::ParsedCommand;
 use super::strings::get_and_update;
 use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 /// Milliseconds since 1970.

@@ -7,7 +7,7 @@ use tandem_protocol::space::DataSize;
 
 use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, is_keyword, number, syntax_error, unknown_subcommand};
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 

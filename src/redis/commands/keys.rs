@@ -7,8 +7,8 @@ use tandem_protocol::row::ValueKind;
 use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
 use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 pub(super) fn delete(args: &[Bytes]) -> ParseResult {

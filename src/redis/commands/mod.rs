@@ -1,7 +1,8 @@
 //! Looks up commands in the table (`table.rs`) and parses their arguments.
 //!
 //! Parsing does no I/O. To add a command, add a row to the table and a parser to the file of its
-//! data type.
+//! data type. A command becomes operations on keys (`key_command.rs`, `steps.rs`) or a procedure
+//! (`procedure.rs`). `reply_format.rs` and `errors.rs` convert their results to replies.
 
 mod bitfield;
 mod bits;
@@ -11,18 +12,23 @@ pub mod collections;
 pub mod databases;
 mod diagnostics;
 mod elements;
+pub mod errors;
 mod expiry;
 pub mod hashes;
+pub mod key_command;
 mod key_details;
 mod keys;
 mod lcs;
 pub mod lists;
 pub mod parsed;
+pub mod procedure;
 mod procedures;
+pub mod reply_format;
 mod server;
 pub mod set_algebra;
 pub mod sets;
 pub mod sorted_sets;
+mod steps;
 pub mod streams;
 mod string_procedures;
 mod strings;
@@ -35,9 +41,9 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::execution::errors::not_an_integer;
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::errors::not_an_integer;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use parsed::{ParsedCommand, ReplyAggregation};

@@ -10,7 +10,7 @@ use super::sets::SetProcedure;
 use super::sorted_sets::SortedSetProcedure;
 use super::streams::{StreamProcedure, merge_reads};
 use super::string_procedures::StringProcedure;
-use crate::execution::key_command::KeyCommand;
+use crate::commands::key_command::KeyCommand;
 use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::script::ScriptInvocation;
@@ -63,7 +63,7 @@ impl ReplyAggregation {
     }
 }
 
-/// A procedure: a command whose writes depend on its reads (`execution/procedure.rs`).
+/// A procedure: a command whose writes depend on its reads (`procedure.rs`).
 #[derive(Clone, Debug, PartialEq)]
 pub enum AtomicCommand {
     /// `INCRBYFLOAT`.

@@ -8,8 +8,8 @@ use tandem_protocol::message::KeyMetadata;
 
 use super::key_details;
 use super::parsed::AtomicCommand;
-use crate::execution::errors::unexpected_result;
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::errors::unexpected_result;
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
 

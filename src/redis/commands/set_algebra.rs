@@ -15,8 +15,8 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::elements::{bulks, count_from, count_reply};
 use super::sorted_sets::SortedSetFormat;
-use crate::execution::errors::{unexpected_result, wrong_type};
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::errors::{unexpected_result, wrong_type};
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
 
 const SET_SCORE: f64 = 1.0;

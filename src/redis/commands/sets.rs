@@ -13,9 +13,9 @@ use super::parsed::{AtomicCommand, ParsedCommand};
 use super::set_algebra::{CombinedOutput, SetCombination, SetOperator, cardinality_limit};
 use super::table::{ALL, NO_KEYS, ONE, TWO, read, write};
 use super::{CommandSpec, ParseResult, counted_keys, is_keyword, syntax_error};
-use crate::execution::errors::{unexpected_result, wrong_type};
-use crate::execution::keyspace::random_number;
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::errors::{unexpected_result, wrong_type};
+use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
 pub const COMMANDS: &[CommandSpec] = &[

@@ -8,8 +8,8 @@ use super::bitfield::{self, BitfieldOperation};
 use super::lcs::LcsOptions;
 use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, quoted, syntax_error};
-use crate::execution::key_command::KeyOp;
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::key_command::KeyOp;
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
 
 /// The limit on the total length of the sources of `BITOP`, which may name one key many times.

@@ -5,8 +5,8 @@ use tandem_client::{Action, Lifetime, Only, Update};
 
 use super::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
 use super::{ParseResult, number, single_key, wrong_arity};
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 pub(super) fn add(args: &[Bytes], by: i64) -> ParseResult {

@@ -22,8 +22,8 @@ use super::{
     CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, hashes, lists, multi_key,
     number, sets, single_key, sorted_sets, streams,
 };
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 use crate::script::{self, eval};
 

@@ -9,13 +9,13 @@ use tandem_protocol::message::{Batch, Condition, StepResult};
 use super::RespConnection;
 use super::multi::QueuedCommand;
 use crate::commands::CommandSpec;
+use crate::commands::errors::error_reply;
+use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
-use crate::execution::errors::error_reply;
+use crate::commands::reply_format::ReplyFormat;
 use crate::execution::format1;
-use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::offload::build_reply;
-use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 use crate::server::transaction_limits;
 

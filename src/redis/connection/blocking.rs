@@ -24,10 +24,10 @@ use super::RespConnection;
 use super::backlog::cancelled;
 use super::push_back::PushBack;
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, BlockingRead};
+use crate::commands::errors::{error_reply, is_unavailable, wrong_type};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{CommandSpec, find, is_keyword, number};
 use crate::execution::blocked_clients::{BlockedClient, RETRY_DELAY, WaiterSignal};
-use crate::execution::errors::{error_reply, is_unavailable, wrong_type};
 use crate::resp::reply::RespReply;
 
 /// How long a write that may have been applied is retried, whatever the timeouts of its command and

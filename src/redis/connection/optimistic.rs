@@ -20,8 +20,8 @@ use tandem_protocol::types::KeySet;
 
 use super::multi::QueuedCommand;
 use super::{POLL_INTERVAL, RespConnection};
+use crate::commands::errors::{commit_failed, contended, error_reply, oversized};
 use crate::commands::parsed::ParsedCommand;
-use crate::execution::errors::{commit_failed, contended, error_reply, oversized};
 use crate::execution::key_locks::KeyLock;
 use crate::execution::transactional::apply_to_transaction;
 use crate::resp::reply::{RespReply, value_bytes};

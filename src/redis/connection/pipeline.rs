@@ -6,8 +6,8 @@ use tandem_protocol::pipeline::{CommandOutcome, ConnectionId, fits_in_group};
 
 use super::RespConnection;
 use super::backlog::cancelled;
+use crate::commands::errors::{error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
-use crate::execution::errors::{error_reply, is_unavailable};
 use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::offload::build_reply;
 use crate::execution::pipelines::RespPipeline;

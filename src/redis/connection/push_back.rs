@@ -14,7 +14,7 @@ use tandem_protocol::time::Span;
 
 use super::RespConnection;
 use super::blocking::{ATTEMPT_TIMEOUT, PIPELINED_BYTES_MAX};
-use crate::execution::errors::error_reply;
+use crate::commands::errors::error_reply;
 use crate::resp::reply::RespReply;
 
 /// The pause after a push that was refused, as by a quota.

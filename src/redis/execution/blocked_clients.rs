@@ -24,8 +24,8 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::errors::{error_reply, is_unavailable};
 use crate::commands::blocking::{BlockingMode, BlockingPlan};
+use crate::commands::errors::{error_reply, is_unavailable};
 use crate::resp::reply::RespReply;
 
 /// The pause after a failed request. It also paces the polls that an overloaded primary answers

@@ -18,10 +18,10 @@ use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome,
 use tandem_protocol::pipeline::fits_in_group;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::errors::{error_reply, is_unavailable, unexpected_result};
-use super::key_command::{KeyCommand, KeyOp};
 use super::lease_ttls::lease_ttl_ms;
-use super::reply_format::ReplyFormat;
+use crate::commands::errors::{error_reply, is_unavailable, unexpected_result};
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 /// The maximum number of commands in a batch.

@@ -15,9 +15,9 @@ use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 
-use super::errors::{combine, commit_failed, contended, error_reply};
-use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use super::reads::{RevisionAtPosition, submit_all};
+use crate::commands::errors::{combine, commit_failed, contended, error_reply};
+use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ReplyAggregation;
 use crate::resp::reply::{RespReply, value_bytes};
 use crate::server::RespServer;

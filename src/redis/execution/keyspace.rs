@@ -1,7 +1,5 @@
 //! Commands on all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 
-use std::hash::{BuildHasher, RandomState};
-
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tandem_client::{Error, Operation, Session};
@@ -10,9 +8,10 @@ use tandem_protocol::types::Key;
 
 use super::cursors::{ScanCursorTable, ScanPosition};
 use super::database_range::{DatabaseRange, RangePage, RangePageSize};
-use super::errors::{combine, error_reply};
+use crate::commands::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::glob;
+use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
 /// The maximum number of keys in a reply to `KEYS`, and the cap on the `COUNT` of `SCAN`.
@@ -100,11 +99,6 @@ async fn random(session: &Session, database: Database) -> Result<RespReply, Erro
         }
     }
     Ok(RespReply::Null)
-}
-
-#[must_use]
-pub fn random_number() -> u64 {
-    RandomState::new().hash_one(0)
 }
 
 async fn delete(session: &Session, databases: &[Database]) -> Result<RespReply, RespReply> {

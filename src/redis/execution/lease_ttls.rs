@@ -7,7 +7,7 @@ use tandem_client::{Error, Session};
 use tandem_protocol::message::{KeyMetadata, StepResult};
 use tandem_protocol::row::LeaseId;
 
-use super::key_command::KeyCommand;
+use crate::commands::key_command::KeyCommand;
 
 /// The remaining TTL of a lease, in milliseconds.
 ///

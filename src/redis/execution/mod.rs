@@ -2,9 +2,9 @@
 //!
 //! | Commands | Run as | Files |
 //! |---|---|---|
-//! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
-//! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
-//! | whose writes depend on reads | a client transaction | `procedure.rs`, `transactional.rs` |
+//! | alone, on one key | one request | `coalescing.rs` |
+//! | pipelined, compound or in `MULTI` | steps of a transaction | `pipelines.rs` |
+//! | whose writes depend on reads | a client transaction | `transactional.rs` |
 //! | that wait for elements | attempts and long polls | `blocked_clients.rs` |
 //! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
@@ -14,17 +14,12 @@ pub mod blocked_clients;
 pub mod coalescing;
 pub mod cursors;
 pub mod database_range;
-pub mod errors;
 pub mod format1;
-pub mod key_command;
 pub mod key_locks;
 pub mod keyspace;
 pub mod lease_ttls;
 pub mod offload;
 pub mod pipelines;
-pub mod procedure;
 pub mod reads;
-pub mod reply_format;
 pub mod script_groups;
-pub mod steps;
 pub mod transactional;

@@ -18,8 +18,8 @@ use tandem_protocol::pipeline::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
-use super::errors::{error_reply, is_unavailable};
-use super::keyspace::random_number;
+use crate::commands::errors::{error_reply, is_unavailable};
+use crate::random::random_number;
 use crate::server::transaction_limits;
 
 pub type RespPipeline = OrderedPipeline<Error>;

@@ -5,8 +5,8 @@ use tandem_client::{Error, Session};
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::types::{Position, Revision};
 
-use super::errors::error_reply;
-use super::key_command::KeyOp;
+use crate::commands::errors::error_reply;
+use crate::commands::key_command::KeyOp;
 use crate::resp::reply::RespReply;
 
 /// Runs one operation per key concurrently, and returns the results in order.

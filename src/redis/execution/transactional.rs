@@ -8,8 +8,8 @@ use tandem_client::{Error, KeyCheckpoint, MissingData, Transaction};
 use tandem_protocol::message::{Step, StepResult};
 
 use super::offload::offload;
-use super::procedure::{Interrupted, StepExecutor};
 use crate::commands::parsed::ParsedCommand;
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
 
 /// A command that has fetched this many pages, or has this many bytes of arguments, takes a few

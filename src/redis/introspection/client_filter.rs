@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::clients::ClientRecord;
+use crate::commands::errors::not_an_integer;
 use crate::commands::{is_keyword, quoted, syntax_error};
-use crate::execution::errors::not_an_integer;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 

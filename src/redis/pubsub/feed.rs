@@ -19,7 +19,7 @@ use tokio::task::spawn_local;
 use super::inbox::SubscriberInbox;
 use super::key_events::notifications;
 use super::topic::{FeedScope, SubscriptionKind, Topic};
-use crate::execution::errors::error_reply;
+use crate::commands::errors::error_reply;
 use crate::glob;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;

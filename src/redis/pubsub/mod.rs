@@ -30,8 +30,8 @@ use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::message::Command;
 use tandem_protocol::types::{KeySet, Position};
 
+use crate::commands::errors::error_reply;
 use crate::commands::quoted;
-use crate::execution::errors::error_reply;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;
 use feed::{Feed, FeedListener};

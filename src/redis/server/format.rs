@@ -9,7 +9,7 @@ use tandem_client::Session;
 use tokio::task::spawn_local;
 
 use super::RespServer;
-use crate::execution::errors::error_reply;
+use crate::commands::errors::error_reply;
 use crate::resp::reply::RespReply;
 
 pub(super) struct KnownFormat {

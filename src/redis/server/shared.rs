@@ -18,12 +18,12 @@ use super::threads::{SidecarThreadInbox, SidecarThreads};
 use crate::execution::blocked_clients::SharedWaitQueues;
 use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
-use crate::execution::keyspace::random_number;
 use crate::execution::script_groups::WaitingScripts;
 use crate::introspection::config::TuningParameters;
 use crate::introspection::slowlog::Slowlog;
 use crate::introspection::stats::CommandRate;
 use crate::pubsub::SharedPubSub;
+use crate::random::random_number;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);

@@ -14,7 +14,7 @@ use super::table::{NO_KEYS, ONE, TWO, read, write};
 use super::{
     CommandSpec, KeySpec, ParseResult, counted_keys, is_keyword, number, syntax_error, wrong_arity,
 };
-use crate::execution::errors::not_an_integer;
+use crate::commands::errors::not_an_integer;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 

@@ -8,10 +8,10 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::{ListFormat, at_least, list};
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, seconds};
+use crate::commands::errors::{unexpected_result, wrong_type};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::{ParseResult, is_keyword, syntax_error};
-use crate::execution::errors::{unexpected_result, wrong_type};
-use crate::execution::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
 
 #[derive(Clone, Debug, PartialEq)]

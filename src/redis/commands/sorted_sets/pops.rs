@@ -7,9 +7,9 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 use super::{SortedSetFormat, SortedSetProcedure, sorted_set};
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, seconds};
 use crate::commands::elements::{count_from, pop_count};
+use crate::commands::errors::unexpected_result;
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::{ParseResult, is_keyword, syntax_error};
-use crate::execution::errors::unexpected_result;
-use crate::execution::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::{RespReply, double_text};
 
 /// Pops from the first of several keys that exists.
@@ -152,7 +152,7 @@ mod tests {
     //! Method: the plans of both forms of the command, and replies by hand.
 
     use super::*;
-    use crate::execution::errors::wrong_type;
+    use crate::commands::errors::wrong_type;
 
     fn words(line: &str) -> Vec<Bytes> {
         line.split(' ').map(|it| Bytes::from(it.to_owned())).collect()

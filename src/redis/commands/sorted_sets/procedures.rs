@@ -6,13 +6,13 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::pops::FirstSortedSetPop;
 use super::score;
+use crate::commands::errors::unexpected_result;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::set_algebra::{
     CombinedOutput, ScoreAggregate, SetCombination, SetOperator, cardinality_limit, store_members,
 };
 use crate::commands::{ParseResult, is_keyword, number, syntax_error};
-use crate::execution::errors::unexpected_result;
-use crate::execution::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
 
 #[derive(Clone, Debug, PartialEq)]

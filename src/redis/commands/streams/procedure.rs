@@ -6,11 +6,11 @@ use tandem_protocol::collections::{Operation, OperationReply};
 
 use super::format::{StreamFormat, merge_reads};
 use crate::commands::collections::CollectionFormat;
+use crate::commands::errors::unexpected_result;
+use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
-use crate::execution::errors::unexpected_result;
-use crate::execution::key_command::{KeyCommand, KeyOp};
-use crate::execution::procedure::{Interrupted, StepExecutor};
-use crate::execution::reply_format::ReplyFormat;
+use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 /// An operation on one stream.

@@ -9,7 +9,7 @@ use tandem_protocol::message::{Step, StepAction, StepResult};
 
 use super::*;
 use crate::commands::blocking::{BlockingMode, BlockingRead};
-use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespVersion;
 
 #[derive(Default)]

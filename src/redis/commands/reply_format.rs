@@ -4,9 +4,9 @@ use bytes::Bytes;
 use tandem_protocol::collections::OperationReply;
 use tandem_protocol::database::Database;
 
-use super::errors::wrong_type;
-use super::key_command::{KeyOp, KeyOutcome};
 use crate::commands::collections::CollectionFormat;
+use crate::commands::errors::wrong_type;
+use crate::commands::key_command::{KeyOp, KeyOutcome};
 use crate::resp::reply::RespReply;
 
 /// How a `KeyOutcome` is converted to a reply.

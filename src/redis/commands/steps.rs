@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 use tandem_protocol::types::Written;
 
-use super::errors::{rejected, unexpected_result};
-use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use crate::commands::errors::{rejected, unexpected_result};
+use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
 

@@ -13,8 +13,8 @@ use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome};
 use tandem_protocol::types::Written;
 
-use super::errors::{error_reply, unexpected_result};
 use super::reply_format::ReplyFormat;
+use crate::commands::errors::{error_reply, unexpected_result};
 use crate::resp::reply::RespReply;
 
 /// An operation on one key.

@@ -8,8 +8,8 @@ use tandem_client::{Action, Lifetime, Only, Update};
 use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 
-use super::errors::{unexpected_result, wrong_type};
-use super::key_command::{KeyOp, KeyOutcome};
+use crate::commands::errors::{unexpected_result, wrong_type};
+use crate::commands::key_command::{KeyOp, KeyOutcome};
 use crate::resp::reply::RespReply;
 
 /// The executor lacks data. A procedure must return this error.
