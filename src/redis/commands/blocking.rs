@@ -1,7 +1,7 @@
 //! What a blocking command waits for, and what it attempts when a key has changed (rule 55).
 //!
 //! The parser of a blocking command returns its non-blocking form, which `MULTI` and scripts run.
-//! Anywhere else, the connection follows the command's `plan`.
+//! Anywhere else, the connection follows the plan that the command's row names.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
-use super::{lists, sorted_sets, streams};
 use crate::resp::number::{float, integer};
 use crate::resp::reply::RespReply;
 
@@ -89,17 +88,6 @@ impl BlockingPop {
     #[must_use]
     pub fn attempt(&self, key: &Bytes) -> Vec<Bytes> {
         self.before_key.iter().chain([key]).chain(&self.after_key).cloned().collect()
-    }
-}
-
-/// The plan of a command whose arguments are valid, or `None` if the command does not block.
-#[must_use]
-pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
-    match name {
-        "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" => lists::plan(name, args),
-        "bzmpop" | "bzpopmax" | "bzpopmin" => sorted_sets::plan(name, args),
-        "xread" | "xreadgroup" => streams::plan(args),
-        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::CommandFlag::AllowedForSubscriber;
 use super::parsed::{LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, read, write};
 use super::{CommandSpec, ParseResult, single_key};
@@ -11,15 +12,21 @@ use crate::pubsub::SubscriptionKind::{Channel, Pattern, ShardChannel};
 
 /// Channels belong to no database, so their names are not keys.
 pub const COMMANDS: &[CommandSpec] = &[
-    read("psubscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(Pattern), args)),
+    read("psubscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(Pattern), args))
+        .with(AllowedForSubscriber),
     write("publish", 3, NO_KEYS, |args| publish(args, false)),
     read("pubsub", -2, NO_KEYS, |args| local(LocalCommand::PubSub, args)),
-    read("punsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(Pattern), args)),
+    read("punsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(Pattern), args))
+        .with(AllowedForSubscriber),
     write("spublish", 3, NO_KEYS, |args| publish(args, true)),
-    read("ssubscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(ShardChannel), args)),
-    read("subscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(Channel), args)),
-    read("sunsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(ShardChannel), args)),
-    read("unsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(Channel), args)),
+    read("ssubscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(ShardChannel), args))
+        .with(AllowedForSubscriber),
+    read("subscribe", -2, NO_KEYS, |args| local(LocalCommand::Subscribe(Channel), args))
+        .with(AllowedForSubscriber),
+    read("sunsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(ShardChannel), args))
+        .with(AllowedForSubscriber),
+    read("unsubscribe", -1, NO_KEYS, |args| local(LocalCommand::Unsubscribe(Channel), args))
+        .with(AllowedForSubscriber),
 ];
 
 fn local(command: LocalCommand, args: &[Bytes]) -> ParseResult {

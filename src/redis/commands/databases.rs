@@ -10,6 +10,7 @@ use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
+use super::CommandFlag::RemovesElements;
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandSpec, ParseResult, number};
@@ -23,7 +24,8 @@ use crate::resp::reply::RespReply;
 pub const COMMANDS: &[CommandSpec] = &[
     write("move", 3, ONE, |args| {
         Ok(DatabaseProcedure::MoveTo { key: args[1].clone(), target: database(&args[2])? }.into())
-    }),
+    })
+    .with(RemovesElements),
     read("select", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Local(LocalCommand::Select(database(&args[1])?), Vec::new()))
     }),

@@ -30,7 +30,7 @@ impl ElementScanArguments {
                 BARE_SCAN_OPTIONS.iter().find(|it| is_keyword(option, it.0))
             {
                 if !is_keyword(&args[0], command) {
-                    return Err(RespReply::Error(format!(
+                    return Err(RespReply::error(format!(
                         "ERR {name} option can only be used in {command}"
                     )));
                 }
@@ -91,7 +91,7 @@ pub(super) fn random_elements(
     let count = number(&args[2])?;
     let out_of_range = |min: i64| {
         let max = i64::MAX;
-        RespReply::Error(format!("ERR value is out of range, value must between {min} and {max}"))
+        RespReply::error(format!("ERR value is out of range, value must between {min} and {max}"))
     };
     if count == i64::MIN {
         return Err(out_of_range(-i64::MAX));

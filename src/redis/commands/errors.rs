@@ -4,25 +4,24 @@ use tandem_client::CommitError;
 use tandem_client::{Error, ErrorKind};
 use tandem_protocol::message::Rejection;
 
+use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
 /// Converts a client error to a Redis error reply.
-///
-/// After `TRYAGAIN` the operation was not applied. After `UNCERTAIN` its outcome is unknown.
 #[must_use]
 pub fn error_reply(error: &Error) -> RespReply {
-    let kind = match error.kind() {
-        ErrorKind::PermissionDenied => "NOPERM",
-        _ if !error.is_surely_not_done() => "UNCERTAIN",
+    let failure = match error.kind() {
+        ErrorKind::PermissionDenied => Failure::Denied(error.to_string()),
+        _ if !error.is_surely_not_done() => Failure::Unknown(error.to_string()),
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "OOM",
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),
         ErrorKind::ValueTooLarge if let Some(limit) = error.transaction_limit() => {
             return oversized(limit);
         }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";
-            return RespReply::Error(format!("{message}: the limit is {bytes_max} bytes"));
+            return RespReply::error(format!("{message}: the limit is {bytes_max} bytes"));
         }
         ErrorKind::KeyTooLarge
         | ErrorKind::EmptyKey
@@ -30,17 +29,17 @@ pub fn error_reply(error: &Error) -> RespReply {
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest
         | ErrorKind::FormatNotFinalized
-        | ErrorKind::Unsupported => "ERR",
-        _ => "TRYAGAIN",
+        | ErrorKind::Unsupported => Failure::Other(format!("ERR {error}")),
+        _ => Failure::NoEffect(error.to_string()),
     };
-    RespReply::Error(format!("{kind} {error}"))
+    RespReply::Error(failure)
 }
 
 /// The error of a transaction that exceeds `limit`. A retry cannot succeed.
 #[must_use]
 pub fn oversized(limit: &str) -> RespReply {
     let message = "ERR the transaction was not applied: it exceeds the limit of";
-    RespReply::Error(format!("{message} {limit}; split it"))
+    RespReply::error(format!("{message} {limit}; split it"))
 }
 
 /// The error of an increment that the stored value does not permit.
@@ -56,26 +55,25 @@ pub fn rejected(reason: Rejection) -> RespReply {
 pub fn commit_failed(error: &CommitError) -> RespReply {
     match error {
         CommitError::Failed(error) => error_reply(error),
-        CommitError::Apart { .. } => RespReply::Error(format!(
+        CommitError::Apart { .. } => RespReply::error(format!(
             "CROSSSLOT Keys in request don't hash to the same slot: {error}. Run `tandem admin \
              finalize-format` to enable transactions on any keys, use the same {{tag}} in all keys \
              (requires hash_tags = true), or start the sidecar with --resp-split to run MULTI \
              without atomicity"
         )),
-        _ => RespReply::Error(format!("ERR {error}")),
+        _ => RespReply::error(format!("ERR {error}")),
     }
 }
 
 #[must_use]
 pub fn contended() -> RespReply {
-    RespReply::error("TRYAGAIN not applied: timed out while other clients were changing these keys")
+    RespReply::no_effect("not applied: timed out while other clients were changing these keys")
 }
 
 /// Whether an error of the cluster is a timeout or an unknown outcome.
 #[must_use]
 pub fn is_unavailable(error: &RespReply) -> bool {
-    matches!(error, RespReply::Error(it)
-        if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
+    matches!(error, RespReply::Error(failure) if failure.is_unavailable())
 }
 
 #[must_use]
@@ -96,13 +94,12 @@ pub fn not_an_integer() -> RespReply {
 /// The error of a command that has changed `changed` keys although some groups failed.
 #[must_use]
 pub fn combine(mut errors: Vec<RespReply>, changed: usize) -> RespReply {
-    let is_unknown =
-        |it: &RespReply| matches!(it, RespReply::Error(it) if it.starts_with("UNCERTAIN"));
+    let is_unknown = |error: &RespReply| matches!(error, RespReply::Error(Failure::Unknown(_)));
     match errors.swap_remove(errors.iter().position(is_unknown).unwrap_or(0)) {
-        RespReply::Error(cause) if changed > 0 => RespReply::Error(format!(
-            "UNCERTAIN the command was partly applied: at least {changed} keys changed; error \
-             for the remaining keys: {cause}"
-        )),
+        RespReply::Error(cause) if changed > 0 => RespReply::Error(Failure::Unknown(format!(
+            "the command was partly applied: at least {changed} keys changed; error for the \
+             remaining keys: {cause}"
+        ))),
         error => error,
     }
 }
@@ -116,11 +113,10 @@ mod tests {
 
     #[test]
     fn a_partial_write_is_uncertain() {
-        let (timeout, unknown) = (RespReply::error("TRYAGAIN a"), RespReply::error("UNCERTAIN b"));
+        let timeout = RespReply::no_effect("a");
+        let unknown = RespReply::Error(Failure::Unknown("b".to_owned()));
         assert_eq!(combine(vec![timeout.clone()], 0), timeout);
         assert_eq!(combine(vec![timeout.clone(), unknown.clone()], 0), unknown);
-        assert!(
-            matches!(combine(vec![timeout], 1), RespReply::Error(it) if it.starts_with("UNCERT"))
-        );
+        assert!(matches!(combine(vec![timeout], 1), RespReply::Error(Failure::Unknown(_))));
     }
 }

@@ -69,7 +69,7 @@ impl<'a> SetOrGetexOptions<'a> {
 }
 
 fn invalid_time(command: &str) -> RespReply {
-    RespReply::Error(format!("ERR invalid expire time in '{command}' command"))
+    RespReply::error(format!("ERR invalid expire time in '{command}' command"))
 }
 
 /// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
@@ -137,7 +137,7 @@ pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
             _ if is_keyword(arg, "xx") => xx = true,
             _ if is_keyword(arg, "gt") => gt = true,
             _ if is_keyword(arg, "lt") => lt = true,
-            _ => return Err(RespReply::Error(format!("ERR Unsupported option {}", quoted(arg)))),
+            _ => return Err(RespReply::error(format!("ERR Unsupported option {}", quoted(arg)))),
         }
     }
     if nx && (xx || gt || lt) {

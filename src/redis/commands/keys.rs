@@ -105,7 +105,7 @@ pub(super) fn scan(args: &[Bytes]) -> ParseResult {
         } else if is_keyword(name, "type") {
             kind = ValueKind::ALL.into_iter().find(|it| is_keyword(value, it.name()));
             if kind.is_none() {
-                return Err(RespReply::Error(format!("ERR unknown type name '{}'", quoted(value))));
+                return Err(RespReply::error(format!("ERR unknown type name '{}'", quoted(value))));
             }
         } else {
             return Err(syntax_error());

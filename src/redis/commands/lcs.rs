@@ -49,7 +49,7 @@ impl LcsOptions {
     pub fn reply(&self, one: &[u8], other: &[u8]) -> RespReply {
         if one.len().saturating_mul(other.len()) > CELLS_MAX {
             let limit = format!("the product of the lengths exceeds {CELLS_MAX}");
-            return RespReply::Error(format!("ERR String too long for LCS: {limit}"));
+            return RespReply::error(format!("ERR String too long for LCS: {limit}"));
         }
         let matches = matches(one, other);
         let integer = |it: usize| RespReply::Integer(it as i64);

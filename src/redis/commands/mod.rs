@@ -14,6 +14,7 @@ mod diagnostics;
 mod elements;
 pub mod errors;
 mod expiry;
+mod flags;
 pub mod hashes;
 pub mod key_command;
 mod key_details;
@@ -46,9 +47,12 @@ use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
+use blocking::BlockingPlan;
+use flags::CommandFlags;
 use parsed::{ParsedCommand, ReplyAggregation};
 use table::UNSUPPORTED;
 
+pub use flags::CommandFlag;
 pub use table::COMMANDS;
 
 /// A parsed command, or the error reply.
@@ -56,6 +60,9 @@ type ParseResult = Result<ParsedCommand, RespReply>;
 
 /// Returns positions among a command's arguments. They may exceed the arguments.
 type KeyFinder = fn(&[Bytes]) -> Range<usize>;
+
+/// Given a command's name and valid arguments, returns what it waits for, if anything.
+type BlockingPlanner = fn(&str, &[Bytes]) -> Option<BlockingPlan>;
 
 /// The positions of a command's keys, as `COMMAND INFO` reports them. All zero without keys.
 #[derive(Clone, Copy)]
@@ -79,6 +86,8 @@ pub struct CommandSpec {
     /// The names and arities of subcommands, which Redis checks before it queues a command.
     subcommands: &'static [(&'static str, i32)],
     pub is_write: bool,
+    flags: CommandFlags,
+    blocking: Option<BlockingPlanner>,
     parser: fn(&[Bytes]) -> ParseResult,
 }
 
@@ -126,10 +135,21 @@ impl CommandSpec {
         }
     }
 
-    /// Whether parsing the command uses the script cache.
     #[must_use]
-    pub fn is_scripting(&self) -> bool {
-        self.name.starts_with("eval") || self.name == "script"
+    pub fn has(&self, flag: CommandFlag) -> bool {
+        self.flags.contains(flag)
+    }
+
+    /// Whether the command may wait for data, so that its duration says nothing about performance.
+    #[must_use]
+    pub fn may_block(&self) -> bool {
+        self.blocking.is_some()
+    }
+
+    /// The plan for valid arguments, or `None` if the command does not block.
+    #[must_use]
+    pub fn blocking_plan(&self, args: &[Bytes]) -> Option<BlockingPlan> {
+        self.blocking?(self.name, args)
     }
 
     /// The arguments that are keys.
@@ -140,6 +160,14 @@ impl CommandSpec {
         let movable = self.movable_keys.map_or(0..0, |find| find(args));
         let movable = args.iter().take(movable.end).skip(movable.start);
         positions.filter_map(|position| args.get(position as usize)).chain(movable)
+    }
+
+    const fn with(self, flag: CommandFlag) -> CommandSpec {
+        CommandSpec { flags: self.flags.with(flag), ..self }
+    }
+
+    const fn blocking(self, planner: BlockingPlanner) -> CommandSpec {
+        CommandSpec { blocking: Some(planner), ..self }
     }
 
     const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> CommandSpec {
@@ -157,18 +185,24 @@ fn counted_keys<const AT: usize>(args: &[Bytes]) -> Range<usize> {
     AT + 1..AT + 1 + count.clamp(0, args.len() as i64) as usize
 }
 
+/// The error for a command of a Redis feature that Tandem does not have.
+#[must_use]
+pub fn unsupported(name: &[u8]) -> Option<RespReply> {
+    let has_name = |names: &str| names.split(' ').any(|known| is_keyword(name, known));
+    let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| has_name(names))?;
+    let name = String::from_utf8_lossy(name).to_uppercase();
+    Some(RespReply::error(format!("ERR {name} is not supported: Tandem does not have {feature}")))
+}
+
 /// The error for an unknown or unsupported command.
 #[must_use]
 pub fn unknown(args: &[Bytes]) -> RespReply {
-    let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is_keyword(&args[0], it));
-    if let Some((what, _)) = UNSUPPORTED.iter().find(is_it) {
-        let name = String::from_utf8_lossy(&args[0]).to_uppercase();
-        let message = format!("ERR {name} is not supported: Tandem does not have {what}");
-        return RespReply::Error(message);
+    if let Some(error) = unsupported(&args[0]) {
+        return error;
     }
     let rest: String = args[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
     let name = quoted(&args[0]);
-    RespReply::Error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
+    RespReply::error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
 }
 
 /// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
@@ -179,7 +213,7 @@ pub fn quoted(arg: &[u8]) -> String {
 
 #[must_use]
 pub fn wrong_arity(name: &str) -> RespReply {
-    RespReply::Error(format!("ERR wrong number of arguments for '{name}' command"))
+    RespReply::error(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
 /// The error for a subcommand that is not among `known`, or has the wrong number of arguments.
@@ -189,7 +223,7 @@ pub fn unknown_subcommand(command: &str, given: &[u8], known: &[&str]) -> RespRe
         Some(name) => wrong_arity(&format!("{command}|{name}")),
         None => {
             let (given, known) = (quoted(given), known.join(", ").to_uppercase());
-            RespReply::Error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
+            RespReply::error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
         }
     }
 }
@@ -240,7 +274,7 @@ mod tests {
 
     fn refused(line: &str) -> String {
         match parse_line(line) {
-            Err(RespReply::Error(message)) => message,
+            Err(RespReply::Error(failure)) => failure.to_string(),
             other => panic!("{line}: {other:?}"),
         }
     }

@@ -88,7 +88,7 @@ impl KeyCommand {
         let has_unknown_ttl =
             matches!(result, StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. }));
         if has_unknown_ttl && self.format.reports_ttl() {
-            return RespReply::error("TRYAGAIN the TTL of the key's lease could not be read");
+            return RespReply::no_effect("the TTL of the key's lease could not be read");
         }
         let format = |outcome| self.format.reply_to(&self.key, &self.op, outcome);
         self.op.step_outcome(result).map_or_else(|error| error, format)

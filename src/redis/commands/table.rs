@@ -5,9 +5,14 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 
+use super::CommandFlag::{
+    AllowedBeforeAuth, AllowedForSubscriber, MovesElements, NeverQueued, Overwrites,
+    RefusedInMulti, RefusedInScript, RemovesElements, UsesScriptCache,
+};
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::diagnostics::{cluster, latency, module, read_mode, role};
 use super::expiry::{expire, expiretime, getex, set, setex};
+use super::flags::CommandFlags;
 use super::key_details::memory;
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
@@ -40,7 +45,17 @@ pub(super) const fn read(
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: false, parser }
+    CommandSpec {
+        name,
+        arity,
+        keys,
+        movable_keys: None,
+        subcommands: &[],
+        is_write: false,
+        flags: CommandFlags::NONE,
+        blocking: None,
+        parser,
+    }
 }
 
 pub(super) const fn write(
@@ -49,7 +64,7 @@ pub(super) const fn write(
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: true, parser }
+    CommandSpec { is_write: true, ..read(name, arity, keys, parser) }
 }
 
 macro_rules! local {
@@ -78,7 +93,7 @@ pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
 /// The commands on strings, keys and connections. Each type of collection has its own table.
 const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("append", 3, ONE, append),
-    read("auth", -2, NO_KEYS, local!(Auth)),
+    read("auth", -2, NO_KEYS, local!(Auth)).with(AllowedBeforeAuth),
     read("bitcount", -2, ONE, bitcount),
     write("bitfield", -2, ONE, |args| bitfield(args, false)),
     read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
@@ -92,16 +107,28 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("dbsize", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Count))),
     write("decr", 2, ONE, |args| add(args, -1)),
     write("decrby", 3, ONE, decrby),
-    write("del", -2, ALL, delete),
+    write("del", -2, ALL, delete).with(RemovesElements),
     write("delex", -2, ONE, delex),
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
-    read("discard", 1, NO_KEYS, local!(Discard)),
+    read("discard", 1, NO_KEYS, local!(Discard)).with(NeverQueued),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
-    write("eval", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
-    read("eval_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
-    write("evalsha", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
-    read("evalsha_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
-    read("exec", 1, NO_KEYS, local!(Exec)),
+    write("eval", -3, NO_KEYS, eval)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
+    read("eval_ro", -3, NO_KEYS, eval)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
+    write("evalsha", -3, NO_KEYS, eval)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
+    read("evalsha_ro", -3, NO_KEYS, eval)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
+    read("exec", 1, NO_KEYS, local!(Exec)).with(NeverQueued),
     read("exists", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
     }),
@@ -110,7 +137,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("expiretime", 2, ONE, |args| expiretime(args, true)),
     write("flushall", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteAll)),
     write("flushdb", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteDatabase)),
-    write("function", -2, NO_KEYS, function),
+    write("function", -2, NO_KEYS, function).with(RefusedInScript),
     read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value)),
     read("getbit", 3, ONE, getbit),
     write("getdel", 2, ONE, |args| {
@@ -119,7 +146,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("getex", -2, ONE, getex),
     read("getrange", 4, ONE, getrange),
     write("getset", 3, ONE, getset),
-    read("hello", -1, NO_KEYS, local!(Hello)),
+    read("hello", -1, NO_KEYS, local!(Hello)).with(AllowedBeforeAuth),
     write("incr", 2, ONE, |args| add(args, 1)),
     write("incrby", 3, ONE, |args| add(args, number(&args[2])?)),
     write("incrbyfloat", 3, ONE, incrbyfloat),
@@ -134,11 +161,11 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         multi_key(args, KeyOp::Get, ReplyFormat::ValueOrNull, ReplyAggregation::List)
     }),
     read("module", -2, NO_KEYS, module),
-    write("mset", -3, PAIRS, mset),
+    write("mset", -3, PAIRS, mset).with(Overwrites),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
     }),
-    read("multi", 1, NO_KEYS, local!(Multi)),
+    read("multi", 1, NO_KEYS, local!(Multi)).with(RefusedInMulti),
     read("object", -2, SECOND, object),
     write("persist", 2, ONE, |args| {
         Ok(ParsedCommand::SingleKey(KeyCommand::expire(
@@ -150,22 +177,28 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("pexpire", -3, ONE, |args| expire(args, 1, false)),
     write("pexpireat", -3, ONE, |args| expire(args, 1, true)),
     read("pexpiretime", 2, ONE, |args| expiretime(args, false)),
-    read("ping", -1, NO_KEYS, ping),
-    write("psetex", 4, ONE, |args| setex(args, 1)),
+    read("ping", -1, NO_KEYS, ping).with(AllowedForSubscriber),
+    write("psetex", 4, ONE, |args| setex(args, 1)).with(Overwrites),
     read("pttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: false })),
-    read("quit", -1, NO_KEYS, local!(Quit)),
+    read("quit", -1, NO_KEYS, local!(Quit))
+        .with(AllowedBeforeAuth)
+        .with(AllowedForSubscriber)
+        .with(NeverQueued),
     read("randomkey", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Random))),
     read("readonly", 1, NO_KEYS, read_mode),
     read("readwrite", 1, NO_KEYS, read_mode),
-    write("rename", 3, TWO, |args| rename(args, false)),
-    write("renamenx", 3, TWO, |args| rename(args, true)),
-    read("reset", 1, NO_KEYS, local!(Reset)),
+    write("rename", 3, TWO, |args| rename(args, false)).with(MovesElements),
+    write("renamenx", 3, TWO, |args| rename(args, true)).with(MovesElements),
+    read("reset", 1, NO_KEYS, local!(Reset))
+        .with(AllowedBeforeAuth)
+        .with(AllowedForSubscriber)
+        .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
-    read("script", -2, NO_KEYS, script::manage),
-    write("set", -3, ONE, set),
+    read("script", -2, NO_KEYS, script::manage).with(RefusedInScript).with(UsesScriptCache),
+    write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),
-    write("setex", 4, ONE, |args| setex(args, 1_000)),
+    write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),
     write("setnx", 3, ONE, |args| {
         let update = Update { only: Only::Absent, action: Action::Put(Lifetime::Endless) };
         Ok(ParsedCommand::SingleKey(KeyCommand::new(
@@ -184,10 +217,10 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     }),
     read("ttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: true })),
     read("type", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Type)),
-    write("unlink", -2, ALL, delete),
+    write("unlink", -2, ALL, delete).with(RemovesElements),
     read("unwatch", 1, NO_KEYS, local!(Unwatch)),
     read("wait", 3, NO_KEYS, local!(Wait)),
-    read("watch", -2, ALL, local!(Watch)),
+    read("watch", -2, ALL, local!(Watch)).with(RefusedInMulti),
 ];
 
 /// Redis commands for unsupported features, by feature.

@@ -60,5 +60,5 @@ impl RespConnection {
 
 #[must_use]
 pub fn cancelled() -> RespReply {
-    RespReply::error("TRYAGAIN not executed, because an earlier command of the pipeline failed")
+    RespReply::no_effect("not executed, because an earlier command of the pipeline failed")
 }

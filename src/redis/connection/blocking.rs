@@ -28,6 +28,7 @@ use crate::commands::errors::{error_reply, is_unavailable, wrong_type};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{CommandSpec, find, is_keyword, number};
 use crate::execution::blocked_clients::{BlockedClient, RETRY_DELAY, WaiterSignal};
+use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
 /// How long a write that may have been applied is retried, whatever the timeouts of its command and
@@ -65,7 +66,7 @@ impl BlockingProgress {
     fn of(reply: RespReply) -> BlockingProgress {
         match &reply {
             RespReply::Null | RespReply::NullArray => BlockingProgress::Empty,
-            RespReply::Error(it) if it.starts_with("TRYAGAIN") => BlockingProgress::Failed(reply),
+            RespReply::Error(Failure::NoEffect(_)) => BlockingProgress::Failed(reply),
             _ => BlockingProgress::Done(reply.into()),
         }
     }
@@ -103,7 +104,7 @@ impl RespConnection {
     async fn run_blocking(&mut self, mut plan: BlockingPlan) -> Option<BlockingReply> {
         if plan.keys.len() > KEYS_MAX {
             let message = format!("ERR cannot block on more than {KEYS_MAX} keys");
-            return Some(RespReply::Error(message).into());
+            return Some(RespReply::error(message).into());
         }
         let deadline = plan.timeout.map(|it| clock::now() + Span::from(it));
         let id = self.server.blocked.next_id();

@@ -76,7 +76,7 @@ impl RespConnection {
                 labels.borrow_mut().library_version = checked_label("lib-ver", value)?;
             }
             ("setinfo", [field, _]) => {
-                return Err(RespReply::Error(format!(
+                return Err(RespReply::error(format!(
                     "ERR Unrecognized option '{}'",
                     quoted(field)
                 )));
@@ -93,7 +93,7 @@ impl RespConnection {
             ("tracking", [switch]) if is_keyword(switch, "off") => {}
             (name @ ("caching" | "pause" | "tracking" | "trackinginfo" | "unpause"), _) => {
                 let name = name.to_uppercase();
-                return Err(RespReply::Error(format!("ERR CLIENT {name} is not supported")));
+                return Err(RespReply::error(format!("ERR CLIENT {name} is not supported")));
             }
             _ => return Err(unknown_subcommand("client", &args[0], SUBCOMMANDS)),
         }
@@ -159,5 +159,5 @@ fn checked_label(subject: &str, label: &[u8]) -> Result<Bytes, RespReply> {
     } else {
         return Ok(Bytes::copy_from_slice(label));
     };
-    Err(RespReply::Error(format!("ERR {subject} cannot {cause}.")))
+    Err(RespReply::error(format!("ERR {subject} cannot {cause}.")))
 }

@@ -20,7 +20,7 @@ use super::pipeline::PipelineQueue;
 use crate::commands::errors::is_unavailable;
 use crate::commands::key_command::KeyCommand;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
-use crate::commands::{CommandSpec, blocking, find, is_keyword, unknown};
+use crate::commands::{CommandFlag, CommandSpec, find, is_keyword, unknown};
 use crate::execution::keyspace;
 use crate::execution::offload::{ELEMENTS_MIN, offload};
 use crate::resp::parser::{Args, RespRequest};
@@ -34,7 +34,7 @@ impl RespConnection {
             RespRequest::TooLong => {
                 let bytes_max = self.server.value_bytes_max();
                 let message = "ERR string exceeds maximum allowed size: the limit is";
-                return self.reject(RespReply::Error(format!("{message} {bytes_max} bytes"))).await;
+                return self.reject(RespReply::error(format!("{message} {bytes_max} bytes"))).await;
             }
         };
         // A web page can make a browser post to this port, with commands in the request's body.
@@ -53,7 +53,7 @@ impl RespConnection {
         if self.must_yield_to_blocked(command, &args) {
             Box::pin(self.yield_to_blocked()).await;
         }
-        if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
+        if self.multi.is_some() && !command.has(CommandFlag::NeverQueued) {
             return match self.enqueue(command, args) {
                 Ok(()) => self.reply_in_order(RespReply::Simple("QUEUED")).await,
                 Err(error) => self.reject(error).await,
@@ -61,7 +61,7 @@ impl RespConnection {
         }
         let mut parsed = self.parse_received(command, &args).await;
         if !matches!(parsed, ParsedCommand::Reply(_))
-            && let Some(plan) = blocking::plan(command.name, &args)
+            && let Some(plan) = command.blocking_plan(&args)
         {
             return Box::pin(self.block(plan)).await;
         }
@@ -99,7 +99,11 @@ impl RespConnection {
                 Box::pin(self.change_subscriptions(local, &args[1..])).await;
             }
             parsed => {
-                if matches!(command.name, "quit" | "reset") && !self.subscriptions.is_empty() {
+                let unsubscribes = matches!(
+                    parsed,
+                    ParsedCommand::Local(LocalCommand::Quit | LocalCommand::Reset, _)
+                );
+                if unsubscribes && !self.subscriptions.is_empty() {
                     Box::pin(self.deliver_published()).await;
                 }
                 // Boxed, so that idle connections do not hold the memory of this large future.
@@ -114,12 +118,11 @@ impl RespConnection {
         let command = find(&args[0]).ok_or_else(|| unknown(args))?;
         command.check_arity(args)?;
         let name = command.name;
-        if self.needs_auth && !matches!(name, "auth" | "hello" | "quit" | "reset") {
+        if self.needs_auth && !command.has(CommandFlag::AllowedBeforeAuth) {
             return Err(RespReply::error("NOAUTH Authentication required."));
         }
-        let is_allowed = name.ends_with("subscribe") || matches!(name, "ping" | "quit" | "reset");
-        if self.is_subscriber() && !is_allowed {
-            return Err(RespReply::Error(format!(
+        if self.is_subscriber() && !command.has(CommandFlag::AllowedForSubscriber) {
+            return Err(RespReply::error(format!(
                 "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / \
                  QUIT / RESET are allowed in this context"
             )));
@@ -144,7 +147,7 @@ impl RespConnection {
     /// Like `parse`, but a large command is parsed on another thread. Scripts are not, because
     /// parsing them uses the thread's Lua state.
     async fn parse_received(&self, command: &'static CommandSpec, args: &Args) -> ParsedCommand {
-        if args.len() < ELEMENTS_MIN || command.is_scripting() {
+        if args.len() < ELEMENTS_MIN || command.has(CommandFlag::UsesScriptCache) {
             return self.parse(command, args);
         }
         let shared = args.clone();

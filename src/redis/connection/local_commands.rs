@@ -115,7 +115,7 @@ impl RespConnection {
                 }
                 _ => {
                     let arg = String::from_utf8_lossy(arg);
-                    return Err(RespReply::Error(format!(
+                    return Err(RespReply::error(format!(
                         "ERR Syntax error in HELLO option '{arg}'"
                     )));
                 }
@@ -154,7 +154,7 @@ impl RespConnection {
             }
         }
         let view = self.server.client.view(self.server.options.timeout).await;
-        let view = view.map_err(|reason| RespReply::Error(format!("TRYAGAIN {reason}")))?;
+        let view = view.map_err(RespReply::no_effect)?;
         let configurations = view.sets.iter().filter_map(|it| it.configuration.as_ref());
         let fewest = configurations.map(|it| it.secondaries.len()).min();
         Ok(RespReply::Integer(fewest.unwrap_or(0) as i64))

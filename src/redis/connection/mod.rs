@@ -35,6 +35,7 @@ use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::offload::has_many_elements;
 use crate::execution::script_groups::OptimisticCommands;
 use crate::introspection::clients::ClientRecord;
+use crate::resp::failure::Failure;
 use crate::resp::parser::{ProtocolError, RequestParser};
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::server::{BufferReservation, RespServer, SpareBuffers};
@@ -185,7 +186,7 @@ impl RespConnection {
                 Ok(None) => self.flush().await,
                 Err(ProtocolError(message)) => {
                     self.flush().await;
-                    self.close_with(RespReply::Error(message));
+                    self.close_with(RespReply::error(message));
                 }
             }
         }
@@ -269,10 +270,10 @@ impl RespConnection {
     /// Adds the reason to `NOPERM` if the sidecar's certificate is revoked. `client::Error` does
     /// not carry the reason.
     fn explain_denial(&self, reply: RespReply) -> RespReply {
-        if matches!(&reply, RespReply::Error(message) if message.starts_with("NOPERM "))
+        if matches!(reply, RespReply::Error(Failure::Denied(_)))
             && let Some(reason) = self.server.client.revocation()
         {
-            return RespReply::Error(format!("NOPERM access denied: {reason}"));
+            return RespReply::Error(Failure::Denied(format!("access denied: {reason}")));
         }
         reply
     }

@@ -15,12 +15,13 @@ use tandem_protocol::message::{Condition, TRANSACTION_KEYS_MAX};
 
 use super::backlog::cancelled;
 use super::{PipelineQueue, RespConnection};
-use crate::commands::CommandSpec;
 use crate::commands::databases::database;
 use crate::commands::errors::error_reply;
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
+use crate::commands::{CommandFlag, CommandSpec};
 use crate::execution::reads::{RevisionAtPosition, submit_all};
+use crate::resp::failure::Failure;
 use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
@@ -78,14 +79,14 @@ impl RespConnection {
     ) -> Result<(), RespReply> {
         let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
         let multi = self.multi.as_mut().expect("the client is in MULTI");
-        if matches!(name, "multi" | "watch") {
+        if command.has(CommandFlag::RefusedInMulti) {
             let message = format!("ERR Command '{name}' not allowed inside a transaction");
-            return Err(RespReply::Error(message));
+            return Err(RespReply::error(message));
         }
         // Each argument counts with its overhead, because empty ones take memory too.
         multi.bytes += args.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
         if multi.commands.len() >= COMMANDS_MAX || multi.bytes > bytes_max {
-            return Err(RespReply::Error(format!(
+            return Err(RespReply::error(format!(
                 "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
             )));
         }
@@ -118,7 +119,7 @@ impl RespConnection {
         let new: BTreeSet<&Bytes> = keys.iter().filter(|it| !guards.contains_key(*it)).collect();
         if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
             let message = format!("ERR a client can watch at most {TRANSACTION_KEYS_MAX} keys");
-            return Err(RespReply::Error(message));
+            return Err(RespReply::error(message));
         }
         let answers = submit_all(&self.session, new.iter().map(|&key| (key, &KeyOp::Stat))).await;
         for (key, answer) in new.into_iter().zip(answers) {
@@ -135,9 +136,7 @@ impl RespConnection {
         };
         let WatchedKeys { guards, is_incomplete } = std::mem::take(&mut self.watched);
         if is_aborted {
-            return Err(RespReply::error(
-                "EXECABORT Transaction discarded because of previous errors.",
-            ));
+            return Err(RespReply::Error(Failure::Discarded));
         }
         if self.is_cancelled(None) {
             return Err(cancelled());
@@ -212,7 +211,7 @@ impl RespConnection {
     /// Parses the commands, unless one of them needs an optimistic transaction.
     fn parse_steps(&self, commands: &[QueuedCommand]) -> Option<Vec<ParsedCommand>> {
         // Parsing these changes the script cache, which must not happen ahead of their turn.
-        if commands.iter().any(|it| it.command.is_scripting()) {
+        if commands.iter().any(|it| it.command.has(CommandFlag::UsesScriptCache)) {
             return None;
         }
         let parsed = commands.iter().map(|it| self.parse_in(it.database, it.command, &it.args));

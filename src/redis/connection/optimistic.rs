@@ -20,6 +20,7 @@ use tandem_protocol::types::KeySet;
 
 use super::multi::QueuedCommand;
 use super::{POLL_INTERVAL, RespConnection};
+use crate::commands::CommandFlag;
 use crate::commands::errors::{commit_failed, contended, error_reply, oversized};
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::key_locks::KeyLock;
@@ -227,7 +228,7 @@ impl RespConnection {
     fn read_keys(&self, commands: &[QueuedCommand]) -> Vec<Bytes> {
         let mut is_read = BTreeMap::new();
         for queued in commands {
-            let reads = !matches!(queued.command.name, "mset" | "psetex" | "set" | "setex");
+            let reads = !queued.command.has(CommandFlag::Overwrites);
             for key in self.keys_of([queued]) {
                 is_read.entry(key).or_insert(reads);
             }

@@ -10,6 +10,7 @@ use tandem_protocol::time::{Span, Time};
 
 use super::RespConnection;
 use crate::commands::{CommandSpec, find};
+use crate::resp::failure::Failure;
 use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
@@ -101,13 +102,13 @@ impl RespConnection {
     /// Counts a reply, and returns whether the client wants it.
     pub(super) fn note_reply(&mut self, reply: &RespReply, now: Time) -> bool {
         let mut stats = self.server.stats.borrow_mut();
-        if let RespReply::Error(message) = reply {
-            stats.counters.count_error(message);
+        if let RespReply::Error(failure) = reply {
+            stats.counters.count_error(&failure.to_string());
         }
         let Some(pending) = self.unanswered.queue.pop_front() else { return true };
         if let Some((command, args)) = pending.admitted {
             let latency = now.since(pending.received_at);
-            stats.count_call(command, (!may_block(command.name)).then_some(latency), reply);
+            stats.count_call(command, (!command.may_block()).then_some(latency), reply);
             drop(stats);
             self.log_if_slow(command.name, args, latency, reply);
         }
@@ -121,10 +122,8 @@ impl RespConnection {
         let is_slow = slowlog.is_slow(latency);
         match (name, queued.as_mut()) {
             ("exec", _) => {
-                let has_run = match reply {
-                    RespReply::Error(message) => !message.starts_with("EXECABORT"),
-                    reply => *reply != RespReply::NullArray,
-                };
+                let has_run =
+                    !matches!(reply, RespReply::Error(Failure::Discarded) | RespReply::NullArray);
                 for args in queued.take().iter().flatten().filter(|_| is_slow && has_run) {
                     slowlog.push(args, latency, &self.record);
                 }
@@ -146,9 +145,4 @@ impl RespConnection {
             self.server.stats.borrow_mut().counters.slow_commands += 1;
         }
     }
-}
-
-/// Whether a command may wait for data, so that its duration says nothing about performance.
-fn may_block(name: &str) -> bool {
-    matches!(name.as_bytes(), [b'b', b'l' | b'r' | b'z', ..]) || name.starts_with("xread")
 }

@@ -178,8 +178,8 @@ impl RespConnection {
 
     fn failure_reply(&mut self, error: &Error, is_write: bool) -> RespReply {
         if !is_write && !error.is_surely_not_done() {
-            return RespReply::error(
-                "TRYAGAIN the read has no result, because it was pipelined with a write whose \
+            return RespReply::no_effect(
+                "the read has no result, because it was pipelined with a write whose \
                  outcome is unknown",
             );
         }

@@ -15,6 +15,7 @@ use tandem_protocol::time::Span;
 use super::RespConnection;
 use super::blocking::{ATTEMPT_TIMEOUT, PIPELINED_BYTES_MAX};
 use crate::commands::errors::error_reply;
+use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
 /// The pause after a push that was refused, as by a quota.
@@ -94,8 +95,11 @@ impl RespConnection {
     async fn push_back(&self, push_back: &PushBack) {
         let deadline = clock::now() + Span::from(ATTEMPT_TIMEOUT);
         while let RespReply::Error(error) = self.attempt_push_back(push_back).await {
-            let is_transient = error.starts_with("TRYAGAIN")
-                || error.starts_with("OOM") && !self.server.is_draining();
+            let is_transient = match error {
+                Failure::NoEffect(_) => true,
+                Failure::OutOfSpace(_) => !self.server.is_draining(),
+                _ => false,
+            };
             if !is_transient || clock::now() >= deadline {
                 tracing::error!(
                     client = self.id,

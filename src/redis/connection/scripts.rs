@@ -22,6 +22,7 @@ use crate::commands::CommandSpec;
 use crate::commands::errors::{contended, is_unavailable};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::execution::script_groups::{GROUP_COMMANDS_MAX, GroupResults, OptimisticCommands};
+use crate::resp::failure::Failure;
 use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
@@ -104,7 +105,7 @@ impl RespConnection {
             Ok(Ok(held)) => self.lead_group(own, held).await,
             Ok(Err(error)) => fail(error),
             Err(replies) => replies.await.unwrap_or_else(|_| {
-                fail(RespReply::error("UNCERTAIN the sidecar is shutting down"))
+                fail(RespReply::Error(Failure::Unknown("the sidecar is shutting down".to_owned())))
             }),
         }
     }
@@ -232,5 +233,5 @@ impl RespConnection {
 }
 
 fn is_uncertain(error: &RespReply) -> bool {
-    matches!(error, RespReply::Error(message) if message.starts_with("UNCERTAIN"))
+    matches!(error, RespReply::Error(Failure::Unknown(_)))
 }

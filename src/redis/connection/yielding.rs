@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::RespConnection;
-use crate::commands::CommandSpec;
+use crate::commands::{CommandFlag, CommandSpec};
 use crate::execution::blocked_clients::YIELDED_KEYS_MAX;
 
 /// The longest delay of a command that lets blocked clients go first.
@@ -28,15 +28,14 @@ enum ElementUse {
 
 impl ElementUse {
     fn of(command: &CommandSpec) -> ElementUse {
-        match command.name {
-            "blmpop" | "blpop" | "brpop" | "bzmpop" | "bzpopmax" | "bzpopmin" | "del" | "lmpop"
-            | "lpop" | "lrem" | "move" | "rpop" | "unlink" | "zmpop" | "zpopmax" | "zpopmin"
-            | "zrem" => ElementUse::Remove,
-            "blmove" | "brpoplpush" | "lmove" | "rename" | "renamenx" | "rpoplpush" => {
-                ElementUse::Move
-            }
-            _ if command.is_write => ElementUse::Add,
-            _ => ElementUse::Read,
+        if command.has(CommandFlag::RemovesElements) {
+            ElementUse::Remove
+        } else if command.has(CommandFlag::MovesElements) {
+            ElementUse::Move
+        } else if command.is_write {
+            ElementUse::Add
+        } else {
+            ElementUse::Read
         }
     }
 

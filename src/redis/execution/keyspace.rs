@@ -64,7 +64,7 @@ async fn matching(
     while let Some(keys) = scan.next(session).await? {
         found.extend(keys.iter().map(name_of).filter(|it| glob::matches(pattern, it)));
         if found.len() > KEYS_MAX {
-            return Ok(RespReply::Error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
+            return Ok(RespReply::error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
         }
     }
     found.sort_unstable();

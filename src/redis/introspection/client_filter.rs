@@ -78,10 +78,10 @@ impl ClientCondition {
     fn parse(keyword: &[u8], value: Bytes) -> Result<ClientCondition, RespReply> {
         let seconds = |name: &str| match integer(&value) {
             Some(seconds @ 1..) => Ok(seconds as u64),
-            Some(_) => Err(RespReply::Error(format!("ERR {name} should be greater than 0"))),
-            None => Err(RespReply::Error(format!("ERR {name} is not an integer or out of range"))),
+            Some(_) => Err(RespReply::error(format!("ERR {name} should be greater than 0"))),
+            None => Err(RespReply::error(format!("ERR {name} is not an integer or out of range"))),
         };
-        let invalid = |cause: &str| RespReply::Error(format!("ERR {cause} '{}'", quoted(&value)));
+        let invalid = |cause: &str| RespReply::error(format!("ERR {cause} '{}'", quoted(&value)));
         Ok(match keyword.strip_prefix(b"not-").unwrap_or(keyword) {
             b"type" => {
                 let kinds = ["normal", "pubsub", "master", "primary", "replica", "slave"];

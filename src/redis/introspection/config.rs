@@ -142,7 +142,7 @@ fn validate(
     let name = quoted(name).to_lowercase();
     let refuse = |cause: &str| {
         let message = format!("ERR CONFIG SET failed (possibly related to argument '{name}')");
-        RespReply::Error(format!("{message} - {cause}"))
+        RespReply::error(format!("{message} - {cause}"))
     };
     let number = |min: i64, max: i64| match integer(value) {
         Some(number) if (min..=max).contains(&number) => Ok(number),

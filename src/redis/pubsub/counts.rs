@@ -75,7 +75,7 @@ impl SubscriberCounts {
             [] if is("help") => {
                 Ok(RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()))
             }
-            _ => Err(RespReply::Error(format!(
+            _ => Err(RespReply::error(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
                 quoted(subcommand)
             ))),

@@ -32,6 +32,7 @@ use tandem_protocol::types::{KeySet, Position};
 
 use crate::commands::errors::error_reply;
 use crate::commands::quoted;
+use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;
 use feed::{Feed, FeedListener};
@@ -93,7 +94,7 @@ impl PreparedSubscription {
         topic: Topic,
     ) -> Result<PreparedSubscription, RespReply> {
         if topic.name.len() > NAME_BYTES_MAX {
-            return Err(RespReply::Error(format!(
+            return Err(RespReply::error(format!(
                 "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
             )));
         }
@@ -104,10 +105,10 @@ impl PreparedSubscription {
                 Ok(start) => starts.push(start),
                 Err(error) if source.is_optional && is_denied(&error) => {}
                 Err(error) if is_denied(&error) => {
-                    return Err(RespReply::Error(format!(
-                        "NOPERM [access] does not allow this client to read the channel '{}'",
+                    return Err(RespReply::Error(Failure::Denied(format!(
+                        "[access] does not allow this client to read the channel '{}'",
                         quoted(&topic.name)
-                    )));
+                    ))));
                 }
                 Err(error) => return Err(error_reply(&error)),
             }
@@ -262,7 +263,7 @@ fn is_denied(error: &Error) -> bool {
 }
 
 fn too_many(limit: &str) -> RespReply {
-    RespReply::Error(format!(
+    RespReply::error(format!(
         "ERR the sidecar has reached its limit of {limit}; subscribe to a pattern instead"
     ))
 }

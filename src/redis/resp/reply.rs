@@ -2,6 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::failure::Failure;
+
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum RespVersion {
@@ -15,8 +17,7 @@ pub enum RespVersion {
 pub enum RespReply {
     /// A simple string, such as `OK` or `PONG`.
     Simple(&'static str),
-    /// Starts with an error code, as in `ERR syntax error`.
-    Error(String),
+    Error(Failure),
     Integer(i64),
     Bulk(Bytes),
     /// A missing value.
@@ -47,9 +48,16 @@ pub enum RespReply {
 impl RespReply {
     pub const OK: RespReply = RespReply::Simple("OK");
 
+    /// A `Failure::Other`. The message starts with an error code, as in `ERR syntax error`.
     #[must_use]
     pub fn error(message: impl Into<String>) -> RespReply {
-        RespReply::Error(message.into())
+        RespReply::Error(Failure::Other(message.into()))
+    }
+
+    /// A `Failure::NoEffect`.
+    #[must_use]
+    pub fn no_effect(cause: impl ToString) -> RespReply {
+        RespReply::Error(Failure::NoEffect(cause.to_string()))
     }
 
     #[must_use]
@@ -68,7 +76,9 @@ impl RespReply {
         match (self, version) {
             (RespReply::Simple(text), _) => line(out, b'+', text.as_bytes()),
             (RespReply::Status(text), _) => line(out, b'+', &one_line(text)),
-            (RespReply::Error(message), _) => line(out, b'-', &one_line(message.as_bytes())),
+            (RespReply::Error(failure), _) => {
+                line(out, b'-', &one_line(failure.to_string().as_bytes()))
+            }
             (RespReply::Integer(number), _) => header(out, b':', *number),
             (RespReply::Boolean(flag), RespVersion::Resp2) => header(out, b':', i64::from(*flag)),
             (RespReply::Boolean(flag), RespVersion::Resp3) => {

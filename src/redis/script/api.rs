@@ -31,7 +31,7 @@ const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
 
 pub fn define(redis: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::Result<()> {
     redis.define("call", |call| match command(call)? {
-        RespReply::Error(text) => Err(raise(text)),
+        RespReply::Error(failure) => Err(raise(failure.to_string())),
         reply => result(call, &reply),
     })?;
     redis.define("pcall", |call| result(call, &command(call)?))?;

@@ -91,7 +91,7 @@ impl ScriptLimit {
                  {mebibytes} MiB)"
             ),
         };
-        RespReply::Error(format!("ERR the script {cause}; its writes were not applied"))
+        RespReply::error(format!("ERR the script {cause}; its writes were not applied"))
     }
 }
 

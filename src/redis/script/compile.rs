@@ -61,14 +61,14 @@ pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
     };
     let bytecode = if body.len() <= INLINE_BYTES_MAX { bytecode(&body) } else { on_thread(body) };
     let bytecode = bytecode.map_err(|cause| {
-        RespReply::Error(format!("ERR Error compiling script (new function): {cause}"))
+        RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
     Ok(CompiledScript { source, bytecode, writes })
 }
 
 fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
     let refuse = |cause: &str, arg: &[u8], end: &str| {
-        Err(RespReply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
+        Err(RespReply::error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
     };
     let args = split_inline(line).unwrap_or_default();
     let Some(engine) = args.first().and_then(|it| it.strip_prefix(b"#!")) else {

@@ -42,7 +42,7 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
     match (reply, version) {
         (RespReply::Simple(text), _) => tagged(lua, "ok", *text),
         (RespReply::Status(text), _) => tagged(lua, "ok", lua.create_string(text)?),
-        (RespReply::Error(text), _) => error_table(lua, text.as_bytes()),
+        (RespReply::Error(failure), _) => error_table(lua, failure.to_string().as_bytes()),
         (RespReply::Integer(number), _) => Ok(Value::Number(*number as f64)),
         (RespReply::Bulk(text), _) => lua.create_string(text).map(Value::String),
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
@@ -134,7 +134,7 @@ impl LuaToReplyConverter<'_> {
         if let Some(text) = string_field(table, "err")? {
             let text = error_text(&text.as_bytes());
             self.charge(text.len())?;
-            return Ok(Some(RespReply::Error(text.trim_matches(['\r', '\n']).to_owned())));
+            return Ok(Some(RespReply::error(text.trim_matches(['\r', '\n']))));
         }
         if let Some(text) = string_field(table, "ok")? {
             return Ok(Some(RespReply::Status(self.copy(until_nul(&text.as_bytes()))?)));

@@ -95,7 +95,7 @@ pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
             wrong_arity(&format!("script|{known}"))
         }
-        _ => RespReply::Error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+        _ => RespReply::error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
     };
     match reply {
         RespReply::Error(_) => Err(reply),
@@ -114,7 +114,7 @@ fn load(
     origin: CachedScriptOrigin,
 ) -> Result<(String, Arc<CompiledScript>), RespReply> {
     if source.len() > SOURCE_BYTES_MAX {
-        return Err(RespReply::Error(format!(
+        return Err(RespReply::error(format!(
             "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
         )));
     }

@@ -10,12 +10,9 @@ use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
 use super::math::{AttemptRandom, Lrand48Generator};
 use crate::commands::databases::{CommandScope, check_name};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
-use crate::commands::{find, unknown};
+use crate::commands::{CommandFlag, find, unsupported};
 use crate::execution::transactional::{find_missing, try_apply};
 use crate::resp::reply::{RespReply, RespVersion};
-
-/// Commands that are refused by name, because planning them can have side effects.
-const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "function", "script"];
 
 /// The initial state of every attempt of a script, so that each attempt uses the same keys.
 #[derive(Clone)]
@@ -114,17 +111,13 @@ impl ScriptAttemptState {
     fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         let Some(command) = find(&args[0]) else {
             // The reply to a command of an unsupported data type names the cause.
-            return Err(match unknown(&[args[0].slice(..args[0].len().min(128))]) {
-                RespReply::Error(text) if text.starts_with("ERR unknown command") => {
-                    RespReply::error("ERR Unknown command called from script")
-                }
-                unsupported => unsupported,
-            });
+            let unknown = || RespReply::error("ERR Unknown command called from script");
+            return Err(unsupported(&args[0]).unwrap_or_else(unknown));
         };
         if command.check_arity(args).is_err() {
             return Err(RespReply::error("ERR Wrong number of args calling command from script"));
         }
-        if SCRIPTING.contains(&command.name) {
+        if command.has(CommandFlag::RefusedInScript) {
             return Err(not_allowed());
         }
         if command.is_write && self.inputs.is_read_only {
@@ -147,7 +140,7 @@ impl ScriptAttemptState {
                 .describe(&args[1], &args[2..])
                 .map(ParsedCommand::Reply),
             ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
-            ParsedCommand::Keyspace(_) => Err(RespReply::Error(format!(
+            ParsedCommand::Keyspace(_) => Err(RespReply::error(format!(
                 "ERR {} operates on the whole keyspace and is not allowed from script",
                 command.name.to_uppercase()
             ))),

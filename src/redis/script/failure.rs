@@ -133,11 +133,11 @@ fn report(call: &NativeLuaCall) -> mlua::Result<Value> {
 /// The reply to a failed script, from the result of `report`.
 pub fn reply(host: &LuaHostState, reported: &Value) -> mlua::Result<RespReply> {
     match reported {
-        Value::Table(table) => Ok(RespReply::Error(table.raw_get("err")?)),
+        Value::Table(table) => Ok(RespReply::error(table.raw_get::<String>("err")?)),
         // Lua skips the message handler if an allocation fails.
         Value::String(text) if text.as_bytes() == OUT_OF_MEMORY => {
             Err(host.budget.exceed(ScriptLimit::Memory))
         }
-        other => Ok(RespReply::Error(format!("ERR {}", other.to_string()?))),
+        other => Ok(RespReply::error(format!("ERR {}", other.to_string()?))),
     }
 }

@@ -80,7 +80,7 @@ pub async fn run(
         Err(ScriptAbortReason::Read(error)) => Err(error),
         Err(ScriptAbortReason::Exceeded(limit)) => Ok(limit.reply()),
         Err(ScriptAbortReason::Interpreter(error)) => {
-            Ok(RespReply::Error(format!("ERR the script could not be run: {error}")))
+            Ok(RespReply::error(format!("ERR the script could not be run: {error}")))
         }
     }
 }

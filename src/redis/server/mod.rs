@@ -220,11 +220,10 @@ impl RespServer {
             return Ok(partitioner);
         }
         let view = self.client.view(self.options.timeout).await;
-        let partitioner =
-            view.map_err(|reason| RespReply::Error(format!("TRYAGAIN {reason}")))?.spread();
+        let partitioner = view.map_err(RespReply::no_effect)?.spread();
         // A cluster that waits for its first servers has no key sets yet.
         if partitioner.count == 0 {
-            return Err(RespReply::error("TRYAGAIN the cluster has not created its key sets yet"));
+            return Err(RespReply::no_effect("the cluster has not created its key sets yet"));
         }
         self.partitioner.set(Some(partitioner));
         Ok(partitioner)
@@ -245,7 +244,7 @@ impl RespServer {
             return Ok(());
         }
         let cause = if key.is_empty() { "empty" } else { "too large" };
-        Err(RespReply::Error(format!(
+        Err(RespReply::error(format!(
             "ERR the key is {cause}; keys must be 1 to {bytes_max} bytes long"
         )))
     }

@@ -7,8 +7,10 @@ use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
 use tandem_protocol::collections::list::{ListOperation, ListReply};
 
-pub use self::transfers::{ListProcedure, plan};
+pub use self::transfers::ListProcedure;
+use self::transfers::plan;
 use self::transfers::{blmove, blmpop, blocking_pop, brpoplpush, lmove, lmpop, rpoplpush};
+use super::CommandFlag::{MovesElements, RemovesElements};
 use super::collections::{CollectionFormat, collection};
 use super::table::{NO_KEYS, ONE, TWO, read, write};
 use super::{
@@ -21,26 +23,33 @@ use crate::resp::reply::RespReply;
 const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
 pub const COMMANDS: &[CommandSpec] = &[
-    write("blmove", 6, TWO, blmove),
-    write("blmpop", -5, NO_KEYS, blmpop).with_movable_keys(counted_keys::<2>),
-    write("blpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Left)),
-    write("brpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Right)),
-    write("brpoplpush", 4, TWO, brpoplpush),
+    write("blmove", 6, TWO, blmove).with(MovesElements).blocking(plan),
+    write("blmpop", -5, NO_KEYS, blmpop)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RemovesElements)
+        .blocking(plan),
+    write("blpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Left))
+        .with(RemovesElements)
+        .blocking(plan),
+    write("brpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Right))
+        .with(RemovesElements)
+        .blocking(plan),
+    write("brpoplpush", 4, TWO, brpoplpush).with(MovesElements).blocking(plan),
     read("lindex", 3, ONE, lindex),
     write("linsert", 5, ONE, linsert),
     read("llen", 2, ONE, |args| list(args, ListOperation::Len, ListFormat::Count)),
-    write("lmove", 5, TWO, lmove),
-    write("lmpop", -4, NO_KEYS, lmpop).with_movable_keys(counted_keys::<1>),
-    write("lpop", -2, ONE, |args| pop(args, "lpop", Left)),
+    write("lmove", 5, TWO, lmove).with(MovesElements),
+    write("lmpop", -4, NO_KEYS, lmpop).with_movable_keys(counted_keys::<1>).with(RemovesElements),
+    write("lpop", -2, ONE, |args| pop(args, "lpop", Left)).with(RemovesElements),
     read("lpos", -3, ONE, lpos),
     write("lpush", -3, ONE, |args| push(args, Left, false)),
     write("lpushx", -3, ONE, |args| push(args, Left, true)),
     read("lrange", 4, ONE, lrange),
-    write("lrem", 4, ONE, lrem),
+    write("lrem", 4, ONE, lrem).with(RemovesElements),
     write("lset", 4, ONE, lset),
     write("ltrim", 4, ONE, ltrim),
-    write("rpop", -2, ONE, |args| pop(args, "rpop", Right)),
-    write("rpoplpush", 3, TWO, rpoplpush),
+    write("rpop", -2, ONE, |args| pop(args, "rpop", Right)).with(RemovesElements),
+    write("rpoplpush", 3, TWO, rpoplpush).with(MovesElements),
     write("rpush", -3, ONE, |args| push(args, Right, false)),
     write("rpushx", -3, ONE, |args| push(args, Right, true)),
 ];
@@ -100,7 +109,7 @@ fn at_least(min: i64, arg: &[u8], error: &str) -> Result<u64, RespReply> {
 /// Parses a count whose sign selects the end from which to search.
 fn directed_count(arg: &[u8]) -> Result<(ListEnd, u64), RespReply> {
     match number(arg)? {
-        i64::MIN => Err(RespReply::Error(format!(
+        i64::MIN => Err(RespReply::error(format!(
             "ERR value is out of range, value must between {} and {}",
             -i64::MAX,
             i64::MAX

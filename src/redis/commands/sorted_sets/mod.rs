@@ -10,11 +10,12 @@ use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::sorted_set::{ScoreCondition, ScoredMember, SortedSetOperation};
 
 pub use self::format::SortedSetFormat;
-pub use self::pops::plan;
+use self::pops::plan;
 use self::pops::{bzmpop, bzpop, zmpop, zpop};
 pub use self::procedures::SortedSetProcedure;
 use self::procedures::{combine, store, zintercard};
 use self::ranges::{RangeUnit, count, legacy_range, remove_range, zrange, zrangestore};
+use super::CommandFlag::RemovesElements;
 use super::collections::{CollectionFormat, collection};
 use super::elements::{ElementScanArguments, one_random_element, random_elements};
 use super::set_algebra::SetOperator::{Difference, Intersection, Union};
@@ -28,9 +29,16 @@ use crate::resp::reply::RespReply;
 const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
 pub const COMMANDS: &[CommandSpec] = &[
-    write("bzmpop", -5, NO_KEYS, bzmpop).with_movable_keys(counted_keys::<2>),
-    write("bzpopmax", -3, BEFORE_TIMEOUT, |args| bzpop(args, true)),
-    write("bzpopmin", -3, BEFORE_TIMEOUT, |args| bzpop(args, false)),
+    write("bzmpop", -5, NO_KEYS, bzmpop)
+        .with_movable_keys(counted_keys::<2>)
+        .with(RemovesElements)
+        .blocking(plan),
+    write("bzpopmax", -3, BEFORE_TIMEOUT, |args| bzpop(args, true))
+        .with(RemovesElements)
+        .blocking(plan),
+    write("bzpopmin", -3, BEFORE_TIMEOUT, |args| bzpop(args, false))
+        .with(RemovesElements)
+        .blocking(plan),
     write("zadd", -4, ONE, |args| zadd(args, false)),
     read("zcard", 2, ONE, |args| plain(args, SortedSetOperation::Len)),
     read("zcount", 4, ONE, |args| count(args, RangeUnit::Score)),
@@ -45,17 +53,18 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("zinterstore", -4, ONE, |args| store(args, Intersection))
         .with_movable_keys(counted_keys::<2>),
     read("zlexcount", 4, ONE, |args| count(args, RangeUnit::Lex)),
-    write("zmpop", -4, NO_KEYS, zmpop).with_movable_keys(counted_keys::<1>),
+    write("zmpop", -4, NO_KEYS, zmpop).with_movable_keys(counted_keys::<1>).with(RemovesElements),
     read("zmscore", -3, ONE, |args| plain(args, SortedSetOperation::Scores(args[2..].to_vec()))),
-    write("zpopmax", -2, ONE, |args| zpop(args, true)),
-    write("zpopmin", -2, ONE, |args| zpop(args, false)),
+    write("zpopmax", -2, ONE, |args| zpop(args, true)).with(RemovesElements),
+    write("zpopmin", -2, ONE, |args| zpop(args, false)).with(RemovesElements),
     read("zrandmember", -2, ONE, zrandmember),
     read("zrange", -4, ONE, zrange),
     read("zrangebylex", -4, ONE, |args| legacy_range(args, RangeUnit::Lex, false)),
     read("zrangebyscore", -4, ONE, |args| legacy_range(args, RangeUnit::Score, false)),
     write("zrangestore", -5, TWO, zrangestore),
     read("zrank", -3, ONE, |args| zrank(args, false)),
-    write("zrem", -3, ONE, |args| plain(args, SortedSetOperation::Remove(args[2..].to_vec()))),
+    write("zrem", -3, ONE, |args| plain(args, SortedSetOperation::Remove(args[2..].to_vec())))
+        .with(RemovesElements),
     write("zremrangebylex", 4, ONE, |args| remove_range(args, RangeUnit::Lex)),
     write("zremrangebyrank", 4, ONE, |args| remove_range(args, RangeUnit::Rank)),
     write("zremrangebyscore", 4, ONE, |args| remove_range(args, RangeUnit::Score)),

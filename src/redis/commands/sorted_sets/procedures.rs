@@ -72,7 +72,7 @@ fn combination(
 ) -> ParseResult {
     let Ok(count @ 1..) = usize::try_from(number(&args[0])?) else {
         let name = String::from_utf8_lossy(name).to_lowercase();
-        return Err(RespReply::Error(format!(
+        return Err(RespReply::error(format!(
             "ERR at least 1 input key is needed for '{name}' command"
         )));
     };

@@ -74,7 +74,7 @@ impl TrimOptions {
                 }));
             }
         };
-        Err(RespReply::Error(format!("ERR syntax error, {problem}")))
+        Err(RespReply::error(format!("ERR syntax error, {problem}")))
     }
 }
 

@@ -106,7 +106,7 @@ impl StreamFormat {
 
     fn no_group(self, key: &str, group: &str) -> RespReply {
         let missing = format!("NOGROUP No such key '{key}' or consumer group '{group}'");
-        RespReply::Error(match self {
+        RespReply::error(match self {
             StreamFormat::Read | StreamFormat::History => {
                 missing + " in XREADGROUP with GROUP option"
             }
@@ -179,7 +179,7 @@ impl StreamFormat {
                  DELCONSUMER or XGROUP CREATECONSUMER"
             }
             (Failure::NoGroup | Failure::NoFields, _) => {
-                return RespReply::Error(format!("ERR {failure}"));
+                return RespReply::error(format!("ERR {failure}"));
             }
         })
     }

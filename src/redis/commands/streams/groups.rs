@@ -53,12 +53,12 @@ fn no_match(command: &str, known: &[&str], subcommand: &[u8]) -> RespReply {
         return wrong_arity(&format!("{command}|{name}"));
     }
     let (name, command) = (quoted(subcommand), command.to_uppercase());
-    RespReply::Error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
+    RespReply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
 }
 
 fn invalid_options(command: &str, subcommand: &[u8]) -> RespReply {
     let problem = "ERR unknown subcommand or wrong number of arguments";
-    RespReply::Error(format!("{problem} for '{}'. Try {command} HELP.", quoted(subcommand)))
+    RespReply::error(format!("{problem} for '{}'. Try {command} HELP.", quoted(subcommand)))
 }
 
 pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::stream::{StreamIdRange, StreamOperation};
 
-pub use self::blocking::plan;
+use self::blocking::plan;
 pub use self::format::{StreamFormat, merge_reads};
 use self::procedure::StreamCall;
 pub use self::procedure::StreamProcedure;
@@ -49,8 +49,12 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("xlen", 2, ONE, |args| single(&args[1], StreamOperation::Len, StreamFormat::Count)),
     read("xpending", -3, ONE, pending::xpending),
     read("xrange", -4, ONE, |args| entries::xrange(args, false)),
-    read("xread", -4, NO_KEYS, reads::xread).with_movable_keys(reads::stream_keys),
-    write("xreadgroup", -7, NO_KEYS, reads::xread).with_movable_keys(reads::stream_keys),
+    read("xread", -4, NO_KEYS, reads::xread)
+        .with_movable_keys(reads::stream_keys)
+        .blocking(|_, args| plan(args)),
+    write("xreadgroup", -7, NO_KEYS, reads::xread)
+        .with_movable_keys(reads::stream_keys)
+        .blocking(|_, args| plan(args)),
     read("xrevrange", -4, ONE, |args| entries::xrange(args, true)),
     write("xsetid", -3, ONE, entries::xsetid),
     write("xtrim", -4, ONE, entries::xtrim),

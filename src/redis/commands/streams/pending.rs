@@ -59,7 +59,7 @@ pub(super) fn xpending(args: &[Bytes]) -> ParseResult {
 
 fn claim_number(arg: &[u8], what: &str, command: &str) -> Result<i64, RespReply> {
     integer(arg)
-        .ok_or_else(|| RespReply::Error(format!("ERR Invalid {what} argument for {command}")))
+        .ok_or_else(|| RespReply::error(format!("ERR Invalid {what} argument for {command}")))
 }
 
 pub(super) fn xclaim(args: &[Bytes]) -> ParseResult {
@@ -83,7 +83,7 @@ fn claim(args: &[Bytes]) -> Result<StreamClaim, RespReply> {
     let mut options = args[5 + claim.ids.len()..].iter();
     while let Some(option) = options.next() {
         let unknown =
-            || RespReply::Error(format!("ERR Unrecognized XCLAIM option '{}'", quoted(option)));
+            || RespReply::error(format!("ERR Unrecognized XCLAIM option '{}'", quoted(option)));
         let mut value = || options.next().ok_or_else(unknown);
         match &option.to_ascii_lowercase()[..] {
             b"force" => claim.is_forced = true,

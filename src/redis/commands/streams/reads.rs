@@ -38,7 +38,7 @@ impl ReadOptions {
             if has_group {
                 Ok(())
             } else {
-                Err(RespReply::Error(format!("ERR The {option} {problem}")))
+                Err(RespReply::error(format!("ERR The {option} {problem}")))
             }
         };
         let (mut group, mut count, mut is_acknowledged, mut block) = (None, 0, false, None);
@@ -70,7 +70,7 @@ impl ReadOptions {
         };
         if streams.len() % 2 == 1 {
             let (command, id) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
-            return Err(RespReply::Error(format!(
+            return Err(RespReply::error(format!(
                 "ERR Unbalanced '{command}' list of streams: for each stream key an ID or '{id}' \
                  must be specified."
             )));
@@ -111,7 +111,7 @@ impl ReadOptions {
         let pending_after = match id {
             b">" => None,
             &[sign @ (b'$' | b'+')] => {
-                return Err(RespReply::Error(format!(
+                return Err(RespReply::error(format!(
                     "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read \
                      the history of this consumer by specifying a proper ID, or use the > ID to \
                      get new messages. The {0} ID would just return an empty result set.",
