@@ -303,7 +303,8 @@ fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
     std::fs::write(&next, valid)
         .and_then(|()| std::fs::rename(next, &path))
         .expect("the file is readable");
-    until_logged("waiting for a valid configuration", 2);
+    // A failed notification of the service manager logs the same words as a warning.
+    until_logged("ERROR waiting for a valid configuration", 2);
     std::fs::write(&key, valid_key).expect("the key");
     until_logged("metaserver starts", 2);
 }
