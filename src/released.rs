@@ -11,6 +11,7 @@ pub mod identity {
 pub mod protocol {
     pub use tandem_protocol::*;
     pub use tandem_replication::{replica, worker};
+    pub use tandem_session::{blocking, coordinator, cut, pipeline, watch};
 
     pub mod limits {
         pub use tandem_protocol::limits::*;
@@ -51,7 +52,7 @@ pub mod protocol {
     pub mod session {
         #[cfg(feature = "net")]
         pub use tandem_client::{NotDone, Unknown};
-        pub use tandem_protocol::session::*;
+        pub use tandem_session::session::*;
     }
 
     pub mod space {

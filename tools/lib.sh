@@ -4,7 +4,7 @@
 rustup="install rustup from https://rustup.rs"
 compiler="a C compiler (apt install build-essential)"
 # The crates in src/ that do no I/O. tests/tidy/crate_graph.rs has the same list.
-pure_crates=(collections protocol replication metaserver store)
+pure_crates=(collections protocol session replication metaserver store)
 # Tests and development builds enable the same features, so that they can share one build.
 test_features=tandem/hooks,tandem/mutants
 

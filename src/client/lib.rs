@@ -120,8 +120,6 @@ pub use tandem_protocol::message::{Fate, Lifetime};
 #[doc(inline)]
 pub use tandem_protocol::row::{ScannedKey, ValueKind};
 #[doc(inline)]
-pub use tandem_protocol::session::Waiting;
-#[doc(inline)]
 pub use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, Key, KeySet, LinkId, LossEpoch, Member, Op,
     Origin, Position, Record, RequestNumber, Revision, ServerId, SessionId, Value, ViewVersion,
@@ -131,6 +129,8 @@ pub use tandem_protocol::types::{
 pub use tandem_protocol::view::View;
 #[doc(inline)]
 pub use tandem_protocol::wire::Limits;
+#[doc(inline)]
+pub use tandem_session::session::Waiting;
 #[doc(no_inline)]
 pub use {
     bytes::Bytes,
@@ -162,4 +162,4 @@ pub mod cluster {
 }
 
 #[doc(inline)]
-pub use tandem_protocol::watch::{RestartReason, WatchPosition};
+pub use tandem_session::watch::{RestartReason, WatchPosition};

@@ -1,5 +1,5 @@
-//! The protocol's types, messages and wire format, and the client's state machines. A state machine
-//! is sans-I/O: it receives the time and an input, and returns effects.
+//! The protocol's types, messages and wire format, and the trait of its state machines. A state
+//! machine is sans-I/O: it receives the time and an input, and returns effects.
 //!
 //! ```text
 //!            inputs                    effects
@@ -12,9 +12,6 @@
 
 pub use tandem_collections as collections;
 
-pub mod blocking;
-pub mod coordinator;
-pub mod cut;
 pub mod database;
 pub mod identity;
 pub mod lateness;
@@ -24,11 +21,9 @@ pub mod merged;
 pub mod message;
 pub mod mutants;
 pub mod overload;
-pub mod pipeline;
 pub mod placement;
 pub mod records;
 pub mod row;
-pub mod session;
 pub mod settings;
 pub mod space;
 pub mod status;
@@ -40,7 +35,6 @@ pub mod token;
 pub mod ttl_clock;
 pub mod types;
 pub mod view;
-pub mod watch;
 pub mod wire;
 
 use time::Time;

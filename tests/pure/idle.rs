@@ -2,10 +2,10 @@
 //! Method: count steps and measure virtual time in simulated worlds without random faults.
 
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
-use tandem_protocol::watch::{WatchScope, WatchStart};
+use tandem_session::session::SessionCallOutcome;
+use tandem_session::watch::{WatchScope, WatchStart};
 use tandem_sim::clients::watchers::Consumer;
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;

@@ -5,9 +5,9 @@
 //! The world's virtual clock measures each write.
 
 use tandem_protocol::message::Command;
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, Value};
+use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;

@@ -26,9 +26,9 @@ use std::path::{Path, PathBuf};
 
 use tandem_protocol::message::{Command, Expect, Reply};
 use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::session::{NotDoneReason, SessionCallOutcome};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
+use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
 use tandem_sim::invariants::healed;

@@ -11,6 +11,7 @@ use super::{Finding, Rule};
 pub const PURE_CRATES: &[&str] = &[
     "src/collections/",
     "src/protocol/",
+    "src/session/",
     "src/replication/",
     "src/metaserver/",
     "src/store/",
@@ -21,6 +22,7 @@ pub const PURE_CRATES: &[&str] = &[
 const LAYERS: &[(&str, &str)] = &[
     ("src/collections/", ""),
     ("src/protocol/", "collections"),
+    ("src/session/", "protocol"),
     ("src/replication/", "protocol"),
     ("src/metaserver/", "protocol"),
     ("src/store/", "protocol replication"),
@@ -29,16 +31,16 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/net/", "protocol os"),
     ("src/pki/", "protocol os config net"),
     ("src/disk/", "protocol replication store os"),
-    ("src/client/", "protocol os config net"),
-    ("src/redis/", "protocol os client"),
+    ("src/client/", "protocol session os config net"),
+    ("src/redis/", "protocol session os client"),
     ("src/server/", "protocol replication metaserver store os config net disk"),
     (
         "src/cli/",
-        "protocol replication metaserver store os config net pki disk client redis server",
+        "protocol session replication metaserver store os config net pki disk client redis server",
     ),
-    ("tools/crates/sim/", "protocol replication metaserver store"),
+    ("tools/crates/sim/", "protocol session replication metaserver store"),
     ("tests/application/", "client"),
-    ("tests/pure/", "protocol replication metaserver store sim"),
+    ("tests/pure/", "protocol session replication metaserver store sim"),
     ("tests/tidy/", ""),
 ];
 
@@ -61,7 +63,7 @@ const CONFINED: &[(&[&str], &[&str])] = &[
 
 /// The state machines, which make all decisions.
 const STATE_MACHINES: &[&str] =
-    &["tandem_replication::replica", "tandem_replication::worker", "tandem_protocol::session"];
+    &["tandem_replication::replica", "tandem_replication::worker", "tandem_session::session"];
 
 pub const RULES: &[Rule] = &[
     Rule {
@@ -90,7 +92,7 @@ pub const RULES: &[Rule] = &[
         check: state_machine_imports,
         bad: &[
             ("src/disk/a.rs", "use tandem_replication::replica::Replica;\n"),
-            ("src/net/a.rs", "use tandem_protocol::session::Session;\n"),
+            ("src/net/a.rs", "use tandem_session::session::Session;\n"),
         ],
         good: &[
             ("src/disk/a.rs", "use tandem_replication::effect::StoreEffect;\n"),

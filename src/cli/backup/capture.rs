@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use tandem_client::{CommandPipeline, Error, ErrorKind, block_on};
 use tandem_os::clock;
-use tandem_protocol::cut::{
-    CommitPointReader, Cut, DependencyGraph, HoldPolicy, ResidentState, RoundOutcome,
-};
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
 use tandem_server::{Exit, print_stderr};
+use tandem_session::cut::{
+    CommitPointReader, Cut, DependencyGraph, HoldPolicy, ResidentState, RoundOutcome,
+};
 
 use super::file::BackupFileWriter;
 use super::holds::HoldDriver;

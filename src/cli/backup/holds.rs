@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tandem_client::{CommandPipeline, Error, ErrorKind, Session};
 use tandem_os::clock;
-use tandem_protocol::cut::{CommitPointReader, CommitPointReading, RoundOutcome};
 use tandem_protocol::types::KeySet;
+use tandem_session::cut::{CommitPointReader, CommitPointReading, RoundOutcome};
 use tokio::time::sleep;
 
 use super::positions::unexpected_reply;

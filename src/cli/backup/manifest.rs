@@ -6,10 +6,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::cut::Cut;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use tandem_session::cut::Cut;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::damaged;

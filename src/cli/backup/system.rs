@@ -8,10 +8,10 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::cut::{Cut, ResidentState};
 use tandem_protocol::row::{FormatVersion, RowChange};
 use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{Expiry, Key, KeySet, Revision, Value};
+use tandem_session::cut::{Cut, ResidentState};
 
 use super::file::{BackupFileReader, BackupFileWriter};
 use super::manifest::{BackupManifest, SYSTEM_FILE};

@@ -2,8 +2,8 @@
 //! value has the revision of the write that stored it.
 
 use tandem_protocol::message::{Batch, Command, LeaseAction, Reply};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::types::{Position, Revision, Value, Written};
+use tandem_session::session::SessionCallOutcome;
 
 use super::error::{Error, Result, describe};
 use crate::compat::{NotDone, Unknown};

@@ -3,13 +3,13 @@
 use std::future::Future;
 
 use tandem_os::clock;
-use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     Action, Batch, Condition, Only, Refusal, Step, StepResult, Ttl, Update,
 };
-use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Position, Value};
+use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
+use tandem_session::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tokio::sync::oneshot;
 
 use super::answers::{ErrorContext, Item};

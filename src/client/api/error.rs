@@ -4,9 +4,9 @@ use std::fmt;
 
 use tandem_protocol::message::{Refusal, Rejection};
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
+use tandem_session::session::{NotDoneReason, Waiting};
 
 use crate::compat::{NotDone, Unknown};
 

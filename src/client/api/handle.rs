@@ -16,11 +16,11 @@ use tandem_protocol::message::{
     Expect, Refusal, Reply, WriteStatus,
 };
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
 use tandem_protocol::wire::Limits;
+use tandem_session::session::{NotDoneReason, SessionCallOutcome, SessionSettings};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
@@ -684,7 +684,7 @@ impl Session {
                     why: NotDoneReason::Refused(Refusal::CertificateRevoked).into(),
                 };
             }
-            let waiting = tandem_protocol::session::Waiting::Primary;
+            let waiting = tandem_session::session::Waiting::Primary;
             crate::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }
         })
     }

@@ -1,6 +1,6 @@
 //! Watches: every change of a key or a prefix, exactly once (rule 24).
 //!
-//! `protocol::watch::Watcher` takes all decisions. This module submits its queries, scans the
+//! `tandem_session::watch::Watcher` takes all decisions. This module submits its queries, scans the
 //! existing keys for it, and converts its times to the wall clock.
 
 use std::ops::Range;
@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::cut::TimeBounds;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::row::{LeaseId, ScannedKey, ValueKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
-use tandem_protocol::watch::{
+use tandem_session::cut::TimeBounds;
+use tandem_session::watch::{
     RestartReason, WatchPosition, WatchQuery, WatchQueryId, WatchScope, WatchStart, Watcher,
     WatcherEvent,
 };

@@ -3,8 +3,8 @@
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message;
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::wire::compat::{self, downgrade_reply};
+use tandem_session::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 
 use super::{Answer, Refusal};
 

@@ -1,8 +1,8 @@
 //! Converts requests and answers for a `Transport` that uses the released types.
 
 use tandem_protocol::message::{self, FEATURES, Reply};
-use tandem_protocol::session::{AttemptId, SessionMachine};
 use tandem_protocol::wire::compat::{self, StrictUpdateFallback};
+use tandem_session::session::{AttemptId, SessionMachine};
 
 use super::{Answer, Request};
 

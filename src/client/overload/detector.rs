@@ -23,8 +23,8 @@
 use tandem_net::DialMode;
 use tandem_protocol::lateness::DecayingMax;
 use tandem_protocol::overload::{OVERLOAD, OverloadDetectionPolicy};
-use tandem_protocol::session::OverloadTimeouts;
 use tandem_protocol::time::{Span, Time};
+use tandem_session::session::OverloadTimeouts;
 
 const POLICY: OverloadDetectionPolicy = OVERLOAD.detection;
 

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 
 use tandem_protocol::message::{self, Reply, Request};
-use tandem_protocol::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionInput, SessionMachine,
-};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, Member, WorkerId};
+use tandem_session::session::{
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionInput, SessionMachine,
+};
 
 use super::event_loop::ATTEMPT_BITS;
 use super::failover_polls::FailoverPolls;

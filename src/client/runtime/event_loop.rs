@@ -16,18 +16,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
-    Coordinator, TransactionLimits, TransactionOutcome, TransactionSettings,
-};
 use tandem_protocol::message::{
     Batch, ClusterAnswer, ClusterRequest, Command, LeaseAction, Refusal, Reply, Request, SizeLimits,
-};
-use tandem_protocol::session::{
-    AttemptId, NotDoneReason, SessionInput, SessionMachine, SessionSettings,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
 use tandem_protocol::view::View;
+use tandem_session::coordinator::{
+    Coordinator, TransactionLimits, TransactionOutcome, TransactionSettings,
+};
+use tandem_session::session::{
+    AttemptId, NotDoneReason, SessionInput, SessionMachine, SessionSettings,
+};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
-use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request,
 };
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::session::{SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
 use tandem_protocol::wire::Limits;
+use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
+use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::format::FormatCache;

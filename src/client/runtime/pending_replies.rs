@@ -6,8 +6,8 @@
 //! A call ID consists of a counter and, in its low bits, the slab index of its channel.
 
 use slab::Slab;
-use tandem_protocol::coordinator::CoordinatorCall;
-use tandem_protocol::session::{CallId, SessionCallOutcome};
+use tandem_session::coordinator::CoordinatorCall;
+use tandem_session::session::{CallId, SessionCallOutcome};
 use tokio::sync::oneshot;
 
 use super::transactions::TransactionIndex;

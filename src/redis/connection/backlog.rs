@@ -2,7 +2,7 @@
 //! (rule 44). The client sent them before it saw the error.
 
 use bytes::Bytes;
-use tandem_protocol::pipeline::Cancellation;
+use tandem_session::pipeline::Cancellation;
 
 use super::RespConnection;
 use crate::commands::parsed::ParsedCommand;

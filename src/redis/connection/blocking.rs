@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_client::{BatchOutcome, Error};
 use tandem_os::clock;
-use tandem_protocol::blocking::{AttemptOutcome, KeyObservation, observation_of, observe};
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Batch, Step};
 use tandem_protocol::time::{Span, Time};
+use tandem_session::blocking::{AttemptOutcome, KeyObservation, observation_of, observe};
 
 use super::RespConnection;
 use super::backlog::cancelled;

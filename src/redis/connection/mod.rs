@@ -26,8 +26,8 @@ use std::time::Duration;
 use tandem_client::{CommandPipeline, Recipient, RecipientGuard, Session};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
-use tandem_protocol::pipeline::RecentKeySets;
 use tandem_protocol::time::{Span, Time};
+use tandem_session::pipeline::RecentKeySets;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 

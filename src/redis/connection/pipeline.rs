@@ -2,7 +2,7 @@
 
 use tandem_client::Error;
 use tandem_os::clock;
-use tandem_protocol::pipeline::{CommandOutcome, ConnectionId, fits_in_group};
+use tandem_session::pipeline::{CommandOutcome, ConnectionId, fits_in_group};
 
 use super::RespConnection;
 use super::backlog::cancelled;

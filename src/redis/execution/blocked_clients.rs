@@ -14,12 +14,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tandem_client::Session;
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::blocking::{
+use tandem_protocol::collections::ValueKind;
+use tandem_protocol::message::Command;
+use tandem_session::blocking::{
     AttemptOutcome, POLL_TIMEOUT_MS, WaitEffect, WaitInput, WaitInterest, WaitQueues, WaiterId,
     observation_of, observe,
 };
-use tandem_protocol::collections::ValueKind;
-use tandem_protocol::message::Command;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use xxhash_rust::xxh3::xxh3_64;

@@ -15,7 +15,7 @@ use tandem_client::{CommandPipeline, Completion, Error, Session};
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome, Step};
-use tandem_protocol::pipeline::fits_in_group;
+use tandem_session::pipeline::fits_in_group;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::lease_ttls::lease_ttl_ms;

@@ -9,9 +9,9 @@ use futures_util::{FutureExt, StreamExt};
 use tandem_client::{BatchOutcome, Error, Session};
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::TransactionLimits;
 use tandem_protocol::message::Batch;
-use tandem_protocol::pipeline::{
+use tandem_session::coordinator::TransactionLimits;
+use tandem_session::pipeline::{
     BatchFailure, BatchId, BatchOwner, ConnectionId, OrderedPipeline, PipelineScheduler,
     SchedulerEffect, SchedulerInput,
 };

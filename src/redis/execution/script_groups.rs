@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tandem_client::Recipient;
-use tandem_protocol::pipeline::RecentKeySets;
 use tandem_protocol::types::KeySet;
+use tandem_session::pipeline::RecentKeySets;
 use tokio::sync::oneshot;
 
 use super::key_locks::KeyLocks;

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tandem_client::{Client, Session};
-use tandem_protocol::coordinator::TransactionLimits;
 use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
+use tandem_session::coordinator::TransactionLimits;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::commands::databases::{CommandScope, check_name};

@@ -12,18 +12,18 @@ use tandem::client::{Action, Key, KeySet, Only, Session, Ttl, Update, Value, blo
 use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
-    Coordinator, CoordinatorEffect, CoordinatorInput, TransactionSettings,
-};
 use tandem_protocol::message::{
     Batch, Command, Decision, Outcome, Reply, Resolution, ResolveCommand, SizeLimits, Step,
     TransactionNonce,
 };
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::status::Status;
 use tandem_protocol::system::{Intent, ResidentKey, ResidentRow};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
+use tandem_session::coordinator::{
+    Coordinator, CoordinatorEffect, CoordinatorInput, TransactionSettings,
+};
+use tandem_session::session::SessionCallOutcome;
 
 use super::transactions::{keys_in, values};
 use crate::cluster::harness::metrics::{self, metric};

@@ -2,9 +2,9 @@
 //! arrived, and otherwise only at its timeout. Polling writes nothing (rule 55).
 //! Method: polls and writes in both orders, without letting time pass.
 
-use tandem_protocol::blocking::observation_of;
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{Operation, ValueKind};
+use tandem_session::blocking::observation_of;
 
 use super::*;
 

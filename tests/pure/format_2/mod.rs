@@ -14,9 +14,6 @@ mod ttls;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
-    Coordinator, CoordinatorEffect, CoordinatorInput, TransactionOutcome, TransactionSettings,
-};
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Decision, Only, Outcome, Reply, Request,
@@ -25,7 +22,6 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::placement::key_set;
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::session::{NotDoneReason, SessionCallOutcome};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     Configuration, Epoch, Key, KeySet, LossEpoch, Origin, RequestHandle, RequestNumber, Revision,
@@ -35,6 +31,10 @@ use tandem_protocol::view::{ServerEntry, SetEntry, SetState, ViewUpdate};
 use tandem_replication::effect::{CallToken, PageLimits, StoreRead, WorkerEffect, WorkerInput};
 use tandem_replication::worker::Worker;
 use tandem_replication::worker::harness::{CLIENT, member, settings};
+use tandem_session::coordinator::{
+    Coordinator, CoordinatorEffect, CoordinatorInput, TransactionOutcome, TransactionSettings,
+};
+use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 use tandem_store::MemoryEngine;
 
 const SETS: u16 = 3;

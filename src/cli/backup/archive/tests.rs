@@ -10,10 +10,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tandem_client::RowEvent;
-use tandem_protocol::cut::TimeBounds;
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};
+use tandem_session::cut::TimeBounds;
 use tempfile::TempDir;
 use walkdir::WalkDir;
 

@@ -7,8 +7,8 @@
 use std::time::SystemTime;
 
 use tandem_os::clock;
-use tandem_protocol::cut::SignedTime;
 use tandem_protocol::time::{Span, Time};
+use tandem_session::cut::SignedTime;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 

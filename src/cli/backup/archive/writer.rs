@@ -7,9 +7,9 @@ use std::io;
 use std::path::Path;
 
 use tandem_client::RowEvent;
-use tandem_protocol::cut::OrderedCut;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Value};
+use tandem_session::cut::OrderedCut;
 
 use super::log::{self, ArchiveRecord, ArchivedChange, ArchivedCut, ArchivedRow};
 use super::segment::{ArchiveSegment, SegmentState, SyncedPosition};

@@ -5,9 +5,9 @@
 //! dependency is invalid. Such a dependency therefore holds back at most the last two checkpoints.
 
 use tandem_client::WatchPosition;
-use tandem_protocol::cut::{Cut, DependencyGraph};
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::types::KeySet;
+use tandem_session::cut::{Cut, DependencyGraph};
 
 use crate::backup::archive::log::ArchivedChange;
 

@@ -3,9 +3,9 @@
 //! The archiver logs the cuts that it has proven. The union of such cuts is ordered too, so a time
 //! stands for the base backup and all cuts up to that time.
 
-use tandem_protocol::cut::Cut;
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::types::Revision;
+use tandem_session::cut::Cut;
 
 use crate::backup::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedCut};
 

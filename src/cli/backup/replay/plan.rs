@@ -10,10 +10,10 @@
 
 use std::path::PathBuf;
 
-use tandem_protocol::cut::Cut;
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Expiry, KeySet, Op, ReplicationLogEntry, Revision};
+use tandem_session::cut::Cut;
 
 use super::cut::CutSearch;
 use super::ordered::OrderedSelection;

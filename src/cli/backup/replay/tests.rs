@@ -9,12 +9,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use tandem_client::{RowEvent, WatchPosition};
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
-use tandem_protocol::cut::{Cut, OrderedCut, ResidentState, TimeBounds};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::row::{Expiration, FormatVersion, RowChange};
 use tandem_protocol::system::{Intent, PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
+use tandem_session::cut::{Cut, OrderedCut, ResidentState, TimeBounds};
 use tempfile::TempDir;
 
 use crate::backup::archive::segment::ArchiveSegment;

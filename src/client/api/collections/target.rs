@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_protocol::blocking::POLL_TIMEOUT_MS;
 use tandem_protocol::collections::{Operation, OperationAccess, OperationReply};
 use tandem_protocol::message::{Batch, Command, Refusal, Rejection, Step, StepResult};
-use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::types::{Key, Position};
+use tandem_session::blocking::POLL_TIMEOUT_MS;
+use tandem_session::session::NotDoneReason;
 use tokio::sync::Mutex;
 
 use super::{HashHandle, ListHandle, SetHandle, SortedSetHandle, StreamHandle};

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::message::{Condition, Only, Refusal};
-use tandem_protocol::session::{UnknownOutcomeReason, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Value};
+use tandem_session::session::{UnknownOutcomeReason, Waiting};
 use tokio::sync::Mutex;
 
 use self::auto_renewal::{AutoRenewal, Renewable};

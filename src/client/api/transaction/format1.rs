@@ -9,8 +9,8 @@ use tandem_protocol::message::{
     Action, Batch, Command, KeyUpdate, Only, Refusal, Reply, Requirement, StepAction,
     TRANSACTION_KEYS_MAX, Update,
 };
-use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
 use tandem_protocol::types::{Key, Value};
+use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
 
 use super::{Commit, CommitError};
 use crate::api::answers::ErrorContext;

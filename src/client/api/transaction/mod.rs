@@ -24,9 +24,9 @@ use tandem_protocol::message::{
     Update, UpdateOutcome,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
-use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
+use tandem_session::session::NotDoneReason;
 
 use self::buffer::{BufferedKey, KeyRead, ReadSource};
 use super::atomic::BatchOutcome;

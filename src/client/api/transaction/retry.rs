@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Only, Refusal};
-use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::time::{self, Span, Time};
 use tandem_protocol::types::Key;
+use tandem_session::session::{NotDoneReason, Waiting};
 
 use super::{Attempt, Commit, CommitError, CommitOutcome, Transaction, reads};
 use crate::api::error::{Error, ErrorKind, Result, describe};

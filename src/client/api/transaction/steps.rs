@@ -9,8 +9,8 @@ use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Condition, Only, Outcome, Refusal, Reply,
     STEP_PAGES_MAX, Step, StepAction, StepResult, Ttl,
 };
-use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::types::{Key, Revision, Value};
+use tandem_session::session::NotDoneReason;
 
 use super::Transaction;
 use super::buffer::BufferedKey;

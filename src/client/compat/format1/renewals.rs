@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use tandem_protocol::message::{Action, Command, Only, Ttl, Update, When};
-use tandem_protocol::session::Waiting;
 use tandem_protocol::types::{Key, Revision, Value};
+use tandem_session::session::Waiting;
 
 use crate::api::error::{Error, Result, describe};
 use crate::api::handle::Session;

@@ -19,13 +19,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use slab::Slab;
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
-    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
-};
 use tandem_protocol::message::{Command, TransactionNonce};
-use tandem_protocol::session::{SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::SessionId;
+use tandem_session::coordinator::{
+    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
+};
+use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::oneshot;
 
 use super::pending_replies::ReplyTo;

@@ -2,14 +2,14 @@
 //! keeps its deadline, and a dropped future aborts the intents.
 //! Method: the test plays the session, and completes the calls by hand.
 
-use tandem_protocol::coordinator::TransactionSettings;
 use tandem_protocol::message::{
     Action, Batch, Decision, Only, Outcome, Reply, SizeLimits, Step, StepResult, Update,
 };
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet, Position, Revision, Value};
+use tandem_session::coordinator::TransactionSettings;
+use tandem_session::session::NotDoneReason;
 
 use super::*;
 

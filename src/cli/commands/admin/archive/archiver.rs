@@ -24,12 +24,12 @@ use tandem_client::{
     self as client, ErrorKind, RowEvent, Session, Watch, WatchFrom, WatchPosition,
 };
 use tandem_os::clock;
-use tandem_protocol::cut::SignedTime;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 use tandem_server::process::inherited;
 use tandem_server::{Exit, print_stderr};
+use tandem_session::cut::SignedTime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tandem_client::{RowEvent, Session, WatchPosition};
 use tandem_os::clock;
-use tandem_protocol::cut::{
-    CommitPointReader, CommitPointReading, Cut, HoldPolicy, OrderedCutFinder, SignedTime,
-};
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
+use tandem_session::cut::{
+    CommitPointReader, CommitPointReading, Cut, HoldPolicy, OrderedCutFinder, SignedTime,
+};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

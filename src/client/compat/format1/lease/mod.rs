@@ -17,9 +17,9 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::Refusal;
 use tandem_protocol::message::{Action, Expect, Only, Ttl, Update, When};
-use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Revision, Value};
+use tandem_session::session::{NotDoneReason, Waiting};
 
 use super::renewals::{expiry, new_revision, renewal};
 use crate::api::answers::{CasAnswer, Item};

@@ -6,19 +6,19 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
-    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
-    TransactionSettings,
-};
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Condition, Decision, Only, Outcome, Reply,
     SetRevision, SizeLimits, Step, StepResult, TransactionNonce, Update,
 };
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason, Waiting};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Revision, Value};
+use tandem_session::coordinator::{
+    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
+    TransactionSettings,
+};
+use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason, Waiting};
 
 use super::coordinator::{Attempt, Phase};
 use super::keys::{Keys, SetId};

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::cut::{CommitPointReader, Cut, HoldPolicy, OrderedCutFinder, TimeBounds};
 use tandem_protocol::message::{Command, Request, SetRevision};
-use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet};
-use tandem_protocol::watch::{WatchQueryId, WatchScope, WatchStart, Watcher, WatcherEvent};
+use tandem_session::cut::{CommitPointReader, Cut, HoldPolicy, OrderedCutFinder, TimeBounds};
+use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_session::watch::{WatchQueryId, WatchScope, WatchStart, Watcher, WatcherEvent};
 
 use crate::invariants::cuts_ordered::CutsOrdered;
 use crate::invariants::{Invariant, Violation};

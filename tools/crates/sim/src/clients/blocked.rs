@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::Machine;
-use tandem_protocol::blocking::{
-    AttemptOutcome, WaitEffect, WaitInput, WaitInterest, WaitQueues, WaiterId, observation_of,
-};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::message::{Command, Outcome, Reply};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
+use tandem_session::blocking::{
+    AttemptOutcome, WaitEffect, WaitInput, WaitInterest, WaitQueues, WaiterId, observation_of,
+};
+use tandem_session::session::SessionCallOutcome;
 
 use super::collections::{list_step, standalone};
 use crate::ClientId;

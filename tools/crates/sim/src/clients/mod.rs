@@ -18,15 +18,15 @@ pub mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{ReadConsistency, Refusal, Reply, Request};
-use tandem_protocol::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
-    SessionMachine, UnknownOutcomeReason, Waiting,
-};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
+};
+use tandem_session::coordinator::TransactionOutcome;
+use tandem_session::session::{
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
+    SessionMachine, UnknownOutcomeReason, Waiting,
 };
 
 use super::Process;

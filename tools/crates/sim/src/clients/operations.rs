@@ -1,9 +1,9 @@
 //! Submits client operations, and records their outcomes.
 
-use tandem_protocol::coordinator::CoordinatorCall;
 use tandem_protocol::message::{AckLevel, Command, Expect, ReadConsistency, Reply, Request};
-use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput, UnknownOutcomeReason};
 use tandem_protocol::time::{Span, Time};
+use tandem_session::coordinator::CoordinatorCall;
+use tandem_session::session::{CallId, SessionCallOutcome, SessionInput, UnknownOutcomeReason};
 
 use crate::clients::ClientMachine;
 use crate::oracle::{Fact, OperationEnd, OperationId, WriteId};

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
 use tandem_protocol::message::{Command, Refusal, Reply, Request};
-use tandem_protocol::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
-    UnknownOutcomeReason, Waiting,
-};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
+};
+use tandem_session::session::{
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
+    UnknownOutcomeReason, Waiting,
 };
 
 use crate::rng::Rng;

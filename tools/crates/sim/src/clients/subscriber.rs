@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::system::NotificationKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Position};
+use tandem_session::session::SessionCallOutcome;
 
 use crate::ClientId;
 use crate::oracle::OperationId;

@@ -6,13 +6,13 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{
+use tandem_protocol::message::{Batch, Request, SizeLimits, TransactionNonce};
+use tandem_protocol::time::{Span, Time};
+use tandem_session::coordinator::{
     Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
     TransactionSettings,
 };
-use tandem_protocol::message::{Batch, Request, SizeLimits, TransactionNonce};
-use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
-use tandem_protocol::time::{Span, Time};
+use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
 
 use super::ClientMachine;
 use super::operations::OperationMode;

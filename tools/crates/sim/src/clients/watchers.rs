@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Command, PeerMessage, Reply, Request};
 use tandem_protocol::row::ScannedKey;
-use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet};
-use tandem_protocol::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
 use tandem_replication::effect::WorkerInput;
+use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_session::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
 
 use crate::oracle::{Fact, OperationId, WatchStep};
 use crate::stats::counts::Count;

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::cut::{Cut, DependencyGraph, ResidentState};
 use tandem_protocol::message::{SetRevision, TransactionNonce};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{ResidentKey, ResidentRow};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Op, Revision};
+use tandem_session::cut::{Cut, DependencyGraph, ResidentState};
 
 use super::Invariant;
 use crate::oracle::GroundTruth;

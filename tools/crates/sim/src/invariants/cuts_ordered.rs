@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use tandem_protocol::cut::Cut;
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Op};
+use tandem_session::cut::Cut;
 
 use super::Invariant;
 use crate::oracle::commits::Commit;

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{Batch, Outcome};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, LossEpoch};
+use tandem_session::coordinator::TransactionOutcome;
 
 use super::Invariant;
 use crate::oracle::commits::Commit;

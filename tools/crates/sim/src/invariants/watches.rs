@@ -13,7 +13,7 @@ use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::row::{RowChange, StoredValue};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
-use tandem_protocol::watch::WatchScope;
+use tandem_session::watch::WatchScope;
 
 use super::Invariant;
 use crate::ClientId;
@@ -216,10 +216,11 @@ mod tests {
     //! lacks a key.
     //! Method: three committed writes, and sequences of events by hand.
 
+    use tandem_protocol::row::ValueKind;
+
     use super::super::tests::*;
     use super::*;
     use crate::Process;
-    use tandem_protocol::row::ValueKind;
 
     const SET: KeySet = KeySet(0);
 

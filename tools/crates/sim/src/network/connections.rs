@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::message::{FEATURES, LinkPurpose, ToServer};
-use tandem_protocol::session::{AttemptId, SessionInput};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Incarnation, KeySet, LinkId, Member, Revision, ServerId, WorkerId};
 use tandem_protocol::view::View;
 use tandem_replication::effect::WorkerInput;
+use tandem_session::session::{AttemptId, SessionInput};
 
 use crate::network::{Channel, LinkPhase, Payload, Side};
 use crate::world::node::{Host, Input, ServerProcess, Target, Wanted};

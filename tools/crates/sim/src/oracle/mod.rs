@@ -14,7 +14,6 @@ pub mod state;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{Batch, BatchRole, ChangeEvent, Command, Outcome, Reply, Request};
 use tandem_protocol::placement::key_set;
 use tandem_protocol::records::ExitKind;
@@ -23,8 +22,9 @@ use tandem_protocol::types::{
     Configuration, Epoch, Expiry, Key, KeySet, LogEntryId, LossEpoch, Member, Op, Origin, Position,
     Record, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId,
 };
-use tandem_protocol::watch::WatchScope;
 use tandem_replication::effect::StoreEffect;
+use tandem_session::coordinator::TransactionOutcome;
+use tandem_session::watch::WatchScope;
 
 use super::trace::stable_hash;
 use super::{ClientId, Process};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId};
-use tandem_protocol::watch::{WatchScope, WatchStart};
+use tandem_session::watch::{WatchScope, WatchStart};
 
 use super::driver::RandomDriver;
 use super::options::one_of;

@@ -7,7 +7,6 @@ use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_protocol::Machine;
 use tandem_protocol::message::{KeyFootprint, PeerMessage, Refusal, Reply, Request, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::session::{SessionEffect, SessionInput};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
@@ -16,6 +15,7 @@ use tandem_replication::effect::{
     PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::replica::Replica;
+use tandem_session::session::{SessionEffect, SessionInput};
 
 use super::node::{Input, Target};
 use crate::invariants::Violation;

@@ -15,16 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::blocking::WaitInput;
 use tandem_protocol::message::{Request, ToServer};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::session::{SessionInput, SessionMachine, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, Revision, ServerId, SessionId,
 };
 use tandem_protocol::view::View;
 use tandem_replication::effect::{StoreRead, WorkerInput};
+use tandem_session::blocking::WaitInput;
+use tandem_session::session::{SessionInput, SessionMachine, SessionSettings};
 
 use super::clients::{ClientMachine, ClientProcess, Pinned};
 use super::faults::{Fault, FaultState};

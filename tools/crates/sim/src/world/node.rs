@@ -10,7 +10,6 @@ use tandem_metaserver::MetaServer;
 use tandem_metaserver::effect::{MetaEffect, MetaInput};
 use tandem_protocol::Machine;
 use tandem_protocol::message::{ClusterAnswer, Request, ToMeta};
-use tandem_protocol::session::SessionInput;
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
@@ -18,6 +17,7 @@ use tandem_protocol::types::{Expiry, LinkId, Member};
 use tandem_protocol::view::View;
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
+use tandem_session::session::SessionInput;
 use tandem_store::MemoryEngine;
 
 use super::clock::NodeClock;

@@ -1,13 +1,13 @@
 //! Cases of blocking commands (rule 55).
 
 use tandem_protocol::Machine;
-use tandem_protocol::blocking::{
-    KeyObservation, POLL_TIMEOUT_MS, WaitEffect, WaitInput, WaitInterest, WaitQueues, WaiterId,
-};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::message::Command;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Revision};
+use tandem_session::blocking::{
+    KeyObservation, POLL_TIMEOUT_MS, WaitEffect, WaitInput, WaitInterest, WaitQueues, WaiterId,
+};
 use tandem_sim::WorldSettings;
 use tandem_sim::invariants::healed;
 

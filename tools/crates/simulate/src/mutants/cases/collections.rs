@@ -3,10 +3,10 @@
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::message::{Action, Command, Only, Reply, Step, Update};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::system::NotificationKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
+use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::collections::{list_step, standalone, unique_elements};
 use tandem_sim::invariants::{healed, quiescent};
 use tandem_sim::{Node, World, WorldSettings};

@@ -3,10 +3,10 @@
 
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Command, Only, Step, Ttl, Update};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet, Position};
-use tandem_protocol::watch::{WatchScope, WatchStart};
+use tandem_session::session::SessionCallOutcome;
+use tandem_session::watch::{WatchScope, WatchStart};
 use tandem_sim::clients::collections::standalone;
 use tandem_sim::clients::watchers::Consumer;
 use tandem_sim::clients::workload::key_in;

@@ -4,9 +4,9 @@
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::message::{Outcome, Reply};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
+use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::collections::{list_step, standalone};
 use tandem_sim::faults::Fault;
 use tandem_sim::invariants::healed;

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
 use tandem_protocol::message::{Action, Batch, KeyMetadata, Only, Step, StepResult, Update};
-use tandem_protocol::pipeline::{
-    BatchFailure, BatchId, BatchOwner, CommandOutcome, ConnectionId, OrderedPipeline,
-    PipelineScheduler, RecentKeySets, SchedulerEffect, SchedulerInput,
-};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Value};
+use tandem_session::pipeline::{
+    BatchFailure, BatchId, BatchOwner, CommandOutcome, ConnectionId, OrderedPipeline,
+    PipelineScheduler, RecentKeySets, SchedulerEffect, SchedulerInput,
+};
 use tandem_sim::rng::Rng;
 
 use super::ensure;

@@ -10,7 +10,6 @@ use tandem_protocol::message::{
     ResolveCommand, SetRevision, Step, StepAction, TransactionId, TransactionNonce, Ttl, Update,
 };
 use tandem_protocol::row::{FormatVersion, LeaseId, RowChange};
-use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::system::{Intent, ResidentRow};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
@@ -18,6 +17,7 @@ use tandem_protocol::types::{
 };
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::harness::{SET, open_primary};
+use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
 use tandem_sim::invariants::{healed, quiescent};
