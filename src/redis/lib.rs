@@ -28,13 +28,14 @@ mod random;
 mod resp;
 mod script;
 mod server;
+mod state;
 
+pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 pub use introspection::monitor::SidecarClientCounts;
-pub use introspection::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
-pub use script::DEFAULT_SCRIPT_TIME;
 pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
-pub use server::shared::SharedSidecar;
-pub use server::threads::SidecarThreadInbox;
-pub use server::{RespServer, SidecarOptions};
+pub use state::shared::SharedSidecar;
+pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
+pub use state::threads::SidecarThreadInbox;
+pub use state::{RespServer, SidecarOptions};
 
 use tandem_protocol::collections::glob;

@@ -8,7 +8,7 @@ use super::table::{NO_KEYS, read, write};
 use super::{CommandSpec, ParseResult, single_key};
 use crate::commands::key_command::KeyOp;
 use crate::commands::reply_format::ReplyFormat;
-use crate::pubsub::SubscriptionKind::{Channel, Pattern, ShardChannel};
+use crate::commands::subscribers::SubscriptionKind::{Channel, Pattern, ShardChannel};
 
 /// Channels belong to no database, so their names are not keys.
 pub const COMMANDS: &[CommandSpec] = &[

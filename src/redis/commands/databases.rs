@@ -18,7 +18,7 @@ use crate::commands::errors::unexpected_result;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::reply_format::ReplyFormat;
-use crate::pubsub::SubscriberCounts;
+use crate::commands::subscribers::SubscriberCounts;
 use crate::resp::reply::RespReply;
 
 pub const COMMANDS: &[CommandSpec] = &[

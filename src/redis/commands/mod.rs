@@ -25,6 +25,7 @@ pub mod parsed;
 pub mod procedure;
 mod procedures;
 pub mod reply_format;
+pub mod scripts;
 mod server;
 pub mod set_algebra;
 pub mod sets;
@@ -33,7 +34,9 @@ mod steps;
 pub mod streams;
 mod string_procedures;
 mod strings;
+pub mod subscribers;
 mod table;
+pub mod transactional;
 
 use std::ops::Range;
 use std::sync::LazyLock;

@@ -6,14 +6,14 @@ use tandem_protocol::row::ValueKind;
 
 use super::databases::DatabaseProcedure;
 use super::lists::ListProcedure;
+use super::scripts::ScriptInvocation;
 use super::sets::SetProcedure;
 use super::sorted_sets::SortedSetProcedure;
 use super::streams::{StreamProcedure, merge_reads};
 use super::string_procedures::StringProcedure;
 use crate::commands::key_command::KeyCommand;
-use crate::pubsub::SubscriptionKind;
+use crate::commands::subscribers::SubscriptionKind;
 use crate::resp::reply::RespReply;
-use crate::script::ScriptInvocation;
 
 /// A command with valid arguments.
 #[derive(Clone, Debug, PartialEq)]

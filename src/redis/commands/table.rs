@@ -18,6 +18,7 @@ use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
+use super::scripts::{self, eval};
 use super::server::{function, ping, time};
 use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
@@ -30,7 +31,6 @@ use super::{
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
-use crate::script::{self, eval};
 
 pub(super) const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
 pub(super) const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
@@ -195,7 +195,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
-    read("script", -2, NO_KEYS, script::manage).with(RefusedInScript).with(UsesScriptCache),
+    read("script", -2, NO_KEYS, scripts::manage).with(RefusedInScript).with(UsesScriptCache),
     write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),

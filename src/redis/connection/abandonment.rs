@@ -17,7 +17,7 @@ use super::input::ConnectionReader;
 use crate::commands::blocking::BlockingPlan;
 use crate::execution::blocked_clients::{BlockedClient, RETRY_DELAY};
 use crate::resp::parser::RequestParser;
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 /// An attempt may take this long after the end of the input. A client that has only closed its
 /// sending side still expects a reply, and the sidecar cannot tell it from one that has left.

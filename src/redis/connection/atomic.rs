@@ -17,7 +17,7 @@ use crate::execution::format1;
 use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::offload::build_reply;
 use crate::resp::reply::RespReply;
-use crate::server::transaction_limits;
+use crate::state::transaction_limits;
 
 /// Two values of this size fit in every batch, with the longest key and its index rows.
 const EXCHANGED_VALUE_BYTES_MAX: usize = 3 << 19;

@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::RespConnection;
 use super::pending::ClientReplyMode;
+use crate::commands::subscribers::SubscriptionKind;
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::introspection::client_filter::ClientFilter;
-use crate::introspection::clients::{ClientActivity, ClientRecord};
-use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
+use crate::state::RespServer;
+use crate::state::clients::{ClientActivity, ClientRecord};
 
 /// The longest name of a client or a library.
 const LABEL_BYTES_MAX: usize = 4 << 10;

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use tokio::io::AsyncRead;
 
 use crate::resp::parser::{ProtocolError, RequestParser, RespRequest};
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 /// The most bytes that a connection reads ahead of its parser.
 const AHEAD_BYTES_MAX: usize = 64 << 20;

@@ -12,9 +12,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Commit, CommitError, Only, Session, Transaction};
+use tandem_client::{Commit, CommitError, Error, MissingData, Only, Session, Transaction};
 use tandem_os::clock;
-use tandem_protocol::message::{BATCH_STEPS_MAX, TRANSACTION_KEYS_MAX};
+use tandem_protocol::message::{BATCH_STEPS_MAX, Step, TRANSACTION_KEYS_MAX};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
@@ -23,8 +23,9 @@ use super::{POLL_INTERVAL, RespConnection};
 use crate::commands::CommandFlag;
 use crate::commands::errors::{commit_failed, contended, error_reply, oversized};
 use crate::commands::parsed::ParsedCommand;
+use crate::commands::transactional::try_apply;
 use crate::execution::key_locks::KeyLock;
-use crate::execution::transactional::apply_to_transaction;
+use crate::execution::offload::offload;
 use crate::resp::reply::{RespReply, value_bytes};
 
 /// The limits at format 2. The sidecar holds all keys and values in memory, and copies the keys
@@ -38,6 +39,11 @@ const KEYS_PER_READ: usize = 256;
 /// The range of `stall_timeout`.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// A command that has fetched this many pages, or has this many bytes of arguments, takes a few
+/// milliseconds or more. It runs on another thread, so that the other connections do not wait.
+const LARGE_PAGES_MIN: usize = 128;
+const LARGE_BYTES_MIN: usize = 16 << 10;
 
 /// The sidecar's locks on the keys of a transaction, and the end of its last attempt.
 pub(super) struct HeldKeys<'a> {
@@ -251,6 +257,41 @@ impl RespConnection {
             bytes += keys.iter().map(|key| transaction.read_bytes(key)).sum::<usize>();
         }
         Ok(())
+    }
+}
+
+/// Applies a command to an uncommitted transaction.
+///
+/// # Errors
+/// A key could not be read.
+async fn apply_to_transaction(
+    mut parsed: ParsedCommand,
+    transaction: &mut Transaction,
+) -> Result<RespReply, Error> {
+    if let ParsedCommand::Eval(script) = parsed {
+        return crate::script::run(&script, transaction).await;
+    }
+    let is_large = |it: Step| it.data_bytes() >= LARGE_BYTES_MIN;
+    let has_many_elements =
+        parsed.operations().any(|it| it.op.is_collection()) && parsed.steps().any(is_large);
+    let mut fetched_pages = 0;
+    loop {
+        let result;
+        if has_many_elements || fetched_pages >= LARGE_PAGES_MIN {
+            let mut copy = transaction.clone();
+            let apply = move || (try_apply(&parsed, &mut copy), parsed, copy);
+            (result, parsed, *transaction) = offload(apply).await;
+        } else {
+            result = try_apply(&parsed, transaction);
+        }
+        let missing = match result {
+            Ok(reply) => return Ok(reply),
+            Err(missing) => missing,
+        };
+        if let MissingData::Pages(_, pages) = &missing {
+            fetched_pages += pages.len();
+        }
+        transaction.fetch(&missing).await?;
     }
 }
 

@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 
 use super::RespConnection;
 use crate::commands::parsed::LocalCommand;
-use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, SubscriptionKind, Topic};
+use crate::commands::subscribers::SubscriptionKind;
+use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, Topic};
 use crate::resp::reply::RespReply;
 
 /// The names of one command whose positions are read concurrently.

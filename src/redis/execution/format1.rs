@@ -20,7 +20,7 @@ use crate::commands::errors::{combine, commit_failed, contended, error_reply};
 use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ReplyAggregation;
 use crate::resp::reply::{RespReply, value_bytes};
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 /// The maximum number of keys in concurrent groups. A session allows twice as many operations.
 const KEYS_IN_FLIGHT_MAX: usize = 2 * TRANSACTION_KEYS_MAX;

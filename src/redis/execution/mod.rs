@@ -22,4 +22,3 @@ pub mod offload;
 pub mod pipelines;
 pub mod reads;
 pub mod script_groups;
-pub mod transactional;

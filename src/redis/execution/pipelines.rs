@@ -20,7 +20,7 @@ use tokio::task::spawn_local;
 
 use crate::commands::errors::{error_reply, is_unavailable};
 use crate::random::random_number;
-use crate::server::transaction_limits;
+use crate::state::transaction_limits;
 
 pub type RespPipeline = OrderedPipeline<Error>;
 

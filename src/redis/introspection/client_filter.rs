@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::clients::ClientRecord;
 use crate::commands::errors::not_an_integer;
 use crate::commands::{is_keyword, quoted, syntax_error};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
+use crate::state::clients::ClientRecord;
 
 /// The flags that Valkey knows. Most never apply to a connection of the sidecar.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
@@ -143,8 +143,8 @@ mod tests {
     //! Method: three registered connections, and inline filters.
 
     use super::*;
-    use crate::introspection::clients::{ClientActivity, ClientRegistry, ClientSocketAddresses};
     use crate::resp::parser::split_inline;
+    use crate::state::clients::{ClientActivity, ClientRegistry, ClientSocketAddresses};
 
     #[test]
     fn a_connection_must_match_every_filter() {

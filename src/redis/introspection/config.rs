@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use super::stats::SidecarCounters;
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::glob;
 use crate::pubsub::NotificationClasses;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
+use crate::state::RespServer;
+use crate::state::stats::SidecarCounters;
 
 const FIXED: &[(&str, &str)] = &[
     ("appendonly", "yes"),

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use tandem_os::clock;
 
 use super::REDIS_VERSION;
-use super::cluster_usage::{self, ClusterTotals, ClusterUsage};
 use super::monitor::SidecarClientCounts;
-use super::stats::SidecarCounters;
 use crate::commands::is_keyword;
-use crate::pubsub::SubscriptionKind;
+use crate::commands::subscribers::SubscriptionKind;
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
+use crate::state::RespServer;
+use crate::state::cluster_usage::{self, ClusterTotals, ClusterUsage};
+use crate::state::stats::SidecarCounters;
 
 struct InfoSection {
     title: &'static str,

@@ -10,14 +10,9 @@
 //! | `monitor.rs` | the source of Prometheus metrics and of the readiness probe |
 
 pub mod client_filter;
-pub mod clients;
-pub mod cluster_usage;
 pub mod config;
 pub mod info;
 pub mod monitor;
-pub mod slowlog;
-pub mod stats;
-pub mod tracked_stream;
 
 /// The Redis version that the sidecar reports.
 pub const REDIS_VERSION: &str = "7.2.0";

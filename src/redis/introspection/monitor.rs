@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::future::select_ok;
 use tandem_protocol::message::Command;
 
-use super::stats::{CommandLatencyObserver, SidecarCounters};
-use crate::server::RespServer;
-use crate::server::shared::SharedSidecar;
+use crate::state::RespServer;
+use crate::state::shared::SharedSidecar;
+use crate::state::stats::{CommandLatencyObserver, SidecarCounters};
 
 /// The readiness probe reads several keys, so that one unavailable key set does not fail it.
 const PROBED_KEYS: usize = 8;

@@ -18,11 +18,12 @@ use tokio::task::spawn_local;
 
 use super::inbox::SubscriberInbox;
 use super::key_events::notifications;
-use super::topic::{FeedScope, SubscriptionKind, Topic};
+use super::topic::{FeedScope, Topic};
 use crate::commands::errors::error_reply;
+use crate::commands::subscribers::SubscriptionKind;
 use crate::glob;
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 /// The timeout of a poll. Servers answer sooner, even without a message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);

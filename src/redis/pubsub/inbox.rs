@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::topic::{SubscriptionKind, Topic};
+use super::topic::Topic;
+use crate::commands::subscribers::SubscriptionKind;
 use crate::resp::reply::RespReply;
-use crate::server::BufferReservation;
+use crate::state::BufferReservation;
 
 /// The limit on an inbox, unless one message is larger. It is Redis's default for subscribers.
 const BYTES_MAX: usize = 32 << 20;

@@ -10,9 +10,7 @@
 //! | `feed.rs` | the long polls that subscriptions share |
 //! | `inbox.rs` | the bounded queue of one connection |
 //! | `key_events.rs` | converts changes to keyspace notifications |
-//! | `counts.rs` | the numbers of subscribers, for `PUBLISH` and `PUBSUB` |
 
-mod counts;
 mod feed;
 mod inbox;
 mod key_events;
@@ -32,16 +30,16 @@ use tandem_protocol::types::{KeySet, Position};
 
 use crate::commands::errors::error_reply;
 use crate::commands::quoted;
+use crate::commands::subscribers::SubscriberCounts;
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
+use crate::state::RespServer;
 use feed::{Feed, FeedListener};
 use topic::{FeedScope, TopicSource};
 
-pub use counts::SubscriberCounts;
 pub use inbox::SubscriberInbox;
 pub use key_events::NotificationClasses;
-pub use topic::{SubscriptionKind, Topic};
+pub use topic::Topic;
 
 /// The limit on the feeds of a thread. Each has a session, and a poll for each of its key sets.
 const FEEDS_MAX: usize = 1_000;
@@ -138,7 +136,7 @@ impl PreparedSubscription {
             shared.bytes.fetch_sub(bytes, Relaxed);
             return Err(too_many(&format!("{SUBSCRIPTIONS_BYTES_MAX} bytes of subscriptions")));
         }
-        shared.counts.add(&topic);
+        shared.counts.add(topic.kind, &topic.name);
         let mut subscription =
             Subscription { server: server.clone(), topic, listeners: Vec::new(), bytes };
         for (scope, start) in starts {
@@ -165,7 +163,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
-        self.server.shared.pubsub.counts.remove(&self.topic);
+        self.server.shared.pubsub.counts.remove(self.topic.kind, &self.topic.name);
         self.server.shared.pubsub.bytes.fetch_sub(self.bytes, Relaxed);
     }
 }

@@ -7,29 +7,9 @@ use tandem_protocol::system::NotificationKind;
 use tandem_protocol::types::{Key, KeySet};
 
 use super::key_events::{KEYEVENT, KEYSPACE};
+use crate::commands::subscribers::SubscriptionKind;
 use crate::glob;
 use crate::resp::number::integer;
-use crate::resp::reply::RespReply;
-
-/// What the name of a subscription stands for.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum SubscriptionKind {
-    Channel,
-    Pattern,
-    ShardChannel,
-}
-
-impl SubscriptionKind {
-    /// The type of a push message, such as `pmessage` for a pattern's `message`.
-    #[must_use]
-    pub fn label(self, label: &str) -> RespReply {
-        RespReply::bulk(match self {
-            SubscriptionKind::Channel => label.to_owned(),
-            SubscriptionKind::Pattern => format!("p{label}"),
-            SubscriptionKind::ShardChannel => format!("s{label}"),
-        })
-    }
-}
 
 /// The subject of a subscription.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
-use super::budget::{BYTES_MAX, REPLY_DEPTH_MAX, ScriptLimit};
+use super::budget::{REPLY_DEPTH_MAX, ScriptLimit};
 use super::native::{LuaHostState, NativeLuaCall, as_number, truncate, until_nul};
+use crate::commands::scripts::limits::BYTES_MAX;
 use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 /// The overhead of one reply element in addition to its text, including spare capacity of its list.

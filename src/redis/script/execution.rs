@@ -6,12 +6,13 @@ use bytes::Bytes;
 use tandem_client::{MissingData, Transaction};
 use tandem_os::clock;
 
-use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
+use super::budget::{ScriptLimit, ScriptStopReason};
 use super::math::{AttemptRandom, Lrand48Generator};
 use crate::commands::databases::{CommandScope, check_name};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
+use crate::commands::scripts::limits::BYTES_MAX;
+use crate::commands::transactional::{find_missing, try_apply};
 use crate::commands::{CommandFlag, find, unsupported};
-use crate::execution::transactional::{find_missing, try_apply};
 use crate::resp::reply::{RespReply, RespVersion};
 
 /// The initial state of every attempt of a script, so that each attempt uses the same keys.

@@ -8,9 +8,9 @@ use std::fmt;
 use mlua::{Lua, Value};
 
 use super::budget::ScriptLimit;
-use super::compile::CHUNK_NAME;
 use super::convert::{error_table, error_text};
 use super::native::{LuaHostState, LuaLibraryBuilder, NativeLuaCall};
+use crate::commands::scripts::compile::CHUNK_NAME;
 use crate::resp::reply::RespReply;
 
 pub const PRELUDE_NAME: &str = "=sandbox";

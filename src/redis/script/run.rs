@@ -11,12 +11,11 @@ use bytes::Bytes;
 use tandem_client::{Error, MissingData, Transaction};
 use tandem_os::clock;
 
-use super::ScriptInvocation;
-use super::budget::{
-    BYTES_MAX, ScriptHeapTier, ScriptLimit, ScriptStopReason, UNDECLARED_KEYS_MAX, time_max,
-};
+use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason, UNDECLARED_KEYS_MAX};
 use super::execution::{ScriptAttemptState, ScriptInitialState};
 use super::sandbox::LuaSandbox;
+use crate::commands::scripts::ScriptInvocation;
+use crate::commands::scripts::limits::{BYTES_MAX, time_max};
 use crate::resp::reply::RespReply;
 
 /// A dry run needs a new interpreter, which takes about this long. So it starts once the discarded
@@ -56,6 +55,11 @@ struct UndeclaredKeyReads {
     bytes: usize,
 }
 
+/// Runs a script on a transaction. As in Redis, writes that precede an error are kept, so the
+/// caller commits after an error reply too. A script that exceeds a limit writes nothing.
+///
+/// # Errors
+/// A key could not be read.
 pub async fn run(
     script: &ScriptInvocation,
     transaction: &mut Transaction,

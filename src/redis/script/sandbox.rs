@@ -16,12 +16,11 @@ use mlua::{
 };
 
 use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason};
-use super::compile::{CHUNK_NAME, CompiledScript};
 use super::execution::ScriptAttemptState;
 use super::native::{LuaHostState, LuaLibraryBuilder};
-use super::{
-    ScriptInvocation, api, bit, cjson, cmsgpack, convert, failure, math, strings, structs, tables,
-};
+use super::{api, bit, cjson, cmsgpack, convert, failure, math, strings, structs, tables};
+use crate::commands::scripts::ScriptInvocation;
+use crate::commands::scripts::compile::{CHUNK_NAME, CompiledScript};
 use crate::resp::reply::RespReply;
 
 /// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so

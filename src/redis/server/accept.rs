@@ -12,13 +12,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
 
-use super::RespServer;
 use super::listener::{ClientStreamHalves, ListeningSocket, RespTlsHandshake};
-use super::shared::SharedSidecar;
 use crate::connection::RespConnection;
-use crate::introspection::clients::ClientSocketAddresses;
-use crate::introspection::tracked_stream::TrackedStream;
 use crate::resp::reply::{RespReply, RespVersion};
+use crate::state::RespServer;
+use crate::state::clients::ClientSocketAddresses;
+use crate::state::shared::SharedSidecar;
+use crate::state::tracked_stream::TrackedStream;
 
 /// The delay after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
 
-use super::budget::{BYTES_MAX, time_max};
+use super::limits::{BYTES_MAX, time_max};
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 

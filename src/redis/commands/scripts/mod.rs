@@ -1,18 +1,21 @@
 //! The commands `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
 
+mod cache;
+pub mod compile;
+pub mod limits;
+
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::ScriptInvocation;
-use super::cache::{CachedScriptOrigin, ScriptCache};
-use super::compile::{CompiledScript, DeclaredWriteMode, compile};
 use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{is_keyword, wrong_arity};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
+use cache::{CachedScriptOrigin, ScriptCache};
+use compile::{CompiledScript, DeclaredWriteMode, compile};
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;
@@ -35,6 +38,16 @@ const HELP: &[&str] = &[
 
 /// The scripts of all threads.
 static CACHE: LazyLock<Mutex<ScriptCache>> = LazyLock::new(Mutex::default);
+
+/// A compiled script with its keys and arguments.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ScriptInvocation {
+    pub program: Arc<CompiledScript>,
+    pub keys: Vec<Bytes>,
+    pub arguments: Vec<Bytes>,
+    pub is_read_only: bool,
+    pub scope: CommandScope,
+}
 
 /// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
 ///

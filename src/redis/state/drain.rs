@@ -11,7 +11,7 @@ use super::RespServer;
 use super::shared::SharedSidecar;
 
 #[derive(Default)]
-pub(super) struct DrainState {
+pub(crate) struct DrainState {
     has_started: Cell<bool>,
     started: Notify,
     pub connection_closed: Notify,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::topic::{SubscriptionKind, Topic};
 use crate::commands::{is_keyword, quoted, wrong_arity};
 use crate::glob;
 use crate::resp::reply::RespReply;
@@ -19,20 +18,40 @@ const HELP: &[&str] = &[
     "SHARDNUMSUB [<shardchannel> ...]",
 ];
 
+/// What the name of a subscription stands for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum SubscriptionKind {
+    Channel,
+    Pattern,
+    ShardChannel,
+}
+
+impl SubscriptionKind {
+    /// The type of a push message, such as `pmessage` for a pattern's `message`.
+    #[must_use]
+    pub fn label(self, label: &str) -> RespReply {
+        RespReply::bulk(match self {
+            SubscriptionKind::Channel => label.to_owned(),
+            SubscriptionKind::Pattern => format!("p{label}"),
+            SubscriptionKind::ShardChannel => format!("s{label}"),
+        })
+    }
+}
+
 /// The subscribers of each name, indexed by `SubscriptionKind`.
 #[derive(Debug, Default)]
 pub struct SubscriberCounts([RwLock<BTreeMap<Bytes, u64>>; 3]);
 
 impl SubscriberCounts {
-    pub(super) fn add(&self, topic: &Topic) {
-        *self.0[topic.kind as usize].write().entry(topic.name.clone()).or_default() += 1;
+    pub fn add(&self, kind: SubscriptionKind, name: &Bytes) {
+        *self.0[kind as usize].write().entry(name.clone()).or_default() += 1;
     }
 
-    pub(super) fn remove(&self, topic: &Topic) {
-        let mut names = self.0[topic.kind as usize].write();
-        match names.get_mut(&topic.name) {
+    pub fn remove(&self, kind: SubscriptionKind, name: &Bytes) {
+        let mut names = self.0[kind as usize].write();
+        match names.get_mut(name) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(names.remove(&topic.name)),
+            _ => drop(names.remove(name)),
         }
     }
 

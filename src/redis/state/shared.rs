@@ -13,17 +13,17 @@ use tandem_protocol::time::{Span, Time};
 use tokio::sync::Semaphore;
 
 use super::SidecarOptions;
-use super::listener::RespTlsHandshake;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
 use crate::execution::blocked_clients::SharedWaitQueues;
 use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
 use crate::execution::script_groups::WaitingScripts;
 use crate::introspection::config::TuningParameters;
-use crate::introspection::slowlog::Slowlog;
-use crate::introspection::stats::CommandRate;
 use crate::pubsub::SharedPubSub;
 use crate::random::random_number;
+use crate::server::listener::RespTlsHandshake;
+use crate::state::slowlog::Slowlog;
+use crate::state::stats::CommandRate;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
@@ -32,24 +32,24 @@ const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 pub struct SharedSidecar {
     pub options: SidecarOptions,
     pub(crate) threads: SidecarThreads,
-    pub(super) tls: Option<RespTlsHandshake>,
+    pub(crate) tls: Option<RespTlsHandshake>,
     pub(crate) since: Time,
     /// Identifies this process in `INFO`.
     pub(crate) run_id: u64,
     /// The TCP port, or 0.
     pub(crate) port: AtomicU16,
-    pub(super) last_client_id: AtomicU64,
+    pub(crate) last_client_id: AtomicU64,
     /// Each connection holds a permit, also after it was killed and until it has ended.
-    pub(super) connection_permits: Arc<Semaphore>,
+    pub(crate) connection_permits: Arc<Semaphore>,
     /// Each TLS handshake in progress holds a permit.
-    pub(super) handshake_permits: Semaphore,
+    pub(crate) handshake_permits: Semaphore,
     /// The sum of all `BufferReservation`s.
-    pub(super) buffered_bytes: AtomicUsize,
+    pub(crate) buffered_bytes: AtomicUsize,
     pub(crate) is_draining: AtomicBool,
     pub(crate) cursors: Mutex<ScanCursorTable>,
     pub(crate) key_locks: KeyLocks,
     pub(crate) waiting_scripts: WaitingScripts,
-    pub(super) wait_queues: Arc<SharedWaitQueues>,
+    pub(crate) wait_queues: Arc<SharedWaitQueues>,
     pub(crate) pubsub: SharedPubSub,
     pub(crate) slowlog: Slowlog,
     pub(crate) tuning: Mutex<TuningParameters>,

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::clients::ClientRecord;
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 pub struct TrackedStream<S> {
     pub stream: S,

@@ -4,18 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tandem_client::{Error, KeyCheckpoint, MissingData, Transaction};
+use tandem_client::{KeyCheckpoint, MissingData, Transaction};
 use tandem_protocol::message::{Step, StepResult};
 
-use super::offload::offload;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
-
-/// A command that has fetched this many pages, or has this many bytes of arguments, takes a few
-/// milliseconds or more. It runs on another thread, so that the other connections do not wait.
-const LARGE_PAGES_MIN: usize = 128;
-const LARGE_BYTES_MIN: usize = 16 << 10;
 
 /// Runs the steps of one command on a transaction, and can undo them.
 struct TransactionExecutor<'a> {
@@ -58,41 +52,6 @@ impl TransactionExecutor<'_> {
         for (key, checkpoint) in self.undo.into_iter().flatten() {
             self.transaction.restore(key, checkpoint);
         }
-    }
-}
-
-/// Applies a command to an uncommitted transaction.
-///
-/// # Errors
-/// A key could not be read.
-pub async fn apply_to_transaction(
-    mut parsed: ParsedCommand,
-    transaction: &mut Transaction,
-) -> Result<RespReply, Error> {
-    if let ParsedCommand::Eval(script) = parsed {
-        return script.run(transaction).await;
-    }
-    let is_large = |it: Step| it.data_bytes() >= LARGE_BYTES_MIN;
-    let has_many_elements =
-        parsed.operations().any(|it| it.op.is_collection()) && parsed.steps().any(is_large);
-    let mut fetched_pages = 0;
-    loop {
-        let result;
-        if has_many_elements || fetched_pages >= LARGE_PAGES_MIN {
-            let mut copy = transaction.clone();
-            let apply = move || (try_apply(&parsed, &mut copy), parsed, copy);
-            (result, parsed, *transaction) = offload(apply).await;
-        } else {
-            result = try_apply(&parsed, transaction);
-        }
-        let missing = match result {
-            Ok(reply) => return Ok(reply),
-            Err(missing) => missing,
-        };
-        if let MissingData::Pages(_, pages) = &missing {
-            fetched_pages += pages.len();
-        }
-        transaction.fetch(&missing).await?;
     }
 }
 

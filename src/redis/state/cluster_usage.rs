@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use crate::execution::database_range::DatabaseRange;
-use crate::server::RespServer;
+use crate::state::RespServer;
 
 const DATABASES: usize = Database::COUNT as usize;
 
