@@ -284,6 +284,18 @@ mutants! {
         "a command of a Redis connection overtakes an earlier one";
     ContinuesAfterTimeout "continues-after-timeout"
         "a Redis connection runs further commands after a write with an unknown outcome";
+    ScriptsShareRecordSet "scripts-share-record-set"
+        "a script shares a commit in a key set that its connection does not use";
+    BacklogRuns "backlog-runs"
+        "the commands that had arrived when an earlier one timed out still run";
+    RemovalTimesOut "removal-times-out"
+        "a pop gives up at the sidecar's timeout, although its client still waits";
+    AttemptOutlivesClient "attempt-outlives-client"
+        "a blocking command keeps running after its client has disconnected";
+    PopNotPushedBack "pop-not-pushed-back"
+        "the elements of a blocking pop are dropped if its client has disconnected";
+    OversizedWriteSkipped "oversized-write-skipped"
+        "a script or MULTI commits its other writes if one exceeds a size limit";
     GroupSharesRecordSet "group-shares-record-set"
         "a Redis connection shares a commit in a key set that it does not use";
     RevokeMissesIntent "revoke-misses-intent"

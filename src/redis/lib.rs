@@ -8,21 +8,31 @@
 //! own cluster client. A connection stays on one thread. `SharedSidecar` accepts the connections,
 //! and has the state that all threads share.
 //!
-//! | Directory | Purpose |
+//! A module imports only those above it in this table (`tests/tidy/sidecar_layers.rs`).
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | `server/` | the listener, the threads, and the state and limits that connections share |
-//! | `resp/` | the request parser and the reply encoder |
-//! | `connection/` | one client: buffers, command order, `MULTI`, `WATCH` and subscriptions |
+//! | `resp/` | the request parser, the reply encoder and `Failure` |
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
-//! | `execution/` | runs parsed commands against the cluster |
+//! | `plan.rs` | chooses the route of a command |
+//! | `script/` | the Lua interpreter |
+//! | `execution/` | runs commands against the cluster |
 //! | `pubsub/` | delivers published messages and keyspace notifications |
-//! | `script/` | Lua scripts |
-//! | `introspection/` | `INFO`, `CONFIG`, the list of clients, and statistics |
+//! | `state/` | what the connections of a thread share, and what all threads share |
+//! | `introspection/` | `INFO`, `CONFIG`, `COMMAND` and the readiness probe |
+//! | `connection/` | one client: buffers, command order, `MULTI`, blocking and subscriptions |
+//! | `server/` | the listening socket |
+//!
+//! Only `server/` opens sockets. A connection gets byte streams, and reaches the cluster only
+//! through its `Client`, so the simulator runs all other modules in virtual time.
 
 mod commands;
 mod connection;
 mod execution;
 mod introspection;
+mod memory;
+mod options;
+mod plan;
 mod pubsub;
 mod random;
 mod resp;
@@ -32,10 +42,12 @@ mod state;
 
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 pub use introspection::monitor::SidecarClientCounts;
-pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
-pub use state::shared::SharedSidecar;
+pub use options::SidecarOptions;
+#[cfg(feature = "hooks")]
+pub use random::seed_thread;
+pub use server::listener::{ListenAddress, ListeningSocket};
+pub use state::RespServer;
+pub use state::clients::ClientSocketAddresses;
+pub use state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar};
 pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
 pub use state::threads::SidecarThreadInbox;
-pub use state::{RespServer, SidecarOptions};
-
-use tandem_protocol::collections::glob;

@@ -19,6 +19,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Redis refuses a timeout if the Unix time of its end overflows. This leaves room for any date.
 const TIMEOUT_MS_LIMIT: i64 = i64::MAX - (1 << 42);
 
+/// A push changes more pages than the pop did, so it is split into parts of at most this size.
+const PART_ELEMENTS_MAX: usize = 256;
+const PART_BYTES_MAX: usize = 256 << 10;
+
 pub struct BlockingPlan {
     /// The keys to wait for, in the order of their priority.
     pub keys: Vec<Bytes>,
@@ -47,8 +51,36 @@ pub struct BlockingPop {
     pub destination: Option<Bytes>,
     /// Converts the reply of the attempt on a key to the client's reply. It keeps errors.
     pub reply: fn(&Bytes, RespReply) -> RespReply,
-    /// Given an attempt and its own reply, returns the command that puts the elements back.
-    pub undo: fn(&[Bytes], &RespReply) -> Option<Vec<Bytes>>,
+    /// Given a key and the reply of its attempt, returns the command that puts the elements back.
+    pub undo: fn(&Bytes, &RespReply) -> Option<PushCommand>,
+}
+
+/// A command that adds elements to a key.
+#[derive(Debug, PartialEq)]
+pub struct PushCommand {
+    /// The name of the command, the key, and any options.
+    pub prefix: Vec<Bytes>,
+    /// The arguments for each element.
+    pub elements: Vec<Vec<Bytes>>,
+}
+
+impl PushCommand {
+    /// Commands that each fit in a batch, and together have the effect of this one.
+    pub fn parts(&self) -> Vec<Vec<Bytes>> {
+        let mut rest = &self.elements[..];
+        let mut parts = Vec::new();
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(PART_ELEMENTS_MAX).take_while(|element| {
+                bytes += element.iter().map(Bytes::len).sum::<usize>();
+                bytes <= PART_BYTES_MAX
+            });
+            let part;
+            (part, rest) = rest.split_at(fitting.count().max(1));
+            parts.push(self.prefix.iter().chain(part.iter().flatten()).cloned().collect());
+        }
+        parts
+    }
 }
 
 /// A command that reads from all of its keys. `probes` and `attempt` are called at the start, and
@@ -127,10 +159,22 @@ fn timeout(ms: i64) -> Result<Option<Duration>, RespReply> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: timeouts are parsed as in Redis.
-    //! Method: examples at the boundaries.
+    //! Goal: timeouts are parsed as in Redis, and a large push is split between its elements.
+    //! Method: examples at the boundaries; many small members, and a few large elements.
 
     use super::*;
+
+    #[test]
+    fn a_large_push_is_split() {
+        let members = (0..600).map(|number| vec!["1".into(), Bytes::from(number.to_string())]);
+        let values = (0..3).map(|byte| vec![Bytes::from(vec![byte; PART_BYTES_MAX + 1])]);
+        for elements in [members.collect(), values.collect()] {
+            let push = PushCommand { prefix: vec!["push".into(), "key".into()], elements };
+            let parts = push.parts();
+            let rests = parts.iter().filter_map(|part| part.strip_prefix(&push.prefix[..]));
+            assert_eq!((parts.len(), Vec::from_iter(rests).concat()), (3, push.elements.concat()));
+        }
+    }
 
     #[test]
     fn timeouts_are_rounded_up_and_bounded() {

@@ -10,7 +10,7 @@ use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
-use super::CommandFlag::RemovesElements;
+use super::CommandFlag::{RemovesElements, SelectsDatabase};
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandSpec, ParseResult, number};
@@ -28,7 +28,8 @@ pub const COMMANDS: &[CommandSpec] = &[
     .with(RemovesElements),
     read("select", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Local(LocalCommand::Select(database(&args[1])?), Vec::new()))
-    }),
+    })
+    .with(SelectsDatabase),
     write("swapdb", 3, NO_KEYS, |_| {
         Err(RespReply::error("ERR SWAPDB is not supported: a database is a prefix of its keys"))
     }),
@@ -128,7 +129,7 @@ impl CommandScope {
             _ => {}
         }
         let ParsedCommand::Atomic(procedure) = parsed else { return Ok(parsed) };
-        let stored = store_event(spec.name).map(|event| (args[1].clone(), event));
+        let stored = spec.store_event.map(|event| (args[1].clone(), event));
         self.bind_procedure(procedure, stored).map(ParsedCommand::Atomic)
     }
 
@@ -213,18 +214,4 @@ impl DatabaseProcedure {
             }
         }
     }
-}
-
-/// The event of a command that replaces its first key by a computed collection.
-fn store_event(command: &str) -> Option<KeyEvent> {
-    Some(match command {
-        "sdiffstore" => KeyEvent::SetDifferenceStore,
-        "sinterstore" => KeyEvent::SetIntersectionStore,
-        "sunionstore" => KeyEvent::SetUnionStore,
-        "zdiffstore" => KeyEvent::SortedSetDifferenceStore,
-        "zinterstore" => KeyEvent::SortedSetIntersectionStore,
-        "zrangestore" => KeyEvent::SortedSetRangeStore,
-        "zunionstore" => KeyEvent::SortedSetUnionStore,
-        _ => return None,
-    })
 }

@@ -70,6 +70,12 @@ pub fn contended() -> RespReply {
     RespReply::no_effect("not applied: timed out while other clients were changing these keys")
 }
 
+/// The reply to a command that was pipelined after one that was unavailable (rule 44).
+#[must_use]
+pub fn cancelled() -> RespReply {
+    RespReply::no_effect("not executed, because an earlier command of the pipeline failed")
+}
+
 /// Whether an error of the cluster is a timeout or an unknown outcome.
 #[must_use]
 pub fn is_unavailable(error: &RespReply) -> bool {

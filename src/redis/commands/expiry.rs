@@ -1,7 +1,7 @@
 //! The arguments of commands that can set a TTL: `SET`, `SETEX`, `GETEX` and `EXPIRE`.
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, Only, Update, When};
+use tandem_client::{Action, Only, Ttl, Update, When};
 use tandem_os::clock;
 
 use super::parsed::ParsedCommand;
@@ -53,10 +53,10 @@ impl<'a> SetOrGetexOptions<'a> {
         Ok(options)
     }
 
-    fn ttl(&self, command: &str) -> Result<Lifetime, RespReply> {
+    fn ttl(&self, command: &str) -> Result<Ttl, RespReply> {
         match self.ttl {
-            None | Some(("persist", _)) => Ok(Lifetime::Endless),
-            Some(("keepttl", _)) => Ok(Lifetime::Unchanged),
+            None | Some(("persist", _)) => Ok(Ttl::Endless),
+            Some(("keepttl", _)) => Ok(Ttl::Unchanged),
             Some((name, time)) => {
                 let unit = if name.starts_with('p') { 1 } else { 1_000 };
                 match number(time)? {
@@ -74,7 +74,7 @@ fn invalid_time(command: &str) -> RespReply {
 
 /// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
 /// gives 0.
-fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, RespReply> {
+fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Ttl, RespReply> {
     let wrong = || invalid_time(command);
     let time = time.checked_mul(unit).ok_or_else(wrong)?;
     let now = wall_ms();
@@ -84,7 +84,7 @@ fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetim
         time.checked_add(now).ok_or_else(wrong)?;
         time
     };
-    Ok(Lifetime::Milliseconds(u64::try_from(left).unwrap_or(0)))
+    Ok(Ttl::Milliseconds(u64::try_from(left).unwrap_or(0)))
 }
 
 pub fn set(args: &[Bytes]) -> ParseResult {
@@ -96,8 +96,8 @@ pub fn set(args: &[Bytes]) -> ParseResult {
         return get_and_update(key, only, Action::Put(lifetime), value.clone());
     }
     let op = match (only, lifetime) {
-        (Only::Always, Lifetime::Endless) => KeyOp::Put(value.clone(), None),
-        (Only::Always, Lifetime::Milliseconds(left)) if left > 0 => {
+        (Only::Always, Ttl::Endless) => KeyOp::Put(value.clone(), None),
+        (Only::Always, Ttl::Milliseconds(left)) if left > 0 => {
             KeyOp::Put(value.clone(), Some(left))
         }
         (only, lifetime) => {
@@ -114,7 +114,7 @@ pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
         1.. => ttl(time, unit, false, name)?,
         _ => return Err(invalid_time(name)),
     };
-    let Lifetime::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
+    let Ttl::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
     single_key(args, KeyOp::Put(args[3].clone(), Some(left)), ReplyFormat::Ok)
 }
 
@@ -122,7 +122,7 @@ pub fn getex(args: &[Bytes]) -> ParseResult {
     let options = SetOrGetexOptions::parse(&args[2..], &["ex", "px", "exat", "pxat", "persist"])?;
     let (lifetime, when) = match options.ttl("getex")? {
         _ if options.ttl.is_none() => return single_key(args, KeyOp::Get, ReplyFormat::Value),
-        Lifetime::Endless => (Lifetime::Endless, When::Expiring),
+        Ttl::Endless => (Ttl::Endless, When::Expiring),
         lifetime => (lifetime, When::Always),
     };
     get_and_update(&args[1], Only::Present, Action::Expire(lifetime, when), Bytes::new())

@@ -16,6 +16,18 @@ pub enum CommandFlag {
     RefusedInScript,
     /// Parsing it reads or changes the script cache, so it is parsed only when it runs.
     UsesScriptCache,
+    /// `MULTI`.
+    StartsTransaction,
+    /// `EXEC`, which counts as a write. The slow log shows the queued commands instead.
+    RunsTransaction,
+    /// Its argument is the database of the commands that are queued after it.
+    SelectsDatabase,
+    /// Its reply to a RESP2 subscriber has the form of a message.
+    RepliesAsMessage,
+    /// Its reply is the wall clock, which stands still in a script.
+    ReadsClock,
+    /// Its reply shows whether its keys exist, so it counts as hits and misses.
+    CountsLookups,
     /// Replaces its keys, so an optimistic transaction does not read them in advance.
     Overwrites,
     /// Removes elements from any of its keys, so blocked clients go first (rule 55).

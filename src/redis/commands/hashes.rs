@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::hash::{HashOperation, HashReply};
 
+use super::CommandFlag::CountsLookups;
 use super::collections::{CollectionFormat, collection};
 use super::elements::{
     ElementScanArguments, bulks, count_reply, one_random_element, random_elements, scan_reply,
@@ -21,7 +22,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("hget", 3, ONE, |args| {
         hash(args, HashOperation::Get(args[2..].to_vec()), HashFormat::First)
     }),
-    read("hgetall", 2, ONE, |args| plain(args, HashOperation::Entries)),
+    read("hgetall", 2, ONE, |args| plain(args, HashOperation::Entries)).with(CountsLookups),
     write("hgetdel", -5, ONE, hgetdel),
     write("hincrby", 4, ONE, |args| {
         plain(args, HashOperation::Increment { field: args[2].clone(), by: number(&args[3])? })

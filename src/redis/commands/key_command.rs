@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_client::UpdateAnswer;
-use tandem_client::{Action, CommandPipeline, Error, Lifetime, Only, Update, update_answer};
+use tandem_client::{Action, CommandPipeline, Error, Only, Ttl, Update, update_answer};
 use tandem_protocol::collections::{EncodedOperation, OperationAccess, OperationReply, ValueKind};
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome};
@@ -92,7 +92,7 @@ impl KeyCommand {
 
     /// An update of the key's TTL.
     #[must_use]
-    pub fn expire(key: &Bytes, lifetime: Lifetime, when: tandem_client::When) -> KeyCommand {
+    pub fn expire(key: &Bytes, lifetime: Ttl, when: tandem_client::When) -> KeyCommand {
         KeyCommand::change(key, Action::Expire(lifetime, when), &Bytes::new(), ReplyFormat::Done)
     }
 }
@@ -131,7 +131,7 @@ impl KeyOp {
                 return Some((update.clone(), operand.clone()));
             }
             KeyOp::Put(value, ttl_ms) => {
-                let lifetime = ttl_ms.map_or(Lifetime::Endless, Lifetime::Milliseconds);
+                let lifetime = ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
                 (Action::Put(lifetime), value.clone())
             }
             KeyOp::Delete => (Action::Delete, Bytes::new()),

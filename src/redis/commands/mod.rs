@@ -43,12 +43,15 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_protocol::collections::KeyEvent;
+use tandem_protocol::database::Database;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commands::errors::not_an_integer;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::number::integer;
+use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 use blocking::BlockingPlan;
 use flags::CommandFlags;
@@ -64,8 +67,8 @@ type ParseResult = Result<ParsedCommand, RespReply>;
 /// Returns positions among a command's arguments. They may exceed the arguments.
 type KeyFinder = fn(&[Bytes]) -> Range<usize>;
 
-/// Given a command's name and valid arguments, returns what it waits for, if anything.
-type BlockingPlanner = fn(&str, &[Bytes]) -> Option<BlockingPlan>;
+/// Given a command's valid arguments, returns what it waits for, if anything.
+type BlockingPlanner = fn(&[Bytes]) -> Option<BlockingPlan>;
 
 /// The positions of a command's keys, as `COMMAND INFO` reports them. All zero without keys.
 #[derive(Clone, Copy)]
@@ -91,7 +94,29 @@ pub struct CommandSpec {
     pub is_write: bool,
     flags: CommandFlags,
     blocking: Option<BlockingPlanner>,
+    /// The event of a command that replaces its first key by a computed collection.
+    store_event: Option<KeyEvent>,
     parser: fn(&[Bytes]) -> ParseResult,
+}
+
+/// A command as a client has sent it, with the database that it applies to.
+pub struct CommandCall {
+    pub spec: &'static CommandSpec,
+    pub args: Args,
+    pub database: Database,
+}
+
+impl CommandCall {
+    /// A command that the sidecar has built itself.
+    pub fn internal(args: Vec<Bytes>, database: Database) -> CommandCall {
+        let spec = find(&args[0]).expect("the sidecar builds only commands that exist");
+        CommandCall { spec, args: args.into(), database }
+    }
+
+    /// The arguments that are keys, without the prefix of the database.
+    pub fn key_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.spec.keys_of(&self.args)
+    }
 }
 
 /// Looks up a command, ignoring case.
@@ -152,7 +177,7 @@ impl CommandSpec {
     /// The plan for valid arguments, or `None` if the command does not block.
     #[must_use]
     pub fn blocking_plan(&self, args: &[Bytes]) -> Option<BlockingPlan> {
-        self.blocking?(self.name, args)
+        self.blocking?(args)
     }
 
     /// The arguments that are keys.
@@ -171,6 +196,10 @@ impl CommandSpec {
 
     const fn blocking(self, planner: BlockingPlanner) -> CommandSpec {
         CommandSpec { blocking: Some(planner), ..self }
+    }
+
+    const fn stores(self, event: KeyEvent) -> CommandSpec {
+        CommandSpec { store_event: Some(event), ..self }
     }
 
     const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> CommandSpec {
@@ -265,7 +294,7 @@ mod tests {
     //! Goal: arguments are parsed as in Redis, and invalid ones get Redis's error messages.
     //! Method: inline commands.
 
-    use tandem_client::{Action, Lifetime, Only, Update};
+    use tandem_client::{Action, Only, Ttl, Update};
 
     use super::*;
 
@@ -300,12 +329,12 @@ mod tests {
         let update = |only, lifetime| {
             KeyOp::Update(Update { only, action: Action::Put(lifetime) }, value.clone())
         };
-        let second = Lifetime::Milliseconds(1_000);
+        let second = Ttl::Milliseconds(1_000);
         assert_eq!(op("SET k v nx px 1000"), update(Only::Absent, second));
-        assert_eq!(op("SET k v XX KEEPTTL"), update(Only::Present, Lifetime::Unchanged));
+        assert_eq!(op("SET k v XX KEEPTTL"), update(Only::Present, Ttl::Unchanged));
         let old = Only::Value(Bytes::from_static(b"old"));
-        assert_eq!(op("SET k v IFEQ old"), update(old, Lifetime::Endless));
-        assert_eq!(op("SET k v EXAT 1"), update(Only::Always, Lifetime::Milliseconds(0)));
+        assert_eq!(op("SET k v IFEQ old"), update(old, Ttl::Endless));
+        assert_eq!(op("SET k v EXAT 1"), update(Only::Always, Ttl::Milliseconds(0)));
         for wrong in ["SET k v NX XX", "SET k v EX", "SET k v EX 1 PX 1", "SET k v KEEPTTL EX 1"] {
             assert_eq!(refused(wrong), "ERR syntax error", "{wrong}");
         }

@@ -4,7 +4,7 @@
 //! are undone, and it runs again once the data is there.
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, Only, Update};
+use tandem_client::{Action, Only, Ttl, Update};
 use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 
@@ -52,7 +52,7 @@ impl dyn StepExecutor + '_ {
     }
 
     /// Replaces a key of any type by a string.
-    pub fn put(&mut self, key: &Bytes, value: Bytes, ttl: Lifetime) -> Result<(), Interrupted> {
+    pub fn put(&mut self, key: &Bytes, value: Bytes, ttl: Ttl) -> Result<(), Interrupted> {
         self.update(key, Action::Put(ttl), value)
     }
 

@@ -1,7 +1,7 @@
 //! The procedures on strings and on keys of any type.
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, When};
+use tandem_client::{Action, Ttl, When};
 use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::KeyMetadata;
@@ -27,7 +27,7 @@ impl AtomicCommand {
                     }
                 }
                 for (key, value) in pairs {
-                    keys.put(key, value.clone(), Lifetime::Endless)?;
+                    keys.put(key, value.clone(), Ttl::Endless)?;
                 }
                 RespReply::Integer(1)
             }
@@ -80,7 +80,7 @@ fn add_float(
     let Some(sum) = sum(&value, by) else {
         return Ok(RespReply::error("ERR increment would produce NaN or Infinity"));
     };
-    keys.put(key, sum.clone().into(), Lifetime::Unchanged)?;
+    keys.put(key, sum.clone().into(), Ttl::Unchanged)?;
     keys.describe(key, KeyEvent::IncrementFloat)?;
     Ok(RespReply::bulk(sum))
 }
@@ -92,7 +92,7 @@ pub(super) fn copy_key(
     source: KeyMetadata,
     to: &Bytes,
 ) -> Result<Result<(), RespReply>, Interrupted> {
-    let ttl = source.ttl_ms.map_or(Lifetime::Endless, Lifetime::Milliseconds);
+    let ttl = source.ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
     if !source.kind.is_collection() {
         let value = keys.get(from)?.ok().flatten().unwrap_or_default();
         return keys.put(to, value, ttl).map(Ok);

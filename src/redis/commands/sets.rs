@@ -1,9 +1,11 @@
 //! The commands on sets. `set_algebra.rs` evaluates unions, intersections and differences.
 
 use bytes::Bytes;
+use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::collections::set::{SetOperation, SetReply};
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
+use super::CommandFlag::CountsLookups;
 use super::collections::{CollectionFormat, collection};
 use super::elements::{
     ElementScanArguments, bulks, count_from, count_reply, one_random_element, pop_count,
@@ -22,14 +24,16 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("sadd", -3, ONE, |args| plain(args, SetOperation::Add(args[2..].to_vec()))),
     read("scard", 2, ONE, |args| plain(args, SetOperation::Len)),
     read("sdiff", -2, ALL, |args| combine(args, SetOperator::Difference)),
-    write("sdiffstore", -3, ALL, |args| store(args, SetOperator::Difference)),
+    write("sdiffstore", -3, ALL, |args| store(args, SetOperator::Difference))
+        .stores(KeyEvent::SetDifferenceStore),
     read("sinter", -2, ALL, |args| combine(args, SetOperator::Intersection)),
     read("sintercard", -3, NO_KEYS, sintercard).with_movable_keys(counted_keys::<1>),
-    write("sinterstore", -3, ALL, |args| store(args, SetOperator::Intersection)),
+    write("sinterstore", -3, ALL, |args| store(args, SetOperator::Intersection))
+        .stores(KeyEvent::SetIntersectionStore),
     read("sismember", 3, ONE, |args| {
         set(args, SetOperation::Contains(args[2..].to_vec()), SetFormat::First)
     }),
-    read("smembers", 2, ONE, |args| plain(args, SetOperation::Members)),
+    read("smembers", 2, ONE, |args| plain(args, SetOperation::Members)).with(CountsLookups),
     read("smismember", -3, ONE, |args| plain(args, SetOperation::Contains(args[2..].to_vec()))),
     write("smove", 4, TWO, |args| {
         let (from, to, member) = (args[1].clone(), args[2].clone(), args[3].clone());
@@ -40,7 +44,8 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("srem", -3, ONE, |args| plain(args, SetOperation::Remove(args[2..].to_vec()))),
     read("sscan", -3, ONE, sscan),
     read("sunion", -2, ALL, |args| combine(args, SetOperator::Union)),
-    write("sunionstore", -3, ALL, |args| store(args, SetOperator::Union)),
+    write("sunionstore", -3, ALL, |args| store(args, SetOperator::Union))
+        .stores(KeyEvent::SetUnionStore),
 ];
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -1,7 +1,7 @@
 //! Commands that the sidecar computes from whole strings: `BITOP`, `BITFIELD` and `LCS`.
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, Only, Update};
+use tandem_client::{Action, Only, Ttl, Update};
 use tandem_protocol::collections::KeyEvent;
 
 use super::bitfield::{self, BitfieldOperation};
@@ -102,7 +102,7 @@ fn run_bitop(
     let length = result.len() as i64;
     match length {
         0 => keys.delete(destination)?,
-        _ => keys.put(destination, result.into(), Lifetime::Endless)?,
+        _ => keys.put(destination, result.into(), Ttl::Endless)?,
     }
     Ok(RespReply::Integer(length))
 }

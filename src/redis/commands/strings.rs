@@ -1,7 +1,7 @@
 //! Parsers of string and counter commands. `SET` and `GETEX` are in `expiry.rs`.
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, Only, Update};
+use tandem_client::{Action, Only, Ttl, Update};
 
 use super::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
 use super::{ParseResult, number, single_key, wrong_arity};
@@ -88,5 +88,5 @@ pub(super) fn get_and_update(
 }
 
 pub(super) fn getset(args: &[Bytes]) -> ParseResult {
-    get_and_update(&args[1], Only::Always, Action::Put(Lifetime::Endless), args[2].clone())
+    get_and_update(&args[1], Only::Always, Action::Put(Ttl::Endless), args[2].clone())
 }

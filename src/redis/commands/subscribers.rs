@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tandem_protocol::collections::glob;
 
 use crate::commands::{is_keyword, quoted, wrong_arity};
-use crate::glob;
 use crate::resp::reply::RespReply;
 
 const HELP: &[&str] = &[

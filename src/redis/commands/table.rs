@@ -3,11 +3,12 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use tandem_client::{Action, Lifetime, Only, Update, When};
+use tandem_client::{Action, Only, Ttl, Update, When};
 
 use super::CommandFlag::{
-    AllowedBeforeAuth, AllowedForSubscriber, MovesElements, NeverQueued, Overwrites,
-    RefusedInMulti, RefusedInScript, RemovesElements, UsesScriptCache,
+    AllowedBeforeAuth, AllowedForSubscriber, CountsLookups, MovesElements, NeverQueued, Overwrites,
+    ReadsClock, RefusedInMulti, RefusedInScript, RemovesElements, RepliesAsMessage,
+    RunsTransaction, StartsTransaction, UsesScriptCache,
 };
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::diagnostics::{cluster, latency, module, read_mode, role};
@@ -18,7 +19,7 @@ use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
-use super::scripts::{self, eval};
+use super::scripts::{self, eval, evalsha};
 use super::server::{function, ping, time};
 use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
@@ -54,6 +55,7 @@ pub(super) const fn read(
         is_write: false,
         flags: CommandFlags::NONE,
         blocking: None,
+        store_event: None,
         parser,
     }
 }
@@ -112,23 +114,23 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)).with(NeverQueued),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
-    write("eval", -3, NO_KEYS, eval)
+    write("eval", -3, NO_KEYS, |args| eval(args, false))
         .with_movable_keys(counted_keys::<2>)
         .with(RefusedInScript)
         .with(UsesScriptCache),
-    read("eval_ro", -3, NO_KEYS, eval)
+    read("eval_ro", -3, NO_KEYS, |args| eval(args, true))
         .with_movable_keys(counted_keys::<2>)
         .with(RefusedInScript)
         .with(UsesScriptCache),
-    write("evalsha", -3, NO_KEYS, eval)
+    write("evalsha", -3, NO_KEYS, |args| evalsha(args, false))
         .with_movable_keys(counted_keys::<2>)
         .with(RefusedInScript)
         .with(UsesScriptCache),
-    read("evalsha_ro", -3, NO_KEYS, eval)
+    read("evalsha_ro", -3, NO_KEYS, |args| evalsha(args, true))
         .with_movable_keys(counted_keys::<2>)
         .with(RefusedInScript)
         .with(UsesScriptCache),
-    read("exec", 1, NO_KEYS, local!(Exec)).with(NeverQueued),
+    read("exec", 1, NO_KEYS, local!(Exec)).with(NeverQueued).with(RunsTransaction),
     read("exists", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
     }),
@@ -138,12 +140,14 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("flushall", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteAll)),
     write("flushdb", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteDatabase)),
     write("function", -2, NO_KEYS, function).with(RefusedInScript),
-    read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value)),
+    read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value))
+        .with(CountsLookups),
     read("getbit", 3, ONE, getbit),
     write("getdel", 2, ONE, |args| {
         get_and_update(&args[1], Only::Present, Action::Delete, Bytes::new())
-    }),
-    write("getex", -2, ONE, getex),
+    })
+    .with(CountsLookups),
+    write("getex", -2, ONE, getex).with(CountsLookups),
     read("getrange", 4, ONE, getrange),
     write("getset", 3, ONE, getset),
     read("hello", -1, NO_KEYS, local!(Hello)).with(AllowedBeforeAuth),
@@ -159,25 +163,22 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("memory", -2, SECOND, memory),
     read("mget", -2, ALL, |args| {
         multi_key(args, KeyOp::Get, ReplyFormat::ValueOrNull, ReplyAggregation::List)
-    }),
+    })
+    .with(CountsLookups),
     read("module", -2, NO_KEYS, module),
     write("mset", -3, PAIRS, mset).with(Overwrites),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
     }),
-    read("multi", 1, NO_KEYS, local!(Multi)).with(RefusedInMulti),
+    read("multi", 1, NO_KEYS, local!(Multi)).with(RefusedInMulti).with(StartsTransaction),
     read("object", -2, SECOND, object),
     write("persist", 2, ONE, |args| {
-        Ok(ParsedCommand::SingleKey(KeyCommand::expire(
-            &args[1],
-            Lifetime::Endless,
-            When::Expiring,
-        )))
+        Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], Ttl::Endless, When::Expiring)))
     }),
     write("pexpire", -3, ONE, |args| expire(args, 1, false)),
     write("pexpireat", -3, ONE, |args| expire(args, 1, true)),
     read("pexpiretime", 2, ONE, |args| expiretime(args, false)),
-    read("ping", -1, NO_KEYS, ping).with(AllowedForSubscriber),
+    read("ping", -1, NO_KEYS, ping).with(AllowedForSubscriber).with(RepliesAsMessage),
     write("psetex", 4, ONE, |args| setex(args, 1)).with(Overwrites),
     read("pttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: false })),
     read("quit", -1, NO_KEYS, local!(Quit))
@@ -200,7 +201,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),
     write("setnx", 3, ONE, |args| {
-        let update = Update { only: Only::Absent, action: Action::Put(Lifetime::Endless) };
+        let update = Update { only: Only::Absent, action: Action::Put(Ttl::Endless) };
         Ok(ParsedCommand::SingleKey(KeyCommand::new(
             &args[1],
             KeyOp::Update(update, args[2].clone()),
@@ -211,7 +212,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("slowlog", -2, NO_KEYS, local!(Slowlog)),
     read("strlen", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Length)),
     read("substr", 4, ONE, getrange),
-    read("time", 1, NO_KEYS, time),
+    read("time", 1, NO_KEYS, time).with(ReadsClock),
     read("touch", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
     }),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tandem_client::{KeyCheckpoint, MissingData, Transaction};
 use tandem_protocol::message::{Step, StepResult};
+use tandem_protocol::mutants::{Mutant, planted};
 
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::procedure::{Interrupted, StepExecutor};
@@ -29,7 +30,7 @@ impl StepExecutor for TransactionExecutor<'_> {
             Interrupted
         })?;
         // Redis would have stored the value, so the other commands do not expect this error.
-        if result == StepResult::TooLong {
+        if result == StepResult::TooLong && !planted(Mutant::OversizedWriteSkipped) {
             self.transaction.exceed_size_limit();
         }
         Ok(result)

@@ -1,64 +1,62 @@
 //! Fails the commands that had arrived when an earlier one timed out or had an unknown outcome
 //! (rule 44). The client sent them before it saw the error.
 
-use bytes::Bytes;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::KeySet;
 use tandem_session::pipeline::Cancellation;
 
-use super::RespConnection;
-use crate::commands::parsed::ParsedCommand;
-use crate::resp::reply::RespReply;
-
-/// The input that had been received at the latest failure.
+/// The input that had been received at the latest failure. Offsets count the bytes of the input.
 #[derive(Debug, Default)]
 pub struct BacklogAfterFailure {
-    /// The input offset at which the backlog ends.
     end: u64,
     cancellation: Cancellation,
 }
 
-impl RespConnection {
-    /// Records the failure of a read of the key `read_of`, or else of any other command.
-    pub(super) async fn note_failure(&mut self, read_of: Option<&Bytes>) {
-        let set = match read_of {
-            Some(key) => self.server.spread().await.ok().map(|it| it.key_set(key)),
-            None => None,
-        };
-        let mut cancellation = Cancellation::default();
-        cancellation.record(set, read_of.is_none());
-        self.cancel_backlog(&cancellation);
+impl BacklogAfterFailure {
+    /// Applies `cancellation` to the commands between the offsets `parsed` and `received`.
+    pub fn cancel(&mut self, cancellation: &Cancellation, parsed: u64, received: u64) {
+        if parsed > self.end {
+            self.cancellation = Cancellation::default();
+        }
+        self.cancellation.merge(cancellation);
+        self.end = received;
     }
 
-    /// Applies `cancellation` to all commands that have arrived.
-    pub(super) fn cancel_backlog(&mut self, cancellation: &Cancellation) {
-        if cancellation.is_empty() || self.server.options.is_unordered {
-            return;
-        }
-        if self.input.parsed_offset() > self.backlog.end {
-            self.backlog = BacklogAfterFailure::default();
-        }
-        self.backlog.cancellation.merge(cancellation);
-        self.input.read_ahead(&self.server);
-        self.backlog.end = self.input.received_offset();
+    /// Whether the command that ends at the offset `parsed` must fail without running. `set` is its
+    /// key set, if it has only one.
+    pub fn cancels(&mut self, parsed: u64, set: Option<KeySet>, is_write: bool) -> bool {
+        self.covers(parsed) && self.cancellation.cancels(set, is_write)
     }
 
-    /// Whether the current command must fail without running. After a failed read, that depends on
-    /// the key of `command`.
-    pub(super) fn is_cancelled(&mut self, command: Option<&ParsedCommand>) -> bool {
-        if self.input.parsed_offset() > self.backlog.end {
-            return false;
-        }
-        let (set, is_write) = match command {
-            Some(ParsedCommand::SingleKey(command)) => (
-                self.server.known_spread().map(|it| it.key_set(&command.key)),
-                command.op.is_write(),
-            ),
-            _ => (None, false),
-        };
-        self.backlog.cancellation.cancels(set, is_write)
+    /// Whether the command that ends at the offset `parsed` had arrived at the latest failure.
+    pub fn covers(&self, parsed: u64) -> bool {
+        parsed <= self.end && !planted(Mutant::BacklogRuns)
     }
 }
 
-#[must_use]
-pub fn cancelled() -> RespReply {
-    RespReply::no_effect("not executed, because an earlier command of the pipeline failed")
+#[cfg(test)]
+mod tests {
+    //! Goal: a failure cancels the commands that had arrived, and no later ones.
+    //! Method: a failed write, and then a failed read, at offsets by hand.
+
+    use super::*;
+
+    fn failure(is_write: bool) -> Cancellation {
+        let mut cancellation = Cancellation::default();
+        cancellation.record(Some(KeySet(1)), is_write);
+        cancellation
+    }
+
+    #[test]
+    fn a_failure_ends_with_its_backlog() {
+        let mut backlog = BacklogAfterFailure::default();
+        backlog.cancel(&failure(true), 10, 30);
+        assert!(backlog.cancels(30, Some(KeySet(0)), false));
+        assert!(!backlog.cancels(31, Some(KeySet(1)), true));
+
+        backlog.cancel(&failure(false), 40, 90);
+        assert!(!backlog.cancels(50, Some(KeySet(0)), true), "only key set 1 is unavailable");
+        assert!(backlog.cancels(60, Some(KeySet(1)), true));
+        assert!(backlog.cancels(70, Some(KeySet(0)), false), "a cancelled write has failed too");
+    }
 }

@@ -4,6 +4,7 @@
 //! connection reads ahead while its commands run.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -17,6 +18,7 @@ const AHEAD_BYTES_MAX: usize = 64 << 20;
 
 /// The reading half of a connection.
 pub struct ConnectionReader {
+    server: Rc<RespServer>,
     reader: Box<dyn AsyncRead + Unpin>,
     parser: RequestParser,
     /// Data that was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
@@ -27,13 +29,16 @@ pub struct ConnectionReader {
 }
 
 impl ConnectionReader {
-    #[must_use]
-    pub fn new(reader: Box<dyn AsyncRead + Unpin>, parser: RequestParser) -> ConnectionReader {
-        let ahead = VecDeque::new();
+    pub fn new(
+        server: Rc<RespServer>,
+        reader: Box<dyn AsyncRead + Unpin>,
+        needs_auth: bool,
+    ) -> ConnectionReader {
         ConnectionReader {
+            parser: RequestParser::new(server.limits(), needs_auth),
+            server,
             reader,
-            parser,
-            ahead,
+            ahead: VecDeque::new(),
             ahead_bytes: 0,
             received_bytes: 0,
             has_ended: false,
@@ -57,35 +62,56 @@ impl ConnectionReader {
     }
 
     /// Waits for more bytes. Cancel safe.
-    pub async fn read(&mut self, server: &RespServer) {
+    pub async fn read(&mut self) {
         if !self.ahead.is_empty() {
             let mut chunk = BytesMut::new();
-            let count = server.read(&mut self.reader, &mut chunk).await;
+            let count = self.server.read(&mut self.reader, &mut chunk).await;
             return self.push_ahead(count.unwrap_or(0), chunk);
         }
         // Thousands of idle connections may wait here.
         if self.parser.received.is_empty() {
             self.parser.received = BytesMut::new();
         }
-        let count = server.read(&mut self.reader, &mut self.parser.received).await;
+        let count = self.server.read(&mut self.reader, &mut self.parser.received).await;
         self.note_read(count.unwrap_or(0));
     }
 
     /// Waits for more bytes, and drops them. Cancel safe.
-    pub async fn discard(&mut self, server: &RespServer) {
-        let count = server.read(&mut self.reader, &mut BytesMut::new()).await;
+    pub async fn discard(&mut self) {
+        let count = self.server.read(&mut self.reader, &mut BytesMut::new()).await;
         self.note_read(count.unwrap_or(0));
     }
 
     /// Reads the available data without waiting.
-    pub fn read_ahead(&mut self, server: &RespServer) {
-        let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + server.free_buffer_bytes());
+    pub fn read_ahead(&mut self) {
+        let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + self.free_bytes());
         while !self.has_ended && !self.parser.needs_auth && self.ahead_bytes < bytes_max {
             let mut chunk = BytesMut::new();
-            let read = tokio::task::unconstrained(server.read(&mut self.reader, &mut chunk));
+            let read = tokio::task::unconstrained(self.server.read(&mut self.reader, &mut chunk));
             let Some(count) = read.now_or_never() else { break };
             self.push_ahead(count.unwrap_or(0), chunk);
         }
+    }
+
+    /// Reads ahead, as far as the limits on buffers allow, until the input ends.
+    pub async fn until_ended(&mut self) {
+        let bytes_max = AHEAD_BYTES_MAX.min(self.buffered_bytes() + self.free_bytes());
+        while !self.has_ended {
+            if self.buffered_bytes() > bytes_max {
+                return std::future::pending().await;
+            }
+            self.read().await;
+        }
+    }
+
+    /// Whether the commands behind a waiting one exceed their limit.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.buffered_bytes() > AHEAD_BYTES_MAX
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.server.shared.buffers.free_bytes()
     }
 
     fn push_ahead(&mut self, count: usize, chunk: BytesMut) {

@@ -5,21 +5,28 @@ use bytes::Bytes;
 use tandem_protocol::database::Database;
 
 use super::RespConnection;
-use super::client_commands::checked_name;
+use super::client_commands::{self, checked_name};
 use super::multi::{MultiState, WatchedKeys};
+use super::pending::ClientReplyMode;
+use super::subscriptions::Subscriptions;
 use crate::commands::errors::not_an_integer;
 use crate::commands::parsed::LocalCommand;
-use crate::commands::{COMMANDS, CommandSpec, KeySpec, find, is_keyword, syntax_error};
-use crate::introspection::{REDIS_VERSION, config, info};
+use crate::commands::subscribers::SubscriptionKind;
+use crate::commands::{is_keyword, syntax_error};
+use crate::introspection::{REDIS_VERSION, command_info, config, info};
 use crate::resp::number::integer;
 use crate::resp::reply::{RespReply, RespVersion};
+use crate::state::clients::ClientActivity;
 
 impl RespConnection {
     pub(super) async fn run_local(&mut self, command: LocalCommand, args: &[Bytes]) -> RespReply {
         let result = match command {
             LocalCommand::Auth => self.auth(&args[1..]),
-            LocalCommand::Client => self.client(&args[1..]).await,
-            LocalCommand::Command => describe_commands(&args[1..]),
+            LocalCommand::Client => {
+                self.publish_activity();
+                client_commands::run(&mut self.socket, &args[1..]).await
+            }
+            LocalCommand::Command => command_info::run(&args[1..]),
             LocalCommand::Config => config::run(&self.server, &args[1..]).await,
             LocalCommand::Discard => match self.multi.take() {
                 Some(_) => {
@@ -37,7 +44,7 @@ impl RespConnection {
             LocalCommand::PubSub => self.server.shared.pubsub.counts.describe(&args[1], &args[2..]),
             LocalCommand::Select(database) => self.select(database).await,
             LocalCommand::Quit => {
-                self.is_closing = true;
+                self.socket.is_closing = true;
                 Ok(RespReply::OK)
             }
             LocalCommand::Reset => {
@@ -51,15 +58,48 @@ impl RespConnection {
             }
             LocalCommand::Wait => self.wait_replicas(&args[1..]).await,
             LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
-                Ok(Box::pin(self.subscription_reply(command, &args[1..])).await)
+                let RespConnection { socket, executor, subscriptions, .. } = self;
+                Ok(Box::pin(subscriptions.change_in_exec(socket, executor, command, &args[1..]))
+                    .await)
             }
             LocalCommand::Exec | LocalCommand::Watch => Err(syntax_error()),
         };
         result.unwrap_or_else(|error| error)
     }
 
+    /// Makes the connection's state visible to `CLIENT LIST`.
+    pub(super) fn publish_activity(&self) {
+        self.socket.record.activity.set(ClientActivity {
+            database: self.database.index(),
+            channels: self.subscriptions.count(SubscriptionKind::Channel),
+            patterns: self.subscriptions.count(SubscriptionKind::Pattern),
+            shard_channels: self.subscriptions.count(SubscriptionKind::ShardChannel),
+            queued: self.multi.as_ref().map(|it| it.command_count()),
+            watched_keys: self.watched.count(),
+            input_bytes: self.socket.input.buffered_bytes(),
+            output_bytes: self.socket.output.buffer.len(),
+            version: self.socket.version,
+        });
+    }
+
+    /// Restores the state of a new connection.
+    fn reset(&mut self) {
+        self.subscriptions = Subscriptions::default();
+        self.multi = None;
+        self.watched = WatchedKeys::default();
+        self.database = Database::DEFAULT;
+        let socket = &mut self.socket;
+        let mut labels = socket.record.labels.borrow_mut();
+        labels.name.clear();
+        labels.no_evict = false;
+        labels.no_touch = false;
+        socket.unanswered.set_mode(ClientReplyMode::On);
+        socket.version = RespVersion::Resp2;
+        socket.needs_auth = self.server.cluster.options.password.is_some();
+    }
+
     async fn select(&mut self, database: Database) -> Result<RespReply, RespReply> {
-        if database != Database::DEFAULT && !self.server.fetch_format_2().await? {
+        if database != Database::DEFAULT && !self.server.cluster.fetch_format_2().await? {
             return Err(RespReply::error(
                 "ERR the databases 1 to 15 need format 2; run `tandem admin finalize-format`",
             ));
@@ -71,7 +111,7 @@ impl RespConnection {
     fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let wrong =
             || RespReply::error("WRONGPASS invalid username-password pair or user is disabled.");
-        match (args, &self.server.options.password) {
+        match (args, &self.server.cluster.options.password) {
             ([_], None) => Err(RespReply::error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -81,7 +121,7 @@ impl RespConnection {
                 Err(wrong())
             }
             ([_] | [_, _], _) => {
-                self.needs_auth = false;
+                self.socket.needs_auth = false;
                 Ok(RespReply::OK)
             }
             _ => Err(syntax_error()),
@@ -89,7 +129,7 @@ impl RespConnection {
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
-        let mut version = self.version;
+        let mut version = self.socket.version;
         let mut rest = args.iter();
         if let Some(arg) = rest.next() {
             version = match integer(arg) {
@@ -121,7 +161,7 @@ impl RespConnection {
                 }
             }
         }
-        if self.needs_auth {
+        if self.socket.needs_auth {
             return Err(RespReply::error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
                  HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client \
@@ -129,16 +169,16 @@ impl RespConnection {
             ));
         }
         if let Some(name) = name {
-            self.record.labels.borrow_mut().name = name;
+            self.socket.record.labels.borrow_mut().name = name;
         }
-        self.version = version;
+        self.socket.version = version;
         let proto = if version == RespVersion::Resp2 { 2 } else { 3 };
         let pair = |name: &str, value| (RespReply::bulk(name), value);
         Ok(RespReply::Map(vec![
             pair("server", RespReply::bulk("redis")),
             pair("version", RespReply::bulk(REDIS_VERSION)),
             pair("proto", RespReply::Integer(proto)),
-            pair("id", RespReply::Integer(self.id as i64)),
+            pair("id", RespReply::Integer(self.socket.record.id as i64)),
             pair("mode", RespReply::bulk("standalone")),
             pair("role", RespReply::bulk("master")),
             pair("modules", RespReply::Array(Vec::new())),
@@ -153,7 +193,7 @@ impl RespConnection {
                 return Err(RespReply::error("ERR timeout is negative"));
             }
         }
-        let view = self.server.client.view(self.server.options.timeout).await;
+        let view = self.server.cluster.client.view(self.server.cluster.options.timeout).await;
         let view = view.map_err(RespReply::no_effect)?;
         let configurations = view.sets.iter().filter_map(|it| it.configuration.as_ref());
         let fewest = configurations.map(|it| it.secondaries.len()).min();
@@ -165,48 +205,4 @@ impl RespConnection {
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differ = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     one.len() == other.len() && differ == 0
-}
-
-fn describe_commands(args: &[Bytes]) -> Result<RespReply, RespReply> {
-    match args {
-        [] => Ok(RespReply::Array(COMMANDS.iter().map(command_info).collect())),
-        [arg] if is_keyword(arg, "count") => Ok(RespReply::Integer(COMMANDS.len() as i64)),
-        [arg, ..] if is_keyword(arg, "docs") => Ok(RespReply::Map(Vec::new())),
-        [arg] if is_keyword(arg, "list") => {
-            Ok(RespReply::Array(COMMANDS.iter().map(|it| RespReply::bulk(it.name)).collect()))
-        }
-        [arg] if is_keyword(arg, "info") => describe_commands(&[]),
-        [arg, names @ ..] if is_keyword(arg, "info") => {
-            let known = |it: &Bytes| find(it).map_or(RespReply::NullArray, command_info);
-            Ok(RespReply::Array(names.iter().map(known).collect()))
-        }
-        [arg, args @ ..] if is_keyword(arg, "getkeys") && !args.is_empty() => {
-            let command =
-                find(&args[0]).ok_or_else(|| RespReply::error("ERR Invalid command specified"))?;
-            command.check_arity(args)?;
-            let keys: Vec<RespReply> =
-                command.keys_of(args).cloned().map(RespReply::Bulk).collect();
-            if keys.is_empty() {
-                return Err(RespReply::error("ERR The command has no key arguments"));
-            }
-            Ok(RespReply::Array(keys))
-        }
-        _ => Err(RespReply::error(
-            "ERR unknown subcommand or wrong number of arguments for 'command'",
-        )),
-    }
-}
-
-fn command_info(command: &CommandSpec) -> RespReply {
-    let KeySpec { first, last, stride } = command.keys;
-    let flag = if command.is_write { "write" } else { "readonly" };
-    let number = |it: i32| RespReply::Integer(i64::from(it));
-    RespReply::Array(vec![
-        RespReply::bulk(command.name),
-        number(command.arity),
-        RespReply::Array(vec![RespReply::Simple(flag)]),
-        number(first),
-        number(last),
-        number(stride),
-    ])
 }

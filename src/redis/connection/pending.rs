@@ -4,15 +4,17 @@
 //! A command with several replies, such as `SUBSCRIBE`, runs alone, and only its first one counts.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-use super::RespConnection;
-use crate::commands::{CommandSpec, find};
+use crate::commands::{CommandCall, CommandFlag, CommandSpec, find};
 use crate::resp::failure::Failure;
 use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
+use crate::state::RespServer;
+use crate::state::clients::ClientRecord;
 
 /// An idle connection keeps room for this many commands.
 const IDLE_CAPACITY: usize = 16;
@@ -37,8 +39,9 @@ struct UnansweredCommand {
     is_muted: bool,
 }
 
-#[derive(Default)]
 pub struct UnansweredCommands {
+    server: Rc<RespServer>,
+    record: Rc<ClientRecord>,
     queue: VecDeque<UnansweredCommand>,
     /// Between the replies to `MULTI` and `EXEC`: the first queued commands, for the slow log.
     queued: Option<Vec<Args>>,
@@ -46,6 +49,11 @@ pub struct UnansweredCommands {
 }
 
 impl UnansweredCommands {
+    pub fn new(server: Rc<RespServer>, record: Rc<ClientRecord>) -> UnansweredCommands {
+        let mode = ClientReplyMode::On;
+        UnansweredCommands { server, record, queue: VecDeque::new(), queued: None, mode }
+    }
+
     /// Sets the mode. It also applies to the reply of the running command.
     pub fn set_mode(&mut self, mode: ClientReplyMode) {
         if mode != ClientReplyMode::Skip || self.mode != ClientReplyMode::Off {
@@ -68,77 +76,70 @@ impl UnansweredCommands {
             running.received_at = clock::now();
         }
     }
-}
 
-impl RespConnection {
-    pub(super) fn note_received(&mut self) {
+    pub fn on_received(&mut self, now: Time) {
         self.server.stats.borrow_mut().counters.commands += 1;
         self.record.commands.update(|it| it + 1);
-        let pending = &mut self.unanswered;
-        let is_muted = pending.mode != ClientReplyMode::On;
-        if pending.mode == ClientReplyMode::Skip {
-            pending.mode = ClientReplyMode::On;
+        let is_muted = self.mode != ClientReplyMode::On;
+        if self.mode == ClientReplyMode::Skip {
+            self.mode = ClientReplyMode::On;
         }
-        pending.queue.push_back(UnansweredCommand {
-            admitted: None,
-            received_at: self.now,
-            is_muted,
-        });
+        self.queue.push_back(UnansweredCommand { admitted: None, received_at: now, is_muted });
     }
 
     /// Identifies the command that was received last.
-    pub(super) fn note_admitted(&mut self, command: &'static CommandSpec, args: &Args) {
-        let Some(pending) = self.unanswered.queue.back_mut() else { return };
-        pending.admitted = Some((command, args.clone()));
-        self.record.last_command.set((command.name, pending.received_at));
+    pub fn on_admitted(&mut self, call: &CommandCall) {
+        let Some(pending) = self.queue.back_mut() else { return };
+        pending.admitted = Some((call.spec, call.args.clone()));
+        self.record.last_command.set((call.spec.name, pending.received_at));
     }
 
-    pub(super) fn note_rejected(&self, name: &[u8]) {
+    pub fn on_rejected(&self, name: &[u8]) {
         if let Some(command) = find(name) {
             self.server.stats.borrow_mut().counters.command(command.name).rejected += 1;
         }
     }
 
     /// Counts a reply, and returns whether the client wants it.
-    pub(super) fn note_reply(&mut self, reply: &RespReply, now: Time) -> bool {
+    pub fn on_reply(&mut self, reply: &RespReply, now: Time) -> bool {
         let mut stats = self.server.stats.borrow_mut();
         if let RespReply::Error(failure) = reply {
             stats.counters.count_error(&failure.to_string());
         }
-        let Some(pending) = self.unanswered.queue.pop_front() else { return true };
+        let Some(pending) = self.queue.pop_front() else { return true };
         if let Some((command, args)) = pending.admitted {
             let latency = now.since(pending.received_at);
             stats.count_call(command, (!command.may_block()).then_some(latency), reply);
             drop(stats);
-            self.log_if_slow(command.name, args, latency, reply);
+            self.log_if_slow(command, args, latency, reply);
         }
         !pending.is_muted || matches!(reply, RespReply::Push(_))
     }
 
     /// As in Redis, the slow log shows the commands of a transaction instead of its `EXEC`.
-    fn log_if_slow(&mut self, name: &str, args: Args, latency: Span, reply: &RespReply) {
-        let queued = &mut self.unanswered.queued;
+    fn log_if_slow(&mut self, command: &CommandSpec, args: Args, latency: Span, reply: &RespReply) {
+        let queued = &mut self.queued;
         let slowlog = &self.server.shared.slowlog;
         let is_slow = slowlog.is_slow(latency);
-        match (name, queued.as_mut()) {
-            ("exec", _) => {
+        match queued.as_mut() {
+            _ if command.has(CommandFlag::RunsTransaction) => {
                 let has_run =
                     !matches!(reply, RespReply::Error(Failure::Discarded) | RespReply::NullArray);
                 for args in queued.take().iter().flatten().filter(|_| is_slow && has_run) {
                     slowlog.push(args, latency, &self.record);
                 }
             }
-            ("discard" | "reset" | "quit", _) | (_, None) => {
-                *queued = (name == "multi").then(Vec::new);
-                if is_slow {
-                    slowlog.push(&args, latency, &self.record);
-                }
-            }
-            (_, Some(queued)) => {
+            Some(queued) if !command.has(CommandFlag::NeverQueued) => {
                 if queued.len() < LOGGED_QUEUED_MAX {
                     queued.push(args);
                 }
                 return;
+            }
+            _ => {
+                *queued = command.has(CommandFlag::StartsTransaction).then(Vec::new);
+                if is_slow {
+                    slowlog.push(&args, latency, &self.record);
+                }
             }
         }
         if is_slow {

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::RespConnection;
+use super::socket::ClientSocket;
 use crate::commands::parsed::LocalCommand;
 use crate::commands::subscribers::SubscriptionKind;
+use crate::execution::executor::Executor;
 use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, Topic};
 use crate::resp::reply::RespReply;
 
@@ -58,71 +59,86 @@ impl Subscriptions {
         let count = RespReply::Integer(count as i64);
         RespReply::Push(vec![kind.label(label), RespReply::value(name), count])
     }
-}
 
-impl RespConnection {
     /// Runs a command that subscribes or unsubscribes, and buffers its replies.
-    pub(super) async fn change_subscriptions(&mut self, command: LocalCommand, names: &[Bytes]) {
+    pub async fn change(
+        &mut self,
+        socket: &mut ClientSocket,
+        executor: &Executor,
+        command: LocalCommand,
+        names: &[Bytes],
+    ) {
         if let LocalCommand::Unsubscribe(kind) = command {
             // As in Redis, the messages that are already published precede the confirmation.
-            let all = &self.subscriptions.by_name[kind as usize];
+            let all = &self.by_name[kind as usize];
             let ending: Vec<&Subscription> = match names {
                 [] => all.values().collect(),
                 _ => names.iter().filter_map(|name| all.get(name)).collect(),
             };
-            Subscription::catch_up(&self.server, &self.session, &ending).await;
+            Subscription::catch_up(&socket.server.pubsub, &executor.session, &ending).await;
         }
-        for reply in self.subscription_replies(command, names).await {
-            self.reply(reply).await;
+        for reply in self.apply(socket, executor, command, names).await {
+            socket.reply(reply).await;
         }
     }
 
     /// Buffers the messages that are already published, before all subscriptions end.
-    pub(super) async fn deliver_published(&mut self) {
-        let all: Vec<_> = self.subscriptions.by_name.iter().flat_map(BTreeMap::values).collect();
-        Subscription::catch_up(&self.server, &self.session, &all).await;
-        self.buffer_all_messages();
+    pub async fn deliver_published(&mut self, socket: &mut ClientSocket, executor: &Executor) {
+        let all: Vec<_> = self.by_name.iter().flat_map(BTreeMap::values).collect();
+        Subscription::catch_up(&socket.server.pubsub, &executor.session, &all).await;
+        self.buffer_all_messages(socket);
     }
 
-    fn buffer_all_messages(&mut self) {
-        while let Some(message) = self.subscriptions.next_message() {
-            self.output.push(&message, self.version);
+    fn buffer_all_messages(&self, socket: &mut ClientSocket) {
+        while let Some(message) = self.next_message() {
+            socket.output.push(&message, socket.version);
         }
     }
 
-    /// As `change_subscriptions`, within `EXEC`, where a command has exactly one reply.
-    pub(super) async fn subscription_reply(
+    /// As `change`, within `EXEC`, where a command has exactly one reply.
+    pub async fn change_in_exec(
         &mut self,
+        socket: &mut ClientSocket,
+        executor: &Executor,
         command: LocalCommand,
         names: &[Bytes],
     ) -> RespReply {
-        match <[RespReply; 1]>::try_from(self.subscription_replies(command, names).await) {
+        match <[RespReply; 1]>::try_from(self.apply(socket, executor, command, names).await) {
             Ok([only]) => only,
             Err(several) => RespReply::Array(several),
         }
     }
 
-    async fn subscription_replies(
+    async fn apply(
         &mut self,
+        socket: &mut ClientSocket,
+        executor: &Executor,
         command: LocalCommand,
         names: &[Bytes],
     ) -> Vec<RespReply> {
         match command {
-            LocalCommand::Subscribe(kind) => self.subscribe(kind, names).await,
-            LocalCommand::Unsubscribe(kind) => self.unsubscribe(kind, names),
+            LocalCommand::Subscribe(kind) => self.subscribe(socket, executor, kind, names).await,
+            LocalCommand::Unsubscribe(kind) => self.unsubscribe(socket, kind, names),
             _ => unreachable!("{command:?} changes no subscription"),
         }
     }
 
     /// Confirms each name once every later message is certain to be delivered. It stops at the
     /// first error.
-    async fn subscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
+    async fn subscribe(
+        &mut self,
+        socket: &ClientSocket,
+        executor: &Executor,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Vec<RespReply> {
         let mut replies = Vec::new();
         for names in names.chunks(CONCURRENT_NAMES) {
             let topics = names.iter().map(|it| Topic { kind, name: Bytes::copy_from_slice(it) });
-            let prepare = |topic| PreparedSubscription::new(&self.server, &self.session, topic);
+            let prepare =
+                |topic| PreparedSubscription::new(&socket.server.pubsub, &executor.session, topic);
             for prepared in join_all(topics.map(prepare)).await {
-                match prepared.and_then(|it| self.start_subscription(it)) {
+                match prepared.and_then(|it| self.start(socket, it)) {
                     Ok(confirmation) => replies.push(confirmation),
                     Err(error) => {
                         replies.push(error);
@@ -134,47 +150,57 @@ impl RespConnection {
         replies
     }
 
-    fn start_subscription(
+    fn start(
         &mut self,
+        socket: &ClientSocket,
         prepared: PreparedSubscription,
     ) -> Result<RespReply, RespReply> {
         let Topic { kind, name } = prepared.topic().clone();
-        let Subscriptions { by_name, inbox } = &mut self.subscriptions;
+        let Subscriptions { by_name, inbox } = self;
         if !by_name[kind as usize].contains_key(&name) {
             let inbox = inbox.get_or_insert_with(|| {
-                Rc::new(SubscriberInbox::new(self.id, self.server.reserve_buffer()))
+                Rc::new(SubscriberInbox::new(
+                    socket.record.id,
+                    socket.server.shared.buffers.reserve(),
+                ))
             });
-            by_name[kind as usize].insert(name.clone(), prepared.start(&self.server, inbox)?);
+            by_name[kind as usize]
+                .insert(name.clone(), prepared.start(&socket.server.pubsub, inbox)?);
         }
-        Ok(self.subscriptions.confirmation(kind, "subscribe", Some(name)))
+        Ok(self.confirmation(kind, "subscribe", Some(name)))
     }
 
     /// Ends the named subscriptions, or all of that kind if there is no name.
-    fn unsubscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
-        let all = self.subscriptions.by_name[kind as usize].keys();
+    fn unsubscribe(
+        &mut self,
+        socket: &mut ClientSocket,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Vec<RespReply> {
+        let all = self.by_name[kind as usize].keys();
         let names = if names.is_empty() { all.cloned().collect() } else { names.to_vec() };
         let mut confirmations = Vec::with_capacity(names.len());
         if names.is_empty() {
-            confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", None));
+            confirmations.push(self.confirmation(kind, "unsubscribe", None));
         }
         for name in names {
-            self.subscriptions.by_name[kind as usize].remove(&name);
-            confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", Some(name)));
+            self.by_name[kind as usize].remove(&name);
+            confirmations.push(self.confirmation(kind, "unsubscribe", Some(name)));
         }
         // No message of a subscription may follow its last confirmation.
-        self.buffer_all_messages();
-        if self.subscriptions.is_empty() {
-            self.subscriptions.inbox = None;
+        self.buffer_all_messages(socket);
+        if self.is_empty() {
+            self.inbox = None;
         }
         confirmations
     }
 
     /// Moves waiting messages to the output buffer.
-    pub(super) fn buffer_messages(&mut self) {
-        while self.output.buffer.len() < OUTPUT_BYTES
-            && let Some(message) = self.subscriptions.next_message()
+    pub fn buffer_messages(&self, socket: &mut ClientSocket) {
+        while socket.output.buffer.len() < OUTPUT_BYTES
+            && let Some(message) = self.next_message()
         {
-            self.output.push(&message, self.version);
+            socket.output.push(&message, socket.version);
         }
     }
 }

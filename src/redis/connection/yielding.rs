@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::RespConnection;
-use crate::commands::{CommandFlag, CommandSpec};
-use crate::execution::blocked_clients::YIELDED_KEYS_MAX;
+use crate::commands::{CommandCall, CommandFlag, CommandSpec};
+use crate::execution::blocked_clients::{BlockedClients, YIELDED_KEYS_MAX};
 
 /// The longest delay of a command that lets blocked clients go first.
 const YIELD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,29 +78,33 @@ impl AwaitedKeys {
             _ => sources.any(|key| self.earlier.contains(&key)),
         }
     }
-}
 
-impl RespConnection {
-    pub(super) fn must_yield_to_blocked(&mut self, command: &CommandSpec, args: &[Bytes]) -> bool {
-        if self.server.blocked.is_empty() {
-            self.awaited_keys = AwaitedKeys::default();
+    /// Starts the next command, and returns whether it must wait for `until_served`.
+    pub fn on_command(
+        &mut self,
+        blocked: &BlockedClients,
+        call: &CommandCall,
+        is_in_multi: bool,
+    ) -> bool {
+        if blocked.is_empty() {
+            *self = AwaitedKeys::default();
             return false;
         }
-        let (element_use, database) = (ElementUse::of(command), self.database);
+        let element_use = ElementUse::of(call.spec);
         let count = element_use.source_count();
-        let sources = command.keys_of(args).take(count).map(|key| database.key(key));
-        let must_wait = self.awaited_keys.must_wait(element_use, sources, self.multi.is_some());
-        for key in command.keys_of(args).skip(count) {
-            self.server.blocked.note_write(&database.key(key), &mut self.awaited_keys.current);
+        let sources = call.key_names().take(count).map(|name| call.database.key(name));
+        let must_wait = self.must_wait(element_use, sources, is_in_multi);
+        for name in call.key_names().skip(count) {
+            blocked.note_write(&call.database.key(name), &mut self.current);
         }
         must_wait
     }
 
-    pub(super) async fn yield_to_blocked(&mut self) {
-        self.flush().await;
-        let keys = std::mem::take(&mut self.awaited_keys.earlier);
+    /// Lets the blocked clients go first, after the earlier commands have run.
+    pub async fn until_served(&mut self, blocked: &BlockedClients) {
+        let keys = std::mem::take(&mut self.earlier);
         // The next command is correct without the delay.
-        let _ = tokio::time::timeout(YIELD_TIMEOUT, self.server.blocked.until_served(keys)).await;
+        let _ = tokio::time::timeout(YIELD_TIMEOUT, blocked.until_served(keys)).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tandem_client::{Error, Operation, Session};
+use tandem_protocol::collections::glob;
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
 
@@ -10,7 +11,6 @@ use super::cursors::{ScanCursorTable, ScanPosition};
 use super::database_range::{DatabaseRange, RangePage, RangePageSize};
 use crate::commands::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
-use crate::glob;
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 

@@ -1,24 +1,34 @@
-//! Runs parsed commands against the cluster. Nothing here depends on a connection's state.
+//! Runs commands against the cluster. Nothing here reads or writes a client's socket.
 //!
-//! | Commands | Run as | Files |
-//! |---|---|---|
-//! | alone, on one key | one request | `coalescing.rs` |
-//! | pipelined, compound or in `MULTI` | steps of a transaction | `pipelines.rs` |
-//! | whose writes depend on reads | a client transaction | `transactional.rs` |
-//! | that wait for elements | attempts and long polls | `blocked_clients.rs` |
-//! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
+//! `ClusterAccess` is what the connections of a thread share, and each connection has an
+//! `Executor`. The routes are those of `plan.rs`.
+//!
+//! | Route | Files |
+//! |---|---|
+//! | `Steps` | `pipelines.rs`, `coalescing.rs`, `executor.rs`, `per_key_set.rs`, by strategy |
+//! | `Procedure` | `optimistic.rs`, `evaluation.rs`; shared commits in `script_groups.rs` |
+//! | `Blocking` | `attempt.rs`, `blocked_clients.rs`, `push_back.rs` |
+//! | `Keyspace` | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
 
+pub mod attempt;
 pub mod blocked_clients;
+pub mod cluster;
 pub mod coalescing;
-pub mod cursors;
+mod cursors;
 pub mod database_range;
-pub mod format1;
-pub mod key_locks;
-pub mod keyspace;
+mod evaluation;
+pub mod executor;
+mod key_locks;
+mod keyspace;
 pub mod lease_ttls;
+pub mod multi;
 pub mod offload;
+mod optimistic;
+mod per_key_set;
 pub mod pipelines;
-pub mod reads;
+pub mod push_back;
+mod reads;
 pub mod script_groups;
+pub mod waiting_scripts;

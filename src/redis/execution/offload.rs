@@ -4,10 +4,14 @@
 //! Each threshold is about a millisecond of work, next to which the two thread switches are cheap.
 
 use tandem_protocol::message::StepResult;
+use tandem_protocol::time::Span;
 use tokio::task::JoinError;
 
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
+
+/// How often a long pipeline or transaction yields to the other connections of its thread.
+pub const YIELD_INTERVAL: Span = Span::from_millis(5);
 
 /// The arguments of a command, or the elements of a reply.
 pub const ELEMENTS_MIN: usize = 8_192;

@@ -19,10 +19,24 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
 use crate::commands::errors::{error_reply, is_unavailable};
+use crate::commands::parsed::ParsedCommand;
+use crate::plan::CommandSize;
 use crate::random::random_number;
-use crate::state::transaction_limits;
 
 pub type RespPipeline = OrderedPipeline<Error>;
+
+/// A connection's commands that consist of steps and have not run yet. They fit in one group.
+#[derive(Default)]
+pub struct PipelineQueue {
+    pub commands: Vec<ParsedCommand>,
+    pub size: CommandSize,
+}
+
+/// The limits of a transaction that consists of steps. The largest value always fits in its reply.
+pub(super) fn transaction_limits(session: &Session, reply_bytes_max: usize) -> TransactionLimits {
+    let read_bytes_max = Some(reply_bytes_max.max(session.value_bytes_max()));
+    TransactionLimits { patience: None, read_bytes_max }
+}
 
 /// The connections' handle to the task, which ends when the handle is dropped.
 pub struct PipelineRunner {
@@ -74,7 +88,9 @@ async fn drive(
     let mut scheduler = PipelineScheduler::new(random_number());
     let mut owners: HashMap<ConnectionId, PipelineOwner> = HashMap::new();
     let mut running = FuturesUnordered::new();
-    let (mut received, mut inputs, mut effects) = (Vec::new(), Vec::new(), Vec::new());
+    let mut received = Vec::new();
+    let mut inputs = Vec::new();
+    let mut effects = Vec::new();
     loop {
         let timeout = scheduler.deadline().map(|it| Duration::from(it.since(clock::now())));
         tokio::select! {
@@ -101,7 +117,7 @@ async fn drive(
                             .with_recipients(members.flat_map(Session::recipients).cloned())
                     };
                     let (session, patience) = match owner {
-                        BatchOwner::Connection(it) => (owners[&it].session.clone(), None),
+                        BatchOwner::Connection(id) => (owners[&id].session.clone(), None),
                         BatchOwner::SameKey => (shared_session(), None),
                         BatchOwner::Group { patience } => (shared_session(), Some(patience)),
                     };

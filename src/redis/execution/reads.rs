@@ -5,7 +5,7 @@ use tandem_client::{Error, Session};
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::types::{Position, Revision};
 
-use crate::commands::errors::error_reply;
+use crate::commands::errors::{error_reply, unexpected_result};
 use crate::commands::key_command::KeyOp;
 use crate::resp::reply::RespReply;
 
@@ -40,11 +40,7 @@ impl RevisionAtPosition {
             ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Absent { position } => (position, None),
-            _ => {
-                return Err(RespReply::error(
-                    "ERR the server's response does not match the request",
-                ));
-            }
+            _ => return Err(unexpected_result()),
         };
         Ok(RevisionAtPosition { position: *position, revision })
     }

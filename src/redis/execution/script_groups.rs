@@ -1,178 +1,190 @@
-//! Group commit for scripts and procedures (rule 58).
+//! Runs scripts and procedures, together with others on the same keys (rule 58).
 //!
-//! Scripts on the same keys must run one after the other. If each had its own commit, a hot queue
-//! would process one script per replicated write. The connection that gets the keys' locks
-//! therefore runs the scripts that wait for those keys too, in one transaction.
-//!
-//! A connection must not depend on another connection's key sets. So every member of a group has
-//! used its record key set, and a group that stalls before its commit is disbanded.
+//! ```text
+//!   pipelined scripts --> offer --+-- gets the locks: runs its own and the waiting scripts
+//!                                 +-- is taken by another connection: waits for the replies,
+//!                                     or runs its scripts itself if that group is disbanded
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-use tandem_client::Recipient;
+use tandem_client::Transaction;
 use tandem_protocol::types::KeySet;
-use tandem_session::pipeline::RecentKeySets;
-use tokio::sync::oneshot;
 
-use super::key_locks::KeyLocks;
+use super::evaluation::{Unit, apply_all, read_in_advance};
+use super::executor::{CommandResult, Executor};
+use super::optimistic::HeldKeys;
+use super::waiting_scripts::{GroupReplies, GroupResults, OptimisticCommands};
+use crate::commands::errors::{cancelled, contended, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
+use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
-/// The most commands in a group. Each attempt of a script copies the group's transaction.
-pub const GROUP_COMMANDS_MAX: usize = 64;
-
-/// A connection that gets its locks looks at so many waiting connections.
-const CANDIDATES_MAX: usize = 1_024;
-
-/// Consecutive scripts and procedures of one connection.
-#[derive(Clone, Debug, Default)]
-pub struct OptimisticCommands {
-    pub commands: Vec<ParsedCommand>,
-    /// The keys that the commands declare.
-    pub keys: BTreeSet<Bytes>,
-    /// The key sets of `keys`.
-    pub sets: BTreeSet<KeySet>,
-    /// The key sets that their connection uses.
-    pub recent_sets: RecentKeySets,
-    /// The recipients of their connection's session.
-    pub recipients: Vec<Recipient>,
+/// How a connection's wait for its keys has ended.
+enum GroupRole<'a> {
+    /// It has the keys, and runs the commands that wait for them too.
+    Leader(HeldKeys<'a>),
+    /// Another connection has taken its commands.
+    Member(GroupReplies),
+    TimedOut(RespReply),
 }
 
-impl OptimisticCommands {
-    /// Whether the commands may share a commit in the key set `record`.
-    #[must_use]
-    pub fn may_depend_on(&self, record: KeySet) -> bool {
-        self.sets.contains(&record) || self.recent_sets.contains(record)
+/// Runs consecutive scripts and procedures of one connection, and returns a result for each.
+pub async fn run(executor: &Executor, mut own: OptimisticCommands) -> Vec<CommandResult> {
+    own.sets = executor.cluster.sets_of(&own.keys);
+    own.recent_sets = executor.recent_sets.borrow().clone();
+    own.recipients = executor.session.recipients().to_vec();
+    let fail = |error| vec![Err(error); own.commands.len()];
+    let results = match await_role(executor, &own).await {
+        GroupRole::Leader(held) => GroupRunner { executor, held }.lead(&own).await,
+        GroupRole::Member(replies) => replies.await.unwrap_or_else(|_| {
+            Some(fail(RespReply::Error(Failure::Unknown("the sidecar is shutting down".into()))))
+        }),
+        GroupRole::TimedOut(error) => Some(fail(error)),
+    };
+    if let Some(results) = results {
+        return results;
+    }
+    // The group was disbanded.
+    match HeldKeys::lock(&executor.cluster, own.keys.clone()).await {
+        Ok(held) => Box::pin(GroupRunner { executor, held }.run_own(&own)).await,
+        Err(error) => fail(error),
     }
 }
 
-/// For each of a connection's commands, its reply or the error of its transaction. `None` if the
-/// group was disbanded, and the connection must run its commands itself.
-pub type GroupResults = Option<Vec<Result<RespReply, RespReply>>>;
-
-pub type GroupReplies = oneshot::Receiver<GroupResults>;
-
-/// The commands of all connections that wait for locks, in order of arrival.
-#[derive(Default)]
-pub struct WaitingScripts {
-    waiting: Mutex<BTreeMap<u64, (OptimisticCommands, oneshot::Sender<GroupReplies>)>>,
-    next_ticket: AtomicU64,
+/// Runs a command that a primary has refused as too large. Its reads then take several requests,
+/// and only its writes must fit in a batch.
+pub async fn run_oversized(executor: &Executor, command: ParsedCommand) -> CommandResult {
+    let keys = command.operations().map(|operation| operation.key.clone()).collect();
+    let held = HeldKeys::lock(&executor.cluster, keys).await?;
+    GroupRunner { executor, held }.run_one(command).await
 }
 
-/// Offers commands to other connections until it is dropped.
-pub struct ScriptOffer<'a> {
-    all: &'a WaitingScripts,
-    ticket: u64,
-    /// Completes when another connection has taken the commands.
-    pub taken: oneshot::Receiver<GroupReplies>,
-}
-
-/// Another connection's commands, and where their replies go.
-pub struct GroupMember {
-    pub commands: OptimisticCommands,
-    pub replies: oneshot::Sender<GroupResults>,
-}
-
-impl WaitingScripts {
-    pub fn offer(&self, commands: OptimisticCommands) -> ScriptOffer<'_> {
-        let (ticket, (sender, taken)) =
-            (self.next_ticket.fetch_add(1, Relaxed), oneshot::channel());
-        self.waiting.lock().insert(ticket, (commands, sender));
-        ScriptOffer { all: self, ticket, taken }
+async fn await_role<'a>(executor: &'a Executor, own: &OptimisticCommands) -> GroupRole<'a> {
+    let mut offer = executor.cluster.shared.waiting_scripts.offer(own.clone());
+    let locked = tokio::select! {
+        biased;
+        Ok(replies) = &mut offer.taken => return GroupRole::Member(replies),
+        locked = HeldKeys::lock(&executor.cluster, own.keys.clone()) => locked,
+    };
+    // Another thread may have taken the commands since the offer was checked.
+    match (offer.withdraw(), locked) {
+        (Some(replies), _) => GroupRole::Member(replies),
+        (None, Ok(held)) => GroupRole::Leader(held),
+        (None, Err(error)) => GroupRole::TimedOut(error),
     }
+}
 
-    /// Takes the oldest commands that share a key with `own`, as far as they fit in one group.
-    /// Skips those with a suspect key set, and those that would give the group a record key set
-    /// that a member does not use.
-    pub fn take_overlapping(&self, own: &OptimisticCommands, locks: &KeyLocks) -> Vec<GroupMember> {
-        let mut waiting = self.waiting.lock();
-        let mut size = own.commands.len();
-        let overlapping =
-            waiting.iter().take(CANDIDATES_MAX).filter(|(_, it)| !it.0.keys.is_disjoint(&own.keys));
-        let (mut group, mut record) = (vec![own], own.sets.last().copied());
-        let independent = overlapping.filter(|&(_, (next, _))| {
-            let highest = record.max(next.sets.last().copied());
-            let accepts = |it: &OptimisticCommands| highest.is_none_or(|set| it.may_depend_on(set));
-            let joins = accepts(next)
-                && (highest == record || group.iter().copied().all(accepts))
-                && !locks.suspects_any(&next.sets);
-            if joins {
-                record = highest;
-                group.push(next);
+/// A connection that has queued for its keys, and may run commands on them.
+struct GroupRunner<'a> {
+    executor: &'a Executor,
+    held: HeldKeys<'a>,
+}
+
+impl GroupRunner<'_> {
+    /// Runs the connection's commands together with those that wait for the same keys.
+    async fn lead(&mut self, own: &OptimisticCommands) -> GroupResults {
+        let shared = &self.executor.cluster.shared;
+        let members = match self.held.has_locks() {
+            true => shared.waiting_scripts.take_overlapping(own, &shared.key_locks),
+            false => Vec::new(),
+        };
+        if members.is_empty() {
+            return Some(self.run_own(own).await);
+        }
+        let others = members.iter().map(|member| &member.commands);
+        let parts = Vec::from_iter([own].into_iter().chain(others));
+        self.held.sets.extend(parts.iter().flat_map(|part| &part.sets));
+        let count = parts.iter().map(|part| part.commands.len()).sum();
+        let mut results = match self.run_together(&parts).await {
+            Ok(replies) => Some(Vec::from_iter(replies.into_iter().map(Ok)).into_iter()),
+            Err(error @ RespReply::Error(Failure::Unknown(_))) => {
+                Some(vec![Err(error); count].into_iter())
             }
-            joins
-        });
-        let fitting = independent.take_while(|(_, it)| {
-            size += it.0.commands.len();
-            size <= GROUP_COMMANDS_MAX
-        });
-        let tickets = Vec::from_iter(fitting.map(|(ticket, _)| *ticket));
-        let member = |(commands, taken): (_, oneshot::Sender<GroupReplies>)| {
-            let (replies, receiver) = oneshot::channel();
-            taken.send(receiver).expect("an offer is withdrawn when it is dropped");
-            GroupMember { commands, replies }
+            // Nothing was applied, and the cause may concern only one connection.
+            Err(_) => None,
         };
-        tickets.iter().filter_map(|it| waiting.remove(it)).map(member).collect()
-    }
-}
-
-impl ScriptOffer<'_> {
-    /// Ends the offer. If another connection has taken the commands, returns their replies. The
-    /// caller has not received them from `taken`.
-    pub fn withdraw(&mut self) -> Option<GroupReplies> {
-        // `take_overlapping` removes an offer and notifies it under one lock.
-        self.all.waiting.lock().remove(&self.ticket);
-        self.taken.try_recv().ok()
-    }
-}
-
-impl Drop for ScriptOffer<'_> {
-    fn drop(&mut self) {
-        self.all.waiting.lock().remove(&self.ticket);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: a group takes only current offers that share a key, oldest first and up to its size.
-    //! Method: offers of constant replies.
-
-    use super::*;
-
-    fn commands(count: usize, key: &'static str) -> OptimisticCommands {
-        let commands = vec![ParsedCommand::Reply(RespReply::OK); count];
-        OptimisticCommands { commands, keys: [Bytes::from(key)].into(), ..Default::default() }
+        let mut share =
+            |part: &OptimisticCommands| Some(results.as_mut()?.take(part.commands.len()).collect());
+        let own_results = share(own);
+        for member in members {
+            // The member's connection may have been closed.
+            drop(member.replies.send(share(&member.commands)));
+        }
+        own_results
     }
 
-    #[test]
-    fn a_group_takes_the_oldest_overlapping_offers() {
-        let waiting = WaitingScripts::default();
-        drop(waiting.offer(commands(1, "a")));
-        let mut offers = [(2, "b"), (3, "a"), (60, "a"), (1, "a")]
-            .map(|(count, key)| waiting.offer(commands(count, key)));
-        let members = waiting.take_overlapping(&commands(1, "a"), &KeyLocks::default());
-        assert_eq!(Vec::from_iter(members.iter().map(|it| it.commands.commands.len())), [3, 60]);
-        assert_eq!(offers.each_mut().map(|it| it.withdraw().is_some()), [false, true, true, false]);
-        assert!(waiting.take_overlapping(&commands(1, "a"), &KeyLocks::default()).is_empty());
+    /// Runs the connection's commands without those of other connections.
+    async fn run_own(&mut self, own: &OptimisticCommands) -> Vec<CommandResult> {
+        match self.run_together(&[own]).await {
+            Ok(replies) => replies.into_iter().map(Ok).collect(),
+            // Nothing was applied, and the cause may concern only one command.
+            Err(error) if own.commands.len() > 1 && !is_unavailable(&error) => {
+                self.run_each(own.commands.clone()).await
+            }
+            Err(error) => vec![Err(error); own.commands.len()],
+        }
     }
 
-    #[test]
-    fn every_member_uses_the_record_key_set_and_no_suspect_one() {
-        let on = |sets: &[u16]| OptimisticCommands {
-            sets: sets.iter().copied().map(KeySet).collect(),
-            ..commands(1, "a")
+    /// Runs each command as its own transaction. None runs after a timeout (rule 44).
+    async fn run_each(&mut self, commands: Vec<ParsedCommand>) -> Vec<CommandResult> {
+        let mut results: Vec<CommandResult> = Vec::with_capacity(commands.len());
+        for command in commands {
+            results.push(match results.last() {
+                Some(Err(error)) if is_unavailable(error) => Err(cancelled()),
+                _ => self.run_one(command).await,
+            });
+        }
+        results
+    }
+
+    async fn run_one(&mut self, command: ParsedCommand) -> CommandResult {
+        let alone = OptimisticCommands { commands: vec![command], ..Default::default() };
+        self.run_together(&[&alone]).await.map(|mut replies| replies.remove(0))
+    }
+
+    /// Runs the commands of one or more connections in one transaction. With several, it fails with
+    /// no effect rather than wait for a key set that one of them may not use.
+    async fn run_together(
+        &mut self,
+        parts: &[&OptimisticCommands],
+    ) -> Result<Vec<RespReply>, RespReply> {
+        let executor = self.executor;
+        let cluster = &executor.cluster;
+        let is_shared = parts.len() > 1;
+        let keys = BTreeSet::from_iter(parts.iter().flat_map(|part| &part.keys));
+        let keys = Vec::from_iter(keys.into_iter().cloned());
+        let is_foreign = |set: &KeySet| parts.iter().any(|part| !part.may_depend_on(*set));
+        let apply = async |transaction: &mut Transaction| {
+            read_in_advance(&keys, transaction).await?;
+            let commands = parts.iter().flat_map(|part| &part.commands).cloned();
+            let results = apply_all(cluster, commands, Unit::EachCommand, transaction).await?;
+            // A script may have used keys that it did not declare.
+            let sets = cluster.sets_of(transaction.committed_keys());
+            if !is_shared {
+                note_used(executor, &sets);
+            } else if sets.last().is_some_and(is_foreign) {
+                return Err(contended());
+            }
+            Ok(results)
         };
-        let (waiting, locks) = (WaitingScripts::default(), KeyLocks::default());
-        locks.suspect(&[KeySet(0)].into());
-        let mut regular = on(&[1]);
-        regular.recent_sets.insert(KeySet(3));
-        let offered = [on(&[1, 4]), on(&[1]), on(&[0, 1, 3]), on(&[1, 2, 3]), regular];
-        let mut offers = offered.map(|it| waiting.offer(it));
-        waiting.take_overlapping(&on(&[1, 3]), &locks);
-        let taken = offers.each_mut().map(|it| it.withdraw().is_some());
-        assert_eq!(taken, [false, false, false, true, true]);
+        let mut session = executor.session.clone();
+        if is_shared {
+            session = session
+                .with_timeout(cluster.stall_timeout())
+                .with_commit_timeout(cluster.options.timeout)
+                .with_recipients(parts.iter().flat_map(|part| part.recipients.clone()));
+        }
+        let results = self.held.commit_with_retries(&session, &BTreeMap::new(), apply).await?;
+        let results = results.expect("no key is watched").into_iter();
+        Ok(results.map(|result| result.reply(&mut std::iter::empty())).collect())
     }
+}
+
+/// A transaction counts as one key, because most keys of a script are the same every time.
+fn note_used(executor: &Executor, sets: &BTreeSet<KeySet>) {
+    let Some(partitioner) = executor.cluster.known_partitioner() else { return };
+    let mut recent_sets = executor.recent_sets.borrow_mut();
+    recent_sets.advance(partitioner.count);
+    sets.iter().for_each(|&set| recent_sets.insert(set));
 }

@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use tandem_protocol::collections::glob;
 
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
-use crate::glob;
 use crate::pubsub::NotificationClasses;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
+use crate::state::shared::TuningParameters;
 use crate::state::stats::SidecarCounters;
 
 const FIXED: &[(&str, &str)] = &[
@@ -53,9 +54,6 @@ const NOTIFICATIONS: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 const SLOWLOG_LENGTH_MAX: i64 = 65_536;
-
-/// The values of the tuning parameters that were set.
-pub type TuningParameters = BTreeMap<&'static str, String>;
 
 /// A valid assignment of `CONFIG SET`.
 enum ConfigChange {
@@ -104,8 +102,8 @@ fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String
     for (name, default) in FIXED.iter().chain(TUNING) {
         add(name, &tuning.get(name).map_or(*default, String::as_str));
     }
-    add("maxclients", &server.options.clients_max);
-    add("proto-max-bulk-len", &server.value_bytes_max());
+    add("maxclients", &server.cluster.options.clients_max);
+    add("proto-max-bulk-len", &server.cluster.value_bytes_max());
     add(NOTIFICATIONS, &*server.shared.pubsub.notification_classes.lock());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));
     add(SLOWLOG_LENGTH, &slowlog.length_max());

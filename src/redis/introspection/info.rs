@@ -111,11 +111,11 @@ fn server(info: &mut InfoWriter) {
 fn clients(info: &mut InfoWriter) {
     let clients = info.clients;
     info.field("connected_clients", clients.connected);
-    info.field("maxclients", info.server.options.clients_max);
+    info.field("maxclients", info.server.cluster.options.clients_max);
     info.field("blocked_clients", clients.blocked);
     info.field("pubsub_clients", clients.subscribers);
     info.field("watching_clients", clients.watching);
-    info.field("total_blocking_keys", info.server.blocked.key_count());
+    info.field("total_blocking_keys", info.server.cluster.blocked.key_count());
     info.zeros(&["cluster_connections", "tracking_clients"]);
 }
 

@@ -2,14 +2,12 @@
 //!
 //! | File | Purpose |
 //! |---|---|
-//! | `info.rs`, `cluster_usage.rs` | `INFO`, and the key counts and sizes that it reports |
-//! | `stats.rs`, `slowlog.rs` | the counters of commands and errors; `SLOWLOG` |
-//! | `clients.rs`, `client_filter.rs` | the open connections, for `CLIENT LIST` and `KILL` |
-//! | `tracked_stream.rs` | counts the bytes of a connection, and ends it when it is killed |
-//! | `config.rs` | `CONFIG` |
+//! | `info.rs`, `config.rs`, `command_info.rs` | `INFO`, `CONFIG` and `COMMAND` |
+//! | `client_filter.rs` | the filters of `CLIENT LIST` and `CLIENT KILL` |
 //! | `monitor.rs` | the source of Prometheus metrics and of the readiness probe |
 
 pub mod client_filter;
+pub mod command_info;
 pub mod config;
 pub mod info;
 pub mod monitor;

@@ -73,7 +73,7 @@ impl RespServer {
 
     /// Whether a connection waits in a blocking command.
     pub(crate) fn is_blocked(&self, id: u64) -> bool {
-        self.blocked.is_blocked(id)
+        self.cluster.blocked.is_blocked(id)
     }
 
     pub fn observe_latencies(&self, observer: CommandLatencyObserver) {
@@ -81,10 +81,10 @@ impl RespServer {
     }
 
     async fn check_readiness(&self) -> Result<(), String> {
-        if let Some(reason) = self.client.revocation() {
+        if let Some(reason) = self.cluster.client.revocation() {
             return Err(format!("access denied: {reason}"));
         }
-        let session = self.session.with_timeout(PROBE_TIMEOUT);
+        let session = self.cluster.session.with_timeout(PROBE_TIMEOUT);
         let reads = (0..PROBED_KEYS).map(|number| {
             let read = session.execute(Command::Stat { key: Bytes::from(number.to_string()) });
             Box::pin(async {

@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_client::{Error, ErrorKind};
+use tandem_protocol::collections::glob;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::system::NotificationKind;
 use tandem_protocol::types::{KeySet, Position, Revision};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
+use super::PubSub;
 use super::inbox::SubscriberInbox;
 use super::key_events::notifications;
 use super::topic::{FeedScope, Topic};
 use crate::commands::errors::error_reply;
 use crate::commands::subscribers::SubscriptionKind;
-use crate::glob;
 use crate::resp::reply::RespReply;
-use crate::state::RespServer;
 
 /// The timeout of a poll. Servers answer sooner, even without a message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
@@ -83,10 +83,10 @@ impl FeedListeners {
 }
 
 impl Feed {
-    pub fn spawn(server: &Rc<RespServer>, scope: FeedScope) -> Rc<Feed> {
+    pub fn spawn(pubsub: &Rc<PubSub>, scope: FeedScope) -> Rc<Feed> {
         let (new_polls, receiver) = mpsc::unbounded_channel();
         let feed = Rc::new(Feed { scope, listeners: RefCell::default(), new_polls });
-        spawn_local(poll(server.clone(), Rc::downgrade(&feed), receiver));
+        spawn_local(poll(pubsub.clone(), Rc::downgrade(&feed), receiver));
         feed
     }
 
@@ -138,13 +138,13 @@ impl Feed {
     /// Handles the result of a poll from `after`. Returns the position of the next poll, if any.
     fn on_reply(
         self: &Rc<Feed>,
-        server: &RespServer,
+        pubsub: &PubSub,
         (set, after): (KeySet, Position),
         result: Result<Reply, Error>,
     ) -> Option<Position> {
         let next = match result {
             Ok(Reply::Events { position, events }) => {
-                self.deliver_page(server, set, &events);
+                self.deliver_page(pubsub, set, &events);
                 Ok(position)
             }
             Err(error) if error.kind() == ErrorKind::TimedOut => Ok(after),
@@ -153,7 +153,7 @@ impl Feed {
                 Err(RespReply::error("ERR messages or notifications were missed; subscribe again"))
             }
             Err(error) => {
-                server.pubsub.retire(self);
+                pubsub.retire(self);
                 Err(error_reply(&error))
             }
         };
@@ -170,16 +170,16 @@ impl Feed {
         polled.reached = next.map(Position::revision);
         if next.is_none() && listeners.by_set.values().all(|it| !it.has_poll) {
             drop(listeners);
-            server.pubsub.retire(self);
+            pubsub.retire(self);
         }
         next
     }
 
-    fn deliver_page(&self, server: &RespServer, set: KeySet, events: &[ChangeEvent]) {
+    fn deliver_page(&self, pubsub: &PubSub, set: KeySet, events: &[ChangeEvent]) {
         for entry in events.chunk_by(|one, next| one.revision == next.revision) {
             let revision = entry[0].revision;
             if self.scope.has_key_events() {
-                let classes = *server.shared.pubsub.notification_classes.lock();
+                let classes = *pubsub.shared.notification_classes.lock();
                 for (channel, message) in notifications(entry, classes) {
                     self.deliver(set, revision, &channel, &message);
                 }
@@ -212,11 +212,11 @@ impl Feed {
 
 /// The task of a feed.
 async fn poll(
-    server: Rc<RespServer>,
+    pubsub: Rc<PubSub>,
     feed: Weak<Feed>,
     mut new_polls: mpsc::UnboundedReceiver<(KeySet, Position)>,
 ) {
-    let session = server.session.for_watch().with_timeout(POLL_TIMEOUT);
+    let session = pubsub.cluster.session.for_watch().with_timeout(POLL_TIMEOUT);
     let mut requests = session.command_pipeline();
     let (mut positions, mut replies, mut due) = (BTreeMap::new(), Vec::new(), Vec::new());
     loop {
@@ -228,10 +228,11 @@ async fn poll(
         let Some(feed) = feed.upgrade() else { return };
         for (tag, result) in replies.drain(..) {
             let Some(polled @ (set, _)) = positions.remove(&tag) else { continue };
-            due.extend(feed.on_reply(&server, polled, result).map(|next| (set, next)));
+            due.extend(feed.on_reply(&pubsub, polled, result).map(|next| (set, next)));
         }
         for (set, after) in due.drain(..) {
-            let (tag, prefix) = (u64::from(set.0), feed.scope.watched_prefix(server.is_format_2()));
+            let (tag, prefix) =
+                (u64::from(set.0), feed.scope.watched_prefix(pubsub.cluster.is_format_2()));
             positions.insert(tag, (set, after));
             let command =
                 Command::Watch { set, prefix, after: Some(after), bytes_max: PAGE_BYTES_MAX };

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::topic::Topic;
 use crate::commands::subscribers::SubscriptionKind;
+use crate::memory::BufferReservation;
 use crate::resp::reply::RespReply;
-use crate::state::BufferReservation;
 
 /// The limit on an inbox, unless one message is larger. It is Redis's default for subscribers.
 const BYTES_MAX: usize = 32 << 20;

@@ -31,9 +31,9 @@ use tandem_protocol::types::{KeySet, Position};
 use crate::commands::errors::error_reply;
 use crate::commands::quoted;
 use crate::commands::subscribers::SubscriberCounts;
+use crate::execution::cluster::ClusterAccess;
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
-use crate::state::RespServer;
 use feed::{Feed, FeedListener};
 use topic::{FeedScope, TopicSource};
 
@@ -52,8 +52,9 @@ const SUBSCRIPTION_BYTES: usize = 512;
 const NAME_BYTES_MAX: usize = 4 << 10;
 
 /// The feeds of one thread's subscriptions.
-#[derive(Default)]
 pub struct PubSub {
+    cluster: Rc<ClusterAccess>,
+    shared: Arc<SharedPubSub>,
     feeds: RefCell<BTreeMap<FeedScope, Rc<Feed>>>,
 }
 
@@ -75,7 +76,7 @@ pub struct PreparedSubscription {
 
 /// Delivers a topic's messages to an inbox until it is dropped.
 pub struct Subscription {
-    server: Rc<RespServer>,
+    pubsub: Rc<PubSub>,
     topic: Topic,
     listeners: Vec<(Rc<Feed>, Rc<FeedListener>)>,
     bytes: usize,
@@ -87,7 +88,7 @@ impl PreparedSubscription {
     /// # Errors
     /// The name is too long, or the cluster refused or did not respond.
     pub async fn new(
-        server: &RespServer,
+        pubsub: &PubSub,
         session: &Session,
         topic: Topic,
     ) -> Result<PreparedSubscription, RespReply> {
@@ -96,10 +97,10 @@ impl PreparedSubscription {
                 "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
             )));
         }
-        server.fetch_format_2().await?;
+        pubsub.cluster.fetch_format_2().await?;
         let mut starts = Vec::new();
-        for source in topic.sources(server.spread().await?) {
-            match start_of(server, session, &source).await {
+        for source in topic.sources(pubsub.cluster.partitioner().await?) {
+            match start_of(pubsub, session, &source).await {
                 Ok(start) => starts.push(start),
                 Err(error) if source.is_optional && is_denied(&error) => {}
                 Err(error) if is_denied(&error) => {
@@ -126,10 +127,11 @@ impl PreparedSubscription {
     /// The sidecar has too many subscriptions.
     pub fn start(
         self,
-        server: &Rc<RespServer>,
+        pubsub: &Rc<PubSub>,
         inbox: &Rc<SubscriberInbox>,
     ) -> Result<Subscription, RespReply> {
-        let (PreparedSubscription { topic, starts }, shared) = (self, &server.shared.pubsub);
+        let PreparedSubscription { topic, starts } = self;
+        let shared = &pubsub.shared;
         let positions: usize = starts.iter().map(|it| size_of_val(&it.1[..])).sum();
         let bytes = SUBSCRIPTION_BYTES + topic.name.len() + positions;
         if shared.bytes.fetch_add(bytes, Relaxed) + bytes > SUBSCRIPTIONS_BYTES_MAX {
@@ -138,9 +140,9 @@ impl PreparedSubscription {
         }
         shared.counts.add(topic.kind, &topic.name);
         let mut subscription =
-            Subscription { server: server.clone(), topic, listeners: Vec::new(), bytes };
+            Subscription { pubsub: pubsub.clone(), topic, listeners: Vec::new(), bytes };
         for (scope, start) in starts {
-            let feed = server.pubsub.feed(server, scope)?;
+            let feed = pubsub.feed(scope)?;
             let listener = feed.listen(subscription.topic.clone(), inbox.clone(), start);
             subscription.listeners.push((feed, listener));
         }
@@ -150,27 +152,31 @@ impl PreparedSubscription {
 
 impl Subscription {
     /// Waits for the messages that are already published to reach the inboxes of `subscriptions`.
-    pub async fn catch_up(server: &RespServer, session: &Session, subscriptions: &[&Subscription]) {
+    pub async fn catch_up(pubsub: &PubSub, session: &Session, subscriptions: &[&Subscription]) {
         let mut polls: BTreeMap<(*const Feed, KeySet), &Rc<Feed>> = BTreeMap::new();
         for (feed, listener) in subscriptions.iter().flat_map(|it| &it.listeners) {
             polls.extend(listener.key_sets().map(|set| ((Rc::as_ptr(feed), set), feed)));
         }
         let polls = polls.into_iter();
-        join_all(polls.map(|((_, set), feed)| catch_up_poll(server, session, feed, set))).await;
+        join_all(polls.map(|((_, set), feed)| catch_up_poll(pubsub, session, feed, set))).await;
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
-        self.server.shared.pubsub.counts.remove(self.topic.kind, &self.topic.name);
-        self.server.shared.pubsub.bytes.fetch_sub(self.bytes, Relaxed);
+        self.pubsub.shared.counts.remove(self.topic.kind, &self.topic.name);
+        self.pubsub.shared.bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
 impl PubSub {
+    pub fn new(cluster: Rc<ClusterAccess>, shared: Arc<SharedPubSub>) -> Rc<PubSub> {
+        Rc::new(PubSub { cluster, shared, feeds: RefCell::default() })
+    }
+
     /// Returns the feed for a scope, and starts it if necessary.
-    fn feed(&self, server: &Rc<RespServer>, scope: FeedScope) -> Result<Rc<Feed>, RespReply> {
+    fn feed(self: &Rc<PubSub>, scope: FeedScope) -> Result<Rc<Feed>, RespReply> {
         let mut feeds = self.feeds.borrow_mut();
         if feeds.len() >= FEEDS_MAX && !feeds.contains_key(&scope) {
             feeds.retain(|_, feed| feed.has_listeners());
@@ -178,7 +184,7 @@ impl PubSub {
                 return Err(too_many(&format!("{FEEDS_MAX} watched prefixes")));
             }
         }
-        Ok(feeds.entry(scope).or_insert_with_key(|it| Feed::spawn(server, it.clone())).clone())
+        Ok(feeds.entry(scope).or_insert_with_key(|it| Feed::spawn(self, it.clone())).clone())
     }
 
     /// Keeps new subscriptions from joining a feed.
@@ -197,12 +203,12 @@ impl PubSub {
 
 /// Chooses the feed for a source, and reads the positions from which it delivers.
 async fn start_of(
-    server: &RespServer,
+    pubsub: &PubSub,
     session: &Session,
     source: &TopicSource,
 ) -> Result<(FeedScope, Vec<(KeySet, Position)>), Error> {
-    let start = positions(server, session, &source.scope, &source.sets).await?;
-    if let Some(scope) = server.pubsub.covering_scope(&source.scope) {
+    let start = positions(pubsub, session, &source.scope, &source.sets).await?;
+    if let Some(scope) = pubsub.covering_scope(&source.scope) {
         return Ok((scope, start));
     }
     if source.scope.has_key_events() {
@@ -213,7 +219,7 @@ async fn start_of(
     let (mut denied_below, mut allowed) = (0, source.scope.prefix.len());
     while denied_below < allowed {
         let length = if denied_below == 0 { 0 } else { denied_below.midpoint(allowed) };
-        match positions(server, session, &source.scope.truncated(length), &source.sets[..1]).await {
+        match positions(pubsub, session, &source.scope.truncated(length), &source.sets[..1]).await {
             Ok(_) => allowed = length,
             Err(error) if is_denied(&error) => denied_below = length + 1,
             Err(error) => return Err(error),
@@ -227,12 +233,12 @@ async fn start_of(
 /// A primary answers no poll that lacks messages, so a read of the position serves as a barrier: a
 /// poll that was sent before the read and has messages is answered first. A failover can reorder
 /// the two.
-async fn catch_up_poll(server: &RespServer, session: &Session, feed: &Feed, set: KeySet) {
+async fn catch_up_poll(pubsub: &PubSub, session: &Session, feed: &Feed, set: KeySet) {
     let mut target = None;
     loop {
         let before = feed.reached(set);
         // An unavailable key set must not keep a client subscribed.
-        let Ok(current) = positions(server, session, &feed.scope, &[set]).await else { return };
+        let Ok(current) = positions(pubsub, session, &feed.scope, &[set]).await else { return };
         target = target.or(Some(current[0].1.revision()));
         // Both replies may have arrived together, and the feed has its own task.
         tokio::task::yield_now().await;
@@ -244,12 +250,12 @@ async fn catch_up_poll(server: &RespServer, session: &Session, feed: &Feed, set:
 }
 
 async fn positions(
-    server: &RespServer,
+    pubsub: &PubSub,
     session: &Session,
     scope: &FeedScope,
     sets: &[KeySet],
 ) -> Result<Vec<(KeySet, Position)>, Error> {
-    let prefix = scope.watched_prefix(server.is_format_2());
+    let prefix = scope.watched_prefix(pubsub.cluster.is_format_2());
     let read = |&set| Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
     let replies = session.execute_all(sets.iter().map(read).collect()).await;
     let positions = replies.into_iter().map(|it| Ok(it?.position().unwrap_or_default()));

@@ -1,6 +1,7 @@
 //! Channels and patterns, and the notification rows from which their messages come.
 
 use bytes::Bytes;
+use tandem_protocol::collections::glob;
 use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::system::NotificationKind;
@@ -8,7 +9,6 @@ use tandem_protocol::types::{Key, KeySet};
 
 use super::key_events::{KEYEVENT, KEYSPACE};
 use crate::commands::subscribers::SubscriptionKind;
-use crate::glob;
 use crate::resp::number::integer;
 
 /// The subject of a subscription.

@@ -126,7 +126,7 @@ impl ScriptAttemptState {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        if command.name == "time" {
+        if command.has(CommandFlag::ReadsClock) {
             let now = self.inputs.unix_microseconds;
             let parts =
                 [now / 1_000_000, now % 1_000_000].map(|it| RespReply::bulk(it.to_string()));

@@ -12,12 +12,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
 
-use super::listener::{ClientStreamHalves, ListeningSocket, RespTlsHandshake};
+use super::listener::ListeningSocket;
 use crate::connection::RespConnection;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::RespServer;
 use crate::state::clients::ClientSocketAddresses;
-use crate::state::shared::SharedSidecar;
+use crate::state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar};
 use crate::state::tracked_stream::TrackedStream;
 
 /// The delay after a failed `accept`.
@@ -134,7 +134,8 @@ impl RespServer {
         }
     }
 
-    async fn serve(
+    /// Serves a client on this thread until its connection ends.
+    pub async fn serve(
         self: Rc<RespServer>,
         halves: ClientStreamHalves,
         addresses: ClientSocketAddresses,
@@ -155,14 +156,14 @@ impl RespServer {
         let reader = TrackedStream { stream: reader, client: record.clone(), server: self.clone() };
         let writer = TrackedStream { stream: writer, client: record.clone(), server: self.clone() };
         let session = self.sessions.borrow_mut().pop();
-        let session =
-            session.unwrap_or_else(|| self.client.session().with_timeout(self.options.timeout));
-        let (reader, writer) = (Box::new(reader), Box::new(writer));
+        let session = session.unwrap_or_else(|| {
+            self.cluster.client.session().with_timeout(self.cluster.options.timeout)
+        });
+        let halves: ClientStreamHalves = (Box::new(reader), Box::new(writer));
         let mut connection =
-            RespConnection::new(self.clone(), record.clone(), session.clone(), reader, writer);
-        connection.slot = Some(permit);
+            RespConnection::new(self.clone(), record.clone(), &session, halves, permit);
         if let Err(error) = connection.serve().await {
-            tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
+            tracing::debug!(client = id, "a Redis connection failed: {error}");
         }
         drop(connection);
         self.registry.remove(&record);

@@ -2,20 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use futures_util::future::LocalBoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use super::socket_file::SocketFile;
-
-/// The reading and the writing half of a client's connection.
-pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + Unpin>);
-
-/// Performs the server's side of a TLS handshake. This crate does not depend on a TLS library.
-pub type RespTlsHandshake =
-    Arc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>> + Send + Sync>;
 
 /// The address to listen on.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -98,7 +98,7 @@ async fn refreshed(server: &Rc<RespServer>) -> ClusterUsage {
     let writes = count_writes(server).await;
     // The first measurement has no previous one to fall back on, and may have to connect first.
     let is_first = cache.counts_valid_until.get().is_none();
-    let patience = if is_first { PATIENCE.max(server.options.timeout) } else { PATIENCE };
+    let patience = if is_first { PATIENCE.max(server.cluster.options.timeout) } else { PATIENCE };
     let is_stalled =
         cache.measuring_since.get().is_some_and(|it| clock::now().since(it) >= patience.into());
     if !cache.is_current(writes) && !is_stalled {
@@ -119,7 +119,7 @@ async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
     let writes = count_writes(server).await;
-    let counts = join_all(Database::ALL.map(|it| count_keys(&server.session, it)));
+    let counts = join_all(Database::ALL.map(|it| count_keys(&server.cluster.session, it)));
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
     let (mut is_exact, mut needs_estimate) = (true, false);
@@ -149,12 +149,12 @@ async fn refresh_totals(server: &RespServer) {
     if is_future(cache.totals_valid_until.get()) {
         return;
     }
-    let answer = server.client.request(ClusterRequest::Overview, METASERVER_TIMEOUT).await;
+    let answer = server.cluster.client.request(ClusterRequest::Overview, METASERVER_TIMEOUT).await;
     if let Ok(ClusterAnswer::Overview(overview)) = answer {
         let sizes = || overview.sizes.iter().map(|it| it.1);
         let bytes = sizes().map(|it| it.footprint()).fold(0, u64::saturating_add);
         let keys_in_set = Database::ALL.map(|database| {
-            let set = server.known_spread().map(|it| it.key_set(database.prefix()));
+            let set = server.cluster.known_partitioner().map(|it| it.key_set(database.prefix()));
             overview.sizes.iter().find(|it| Some(it.0) == set).map_or(0, |it| it.1.keys)
         });
         let totals = ClusterTotals {

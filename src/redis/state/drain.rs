@@ -45,7 +45,7 @@ impl RespServer {
                 self.drain.connection_closed.notified().await;
             }
         };
-        let _ = tokio::time::timeout(self.options.timeout, all_closed).await;
+        let _ = tokio::time::timeout(self.cluster.options.timeout, all_closed).await;
         self.clients.get()
     }
 

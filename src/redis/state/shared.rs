@@ -4,26 +4,37 @@
 //! thread (`RespServer`), and is read by a call to that thread (`threads.rs`). The state here is
 //! shared instead. `GET` and `SET` only read atomic variables of it, which rarely change.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::SidecarOptions;
+use super::slowlog::Slowlog;
+use super::stats::CommandRate;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
-use crate::execution::blocked_clients::SharedWaitQueues;
-use crate::execution::cursors::ScanCursorTable;
-use crate::execution::key_locks::KeyLocks;
-use crate::execution::script_groups::WaitingScripts;
-use crate::introspection::config::TuningParameters;
+use crate::execution::cluster::SharedExecution;
+use crate::memory::BufferBudget;
+use crate::options::SidecarOptions;
 use crate::pubsub::SharedPubSub;
 use crate::random::random_number;
-use crate::server::listener::RespTlsHandshake;
-use crate::state::slowlog::Slowlog;
-use crate::state::stats::CommandRate;
+
+/// The reading and the writing half of a client's connection.
+pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + Unpin>);
+
+/// Performs the server's side of a TLS handshake. This crate does not depend on a TLS library.
+pub type RespTlsHandshake =
+    Arc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>> + Send + Sync>;
+
+/// The values of the tuning parameters that were set.
+pub type TuningParameters = BTreeMap<&'static str, String>;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
@@ -43,14 +54,10 @@ pub struct SharedSidecar {
     pub(crate) connection_permits: Arc<Semaphore>,
     /// Each TLS handshake in progress holds a permit.
     pub(crate) handshake_permits: Semaphore,
-    /// The sum of all `BufferReservation`s.
-    pub(crate) buffered_bytes: AtomicUsize,
+    pub(crate) buffers: Arc<BufferBudget>,
     pub(crate) is_draining: AtomicBool,
-    pub(crate) cursors: Mutex<ScanCursorTable>,
-    pub(crate) key_locks: KeyLocks,
-    pub(crate) waiting_scripts: WaitingScripts,
-    pub(crate) wait_queues: Arc<SharedWaitQueues>,
-    pub(crate) pubsub: SharedPubSub,
+    pub(super) execution: Arc<SharedExecution>,
+    pub(crate) pubsub: Arc<SharedPubSub>,
     pub(crate) slowlog: Slowlog,
     pub(crate) tuning: Mutex<TuningParameters>,
     pub(crate) command_rate: Mutex<CommandRate>,
@@ -67,6 +74,7 @@ impl SharedSidecar {
     ) -> (Arc<SharedSidecar>, Vec<SidecarThreadInbox>) {
         let (threads, inboxes) = SidecarThreads::new(options.threads);
         let permits = options.clients_max.min(Semaphore::MAX_PERMITS);
+        let pubsub = Arc::new(SharedPubSub::default());
         let shared = SharedSidecar {
             threads,
             tls,
@@ -76,13 +84,10 @@ impl SharedSidecar {
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
-            buffered_bytes: AtomicUsize::new(0),
+            buffers: BufferBudget::new(options.reply_bytes_max),
             is_draining: AtomicBool::new(false),
-            cursors: Mutex::new(ScanCursorTable::new(random_number())),
-            key_locks: KeyLocks::default(),
-            waiting_scripts: WaitingScripts::default(),
-            wait_queues: Arc::default(),
-            pubsub: SharedPubSub::default(),
+            execution: SharedExecution::new(pubsub.counts.clone()),
+            pubsub,
             slowlog: Slowlog::new(options.slowlog_threshold),
             tuning: Mutex::default(),
             command_rate: Mutex::default(),
@@ -98,7 +103,8 @@ impl SharedSidecar {
     }
 
     pub(crate) fn report_http_request(&self) {
-        let (mut reported_at, now) = (self.http_reported_at.lock(), clock::now());
+        let mut reported_at = self.http_reported_at.lock();
+        let now = clock::now();
         if reported_at.is_none_or(|it| now.since(it) >= HTTP_REPORT_INTERVAL) {
             *reported_at = Some(now);
             tracing::warn!(

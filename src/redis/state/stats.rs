@@ -7,7 +7,7 @@ use hashbrown::HashTable;
 use tandem_protocol::time::{Span, Time};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::commands::CommandSpec;
+use crate::commands::{CommandFlag, CommandSpec};
 use crate::resp::reply::RespReply;
 
 /// Scripts can invent error codes, so both their number and their length are limited.
@@ -106,16 +106,16 @@ impl SidecarCounters {
         }
     }
 
-    /// Counts hits and misses, for the commands whose reply shows whether the key exists.
-    fn count_lookups(&mut self, name: &str, reply: &RespReply) {
-        let (keys, hits) = match (name, reply) {
-            ("get" | "getdel" | "getex", RespReply::Bulk(_)) => (1, 1),
-            ("get" | "getdel" | "getex", RespReply::Null) => (1, 0),
-            ("mget", RespReply::Array(values)) => {
+    /// Counts the hits and misses that a reply shows.
+    fn count_lookups(&mut self, reply: &RespReply) {
+        let (keys, hits) = match reply {
+            RespReply::Bulk(_) => (1, 1),
+            RespReply::Null => (1, 0),
+            RespReply::Array(values) => {
                 (values.len(), values.iter().filter(|it| **it != RespReply::Null).count())
             }
-            ("hgetall", RespReply::Map(fields)) => (1, fields.len().min(1)),
-            ("smembers", RespReply::Set(members)) => (1, members.len().min(1)),
+            RespReply::Map(fields) => (1, fields.len().min(1)),
+            RespReply::Set(members) => (1, members.len().min(1)),
             _ => return,
         };
         self.hits += hits as u64;
@@ -134,8 +134,10 @@ pub struct SidecarStats {
 impl SidecarStats {
     /// Counts a command that has its reply. A blocking command has no latency.
     pub fn count_call(&mut self, command: &CommandSpec, latency: Option<Span>, reply: &RespReply) {
-        self.writes += u64::from(command.is_write || command.name == "exec");
-        self.counters.count_lookups(command.name, reply);
+        self.writes += u64::from(command.is_write || command.has(CommandFlag::RunsTransaction));
+        if command.has(CommandFlag::CountsLookups) {
+            self.counters.count_lookups(reply);
+        }
         let counters = self.counters.command(command.name);
         counters.calls += 1;
         counters.failed += u64::from(matches!(reply, RespReply::Error(_)));

@@ -88,7 +88,7 @@ impl SidecarThreads {
 impl RespServer {
     /// Serves the connections and the calls that arrive in this thread's inbox, forever.
     pub async fn run(self: &Rc<RespServer>, SidecarThreadInbox(mut calls): SidecarThreadInbox) {
-        self.refresh_format();
+        self.cluster.refresh_format();
         while let Some(call) = calls.recv().await {
             call(self);
         }

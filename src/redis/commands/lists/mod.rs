@@ -8,8 +8,8 @@ use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
 use tandem_protocol::collections::list::{ListOperation, ListReply};
 
 pub use self::transfers::ListProcedure;
-use self::transfers::plan;
 use self::transfers::{blmove, blmpop, blocking_pop, brpoplpush, lmove, lmpop, rpoplpush};
+use self::transfers::{plan_blmpop, plan_move, plan_pop};
 use super::CommandFlag::{MovesElements, RemovesElements};
 use super::collections::{CollectionFormat, collection};
 use super::table::{NO_KEYS, ONE, TWO, read, write};
@@ -23,18 +23,20 @@ use crate::resp::reply::RespReply;
 const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
 pub const COMMANDS: &[CommandSpec] = &[
-    write("blmove", 6, TWO, blmove).with(MovesElements).blocking(plan),
+    write("blmove", 6, TWO, blmove).with(MovesElements).blocking(|args| plan_move(args, "lmove")),
     write("blmpop", -5, NO_KEYS, blmpop)
         .with_movable_keys(counted_keys::<2>)
         .with(RemovesElements)
-        .blocking(plan),
+        .blocking(plan_blmpop),
     write("blpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Left))
         .with(RemovesElements)
-        .blocking(plan),
+        .blocking(|args| plan_pop(args, Left)),
     write("brpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Right))
         .with(RemovesElements)
-        .blocking(plan),
-    write("brpoplpush", 4, TWO, brpoplpush).with(MovesElements).blocking(plan),
+        .blocking(|args| plan_pop(args, Right)),
+    write("brpoplpush", 4, TWO, brpoplpush)
+        .with(MovesElements)
+        .blocking(|args| plan_move(args, "rpoplpush")),
     read("lindex", 3, ONE, lindex),
     write("linsert", 5, ONE, linsert),
     read("llen", 2, ONE, |args| list(args, ListOperation::Len, ListFormat::Count)),

@@ -7,7 +7,7 @@ use tandem_protocol::collections::list::{ListOperation, ListReply};
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::{ListFormat, at_least, list};
-use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, seconds};
+use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, PushCommand, seconds};
 use crate::commands::errors::{unexpected_result, wrong_type};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::procedure::{Interrupted, StepExecutor};
@@ -178,7 +178,10 @@ impl FirstListPop {
             after_key: Vec::from_iter(self.count.map(|it| it.to_string().into())),
             destination: None,
             reply: with_key,
-            undo: push_back,
+            undo: match self.end {
+                Left => |key, popped| push_back("lpush", key, popped),
+                Right => |key, popped| push_back("rpush", key, popped),
+            },
         };
         let timeout = seconds(timeout).ok()?;
         Some(BlockingPlan { keys: self.sources, timeout, mode: BlockingMode::Pop(pop) })
@@ -186,28 +189,28 @@ impl FirstListPop {
 }
 
 /// The push that reverts an `LPOP` or `RPOP`.
-fn push_back(attempt: &[Bytes], reply: &RespReply) -> Option<Vec<Bytes>> {
+fn push_back(name: &'static str, key: &Bytes, reply: &RespReply) -> Option<PushCommand> {
     let popped = if let RespReply::Array(all) = reply { all } else { std::slice::from_ref(reply) };
-    let mut push =
-        vec![if attempt[0] == "lpop" { "lpush" } else { "rpush" }.into(), attempt[1].clone()];
+    let mut elements = Vec::new();
     for element in popped.iter().rev() {
         let RespReply::Bulk(element) = element else { return None };
-        push.push(element.clone());
+        elements.push(vec![element.clone()]);
     }
-    Some(push)
+    Some(PushCommand { prefix: vec![name.into(), key.clone()], elements })
 }
 
-/// The plan of a blocking list command with valid arguments.
-#[must_use]
-pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
+/// The plan of `BLPOP` or `BRPOP`.
+pub(super) fn plan_pop(args: &[Bytes], end: ListEnd) -> Option<BlockingPlan> {
+    FirstListPop::before_timeout(args, end).plan(args.last()?)
+}
+
+pub(super) fn plan_blmpop(args: &[Bytes]) -> Option<BlockingPlan> {
+    FirstListPop::counted(&args[2..]).ok()?.plan(&args[1])
+}
+
+/// The plan of a move whose non-blocking form is the command `attempt`.
+pub(super) fn plan_move(args: &[Bytes], attempt: &'static str) -> Option<BlockingPlan> {
     let (timeout, without_timeout) = args.split_last()?;
-    let attempt = match name {
-        "blpop" => return FirstListPop::before_timeout(args, Left).plan(timeout),
-        "brpop" => return FirstListPop::before_timeout(args, Right).plan(timeout),
-        "blmpop" => return FirstListPop::counted(&args[2..]).ok()?.plan(&args[1]),
-        "blmove" => "lmove",
-        _ => "rpoplpush",
-    };
     let pop = BlockingPop {
         kind: ValueKind::List,
         count: 1,
@@ -218,8 +221,8 @@ pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
         // The element is not lost: it is in the destination.
         undo: |_, _| None,
     };
-    let (keys, timeout) = (vec![args[1].clone()], seconds(timeout).ok()?);
-    Some(BlockingPlan { keys, timeout, mode: BlockingMode::Pop(pop) })
+    let timeout = seconds(timeout).ok()?;
+    Some(BlockingPlan { keys: vec![args[1].clone()], timeout, mode: BlockingMode::Pop(pop) })
 }
 
 #[cfg(test)]
@@ -236,15 +239,18 @@ mod tests {
     #[test]
     fn a_pop_is_undone_at_the_same_end() {
         let two = RespReply::Array(vec![RespReply::bulk("1"), RespReply::bulk("2")]);
-        for (name, line, popped, undo) in [
-            ("blpop", "BLPOP a b 0", RespReply::bulk("1"), Some("lpush b 1")),
-            ("blmpop", "BLMPOP 0 2 a b RIGHT COUNT 2", two, Some("rpush b 2 1")),
-            ("brpop", "BRPOP a b 0", RespReply::Null, None),
-            ("brpop", "BRPOP a b 0", wrong_type(), None),
+        for (line, popped, undo) in [
+            ("BLPOP a b 0", RespReply::bulk("1"), Some("lpush b 1")),
+            ("BLMPOP 0 2 a b RIGHT COUNT 2", two, Some("rpush b 2 1")),
+            ("BRPOP a b 0", RespReply::Null, None),
+            ("BRPOP a b 0", wrong_type(), None),
         ] {
-            let BlockingPlan { keys, mode, .. } = plan(name, &words(line)).expect("it is valid");
+            let args = words(line);
+            let plan = crate::commands::find(&args[0]).and_then(|spec| spec.blocking_plan(&args));
+            let BlockingPlan { keys, mode, .. } = plan.expect("it is valid");
             let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
-            assert_eq!((pop.undo)(&pop.attempt(&keys[1]), &popped), undo.map(words), "{line}");
+            let parts = (pop.undo)(&keys[1], &popped).map(|push| push.parts().concat());
+            assert_eq!(parts, undo.map(words), "{line}");
         }
     }
 }

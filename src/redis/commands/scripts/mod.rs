@@ -49,15 +49,25 @@ pub struct ScriptInvocation {
     pub scope: CommandScope,
 }
 
-/// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
-///
-/// # Errors
-/// The reply to a malformed command, an unknown digest or a script that does not compile.
-pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
-    let has_source = is_keyword(&args[0], "eval") || is_keyword(&args[0], "eval_ro");
-    if !has_source && args[1].len() != DIGEST_BYTES {
+/// `EVAL` and `EVAL_RO`.
+pub(super) fn eval(args: &[Bytes], is_read_only: bool) -> Result<ParsedCommand, RespReply> {
+    invocation(args, is_read_only, |source| Ok(load(source, CachedScriptOrigin::Eval)?.1))
+}
+
+/// `EVALSHA` and `EVALSHA_RO`.
+pub(super) fn evalsha(args: &[Bytes], is_read_only: bool) -> Result<ParsedCommand, RespReply> {
+    if args[1].len() != DIGEST_BYTES {
         return Err(no_script());
     }
+    invocation(args, is_read_only, cached)
+}
+
+/// As in Redis, the number of keys is checked before `find_program` gets the first argument.
+fn invocation(
+    args: &[Bytes],
+    is_read_only: bool,
+    find_program: fn(&[u8]) -> Result<Arc<CompiledScript>, RespReply>,
+) -> Result<ParsedCommand, RespReply> {
     let count = integer(&args[2]);
     let count =
         count.ok_or_else(|| RespReply::error("ERR value is not an integer or out of range"))?;
@@ -66,9 +76,7 @@ pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     let Some((keys, arguments)) = args[3..].split_at_checked(count) else {
         return Err(RespReply::error("ERR Number of keys can't be greater than number of args"));
     };
-    let program =
-        if has_source { load(&args[1], CachedScriptOrigin::Eval)?.1 } else { cached(&args[1])? };
-    let is_read_only = is_keyword(&args[0], "eval_ro") || is_keyword(&args[0], "evalsha_ro");
+    let program = find_program(&args[1])?;
     if is_read_only && program.writes == DeclaredWriteMode::Possible {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(RespReply::error(message));

@@ -10,8 +10,8 @@ use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::sorted_set::{ScoreCondition, ScoredMember, SortedSetOperation};
 
 pub use self::format::SortedSetFormat;
-use self::pops::plan;
 use self::pops::{bzmpop, bzpop, zmpop, zpop};
+use self::pops::{plan_bzmpop, plan_bzpop};
 pub use self::procedures::SortedSetProcedure;
 use self::procedures::{combine, store, zintercard};
 use self::ranges::{RangeUnit, count, legacy_range, remove_range, zrange, zrangestore};
@@ -25,6 +25,7 @@ use super::{
 };
 use crate::resp::number::float;
 use crate::resp::reply::RespReply;
+use tandem_protocol::collections::KeyEvent;
 
 const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
@@ -32,25 +33,27 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("bzmpop", -5, NO_KEYS, bzmpop)
         .with_movable_keys(counted_keys::<2>)
         .with(RemovesElements)
-        .blocking(plan),
+        .blocking(plan_bzmpop),
     write("bzpopmax", -3, BEFORE_TIMEOUT, |args| bzpop(args, true))
         .with(RemovesElements)
-        .blocking(plan),
+        .blocking(|args| plan_bzpop(args, true)),
     write("bzpopmin", -3, BEFORE_TIMEOUT, |args| bzpop(args, false))
         .with(RemovesElements)
-        .blocking(plan),
+        .blocking(|args| plan_bzpop(args, false)),
     write("zadd", -4, ONE, |args| zadd(args, false)),
     read("zcard", 2, ONE, |args| plain(args, SortedSetOperation::Len)),
     read("zcount", 4, ONE, |args| count(args, RangeUnit::Score)),
     read("zdiff", -3, NO_KEYS, |args| combine(args, Difference))
         .with_movable_keys(counted_keys::<1>),
     write("zdiffstore", -4, ONE, |args| store(args, Difference))
+        .stores(KeyEvent::SortedSetDifferenceStore)
         .with_movable_keys(counted_keys::<2>),
     write("zincrby", 4, ONE, |args| zadd(args, true)),
     read("zinter", -3, NO_KEYS, |args| combine(args, Intersection))
         .with_movable_keys(counted_keys::<1>),
     read("zintercard", -3, NO_KEYS, zintercard).with_movable_keys(counted_keys::<1>),
     write("zinterstore", -4, ONE, |args| store(args, Intersection))
+        .stores(KeyEvent::SortedSetIntersectionStore)
         .with_movable_keys(counted_keys::<2>),
     read("zlexcount", 4, ONE, |args| count(args, RangeUnit::Lex)),
     write("zmpop", -4, NO_KEYS, zmpop).with_movable_keys(counted_keys::<1>).with(RemovesElements),
@@ -61,7 +64,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("zrange", -4, ONE, zrange),
     read("zrangebylex", -4, ONE, |args| legacy_range(args, RangeUnit::Lex, false)),
     read("zrangebyscore", -4, ONE, |args| legacy_range(args, RangeUnit::Score, false)),
-    write("zrangestore", -5, TWO, zrangestore),
+    write("zrangestore", -5, TWO, zrangestore).stores(KeyEvent::SortedSetRangeStore),
     read("zrank", -3, ONE, |args| zrank(args, false)),
     write("zrem", -3, ONE, |args| plain(args, SortedSetOperation::Remove(args[2..].to_vec())))
         .with(RemovesElements),
@@ -77,7 +80,9 @@ pub const COMMANDS: &[CommandSpec] = &[
         sorted_set(args, SortedSetOperation::Scores(args[2..].to_vec()), SortedSetFormat::First)
     }),
     read("zunion", -3, NO_KEYS, |args| combine(args, Union)).with_movable_keys(counted_keys::<1>),
-    write("zunionstore", -4, ONE, |args| store(args, Union)).with_movable_keys(counted_keys::<2>),
+    write("zunionstore", -4, ONE, |args| store(args, Union))
+        .stores(KeyEvent::SortedSetUnionStore)
+        .with_movable_keys(counted_keys::<2>),
 ];
 
 fn sorted_set(

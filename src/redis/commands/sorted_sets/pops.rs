@@ -5,7 +5,7 @@ use tandem_protocol::collections::sorted_set::SortedSetOperation;
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::{SortedSetFormat, SortedSetProcedure, sorted_set};
-use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, seconds};
+use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, PushCommand, seconds};
 use crate::commands::elements::{count_from, pop_count};
 use crate::commands::errors::unexpected_result;
 use crate::commands::procedure::{Interrupted, StepExecutor};
@@ -40,12 +40,12 @@ pub(super) fn bzpop(args: &[Bytes], is_reversed: bool) -> ParseResult {
     Ok(SortedSetProcedure::Pop(FirstSortedSetPop::before_timeout(args, is_reversed)).into())
 }
 
-/// The plan of `BZPOPMIN`, `BZPOPMAX` or `BZMPOP`.
-pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
-    match name {
-        "bzmpop" => FirstSortedSetPop::counted(&args[2..]).ok()?.plan(&args[1]),
-        _ => FirstSortedSetPop::before_timeout(args, name == "bzpopmax").plan(args.last()?),
-    }
+pub(super) fn plan_bzmpop(args: &[Bytes]) -> Option<BlockingPlan> {
+    FirstSortedSetPop::counted(&args[2..]).ok()?.plan(&args[1])
+}
+
+pub(super) fn plan_bzpop(args: &[Bytes], is_reversed: bool) -> Option<BlockingPlan> {
+    FirstSortedSetPop::before_timeout(args, is_reversed).plan(args.last()?)
 }
 
 fn pop(count: Option<u64>, is_reversed: bool) -> (SortedSetOperation, SortedSetFormat) {
@@ -69,7 +69,7 @@ fn with_key(key: &Bytes, popped: RespReply) -> RespReply {
 }
 
 /// The command that puts popped members back. A member that was added again keeps its newer score.
-fn undo(attempt: &[Bytes], popped: &RespReply) -> Option<Vec<Bytes>> {
+fn undo(key: &Bytes, popped: &RespReply) -> Option<PushCommand> {
     let pairs: Vec<(&RespReply, &RespReply)> = match popped {
         RespReply::Array(items) => vec![(items.first()?, items.get(1)?)],
         RespReply::Pairs(pairs) if !pairs.is_empty() => {
@@ -77,12 +77,12 @@ fn undo(attempt: &[Bytes], popped: &RespReply) -> Option<Vec<Bytes>> {
         }
         _ => return None,
     };
-    let mut command = vec!["zadd".into(), attempt.get(1)?.clone(), "nx".into()];
+    let mut elements = Vec::new();
     for pair in pairs {
         let (RespReply::Bulk(member), RespReply::Double(score)) = pair else { return None };
-        command.extend([double_text(*score).into(), member.clone()]);
+        elements.push(vec![double_text(*score).into(), member.clone()]);
     }
-    Some(command)
+    Some(PushCommand { prefix: vec!["zadd".into(), key.clone(), "nx".into()], elements })
 }
 
 impl FirstSortedSetPop {
@@ -170,10 +170,12 @@ mod tests {
             ("bzpopmax a b 0", RespReply::Array(Vec::new()), None),
             ("bzpopmax a b 0", wrong_type(), None),
         ] {
-            let name = line.split(' ').next().expect("it has a name");
-            let BlockingPlan { keys, mode, .. } = plan(name, &words(line)).expect("it is valid");
+            let args = words(line);
+            let plan = crate::commands::find(&args[0]).and_then(|spec| spec.blocking_plan(&args));
+            let BlockingPlan { keys, mode, .. } = plan.expect("it is valid");
             let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
-            assert_eq!((pop.undo)(&pop.attempt(&keys[1]), &popped), wanted.map(words), "{line}");
+            let parts = (pop.undo)(&keys[1], &popped).map(|push| push.parts().concat());
+            assert_eq!(parts, wanted.map(words), "{line}");
         }
     }
 }

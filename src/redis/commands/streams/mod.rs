@@ -49,12 +49,10 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("xlen", 2, ONE, |args| single(&args[1], StreamOperation::Len, StreamFormat::Count)),
     read("xpending", -3, ONE, pending::xpending),
     read("xrange", -4, ONE, |args| entries::xrange(args, false)),
-    read("xread", -4, NO_KEYS, reads::xread)
-        .with_movable_keys(reads::stream_keys)
-        .blocking(|_, args| plan(args)),
+    read("xread", -4, NO_KEYS, reads::xread).with_movable_keys(reads::stream_keys).blocking(plan),
     write("xreadgroup", -7, NO_KEYS, reads::xread)
         .with_movable_keys(reads::stream_keys)
-        .blocking(|_, args| plan(args)),
+        .blocking(plan),
     read("xrevrange", -4, ONE, |args| entries::xrange(args, true)),
     write("xsetid", -3, ONE, entries::xsetid),
     write("xtrim", -4, ONE, entries::xtrim),

@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tandem_client::{Action, Commit, Lifetime, Only, Session, Update};
+use tandem_client::{Action, Commit, Only, Session, Ttl, Update};
 use tandem_os::clock;
 use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 
+use super::cluster::ClusterAccess;
 use super::reads::{RevisionAtPosition, submit_all};
 use crate::commands::errors::{combine, commit_failed, contended, error_reply};
 use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ReplyAggregation;
 use crate::resp::reply::{RespReply, value_bytes};
-use crate::state::RespServer;
 
 /// The maximum number of keys in concurrent groups. A session allows twice as many operations.
 const KEYS_IN_FLIGHT_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -34,17 +34,17 @@ const UPDATE_OVERHEAD_BYTES: usize = 24;
 /// # Errors
 /// A group failed.
 pub async fn run(
-    server: &RespServer,
+    cluster: &ClusterAccess,
     session: &Session,
     key_commands: Vec<KeyCommand>,
     aggregate: ReplyAggregation,
 ) -> Result<RespReply, RespReply> {
-    let deadline = clock::now() + Span::from(server.options.timeout);
+    let deadline = clock::now() + Span::from(cluster.options.timeout);
     // If a key is repeated, its last value wins.
-    let distinct: HashMap<&Bytes, &KeyCommand> =
+    let distinct: BTreeMap<&Bytes, &KeyCommand> =
         key_commands.iter().map(|it| (&it.key, it)).collect();
-    let partitioner = server.spread().await?;
-    let groups = group(distinct.values().copied(), partitioner, server.value_bytes_max());
+    let partitioner = cluster.partitioner().await?;
+    let groups = group(distinct.values().copied(), partitioner, cluster.value_bytes_max());
     let mut replies: HashMap<&Bytes, RespReply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {
@@ -75,7 +75,7 @@ pub async fn run(
                 |it: &&RespReply| key_commands[0].op.is_write() && **it != RespReply::Integer(0);
             return Err(combine(errors, replies.values().filter(is_change).count()));
         }
-        server.check_reply_size(reply_bytes)?;
+        cluster.check_reply_size(reply_bytes)?;
     }
     // A key that is named twice is read twice, but deleted once.
     Ok(aggregate.reply(match key_commands[0].op.is_write() {
@@ -148,7 +148,7 @@ async fn put(
     session: &Session,
     key_commands: &[&KeyCommand],
 ) -> Result<Option<Vec<KeyOutcome>>, RespReply> {
-    let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
+    let update = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
     let updates = key_commands.iter().filter_map(|KeyCommand { key, op, .. }| {
         let KeyOp::Put(value, _) = op else { return None };
         Some(KeyUpdate { key: key.clone(), update: update.clone(), operand: value.clone() })

@@ -1,0 +1,277 @@
+//! The commands of a connection that wait to run together, in the order sent (rule 44).
+//!
+//! There is a buffer for each way in which commands can run together. Invariant: at most one of
+//! them has commands, because a command for another buffer first flushes the queue.
+
+use bytes::Bytes;
+use tandem_client::{CommandPipeline, Error};
+use tandem_os::clock;
+use tandem_session::pipeline::{Cancellation, CommandOutcome, ConnectionId};
+
+use super::backlog::BacklogAfterFailure;
+use super::socket::ClientSocket;
+use crate::commands::CommandCall;
+use crate::commands::errors::{cancelled, error_reply, is_unavailable};
+use crate::commands::parsed::ParsedCommand;
+use crate::execution::coalescing::CoalescedCommands;
+use crate::execution::executor::Executor;
+use crate::execution::lease_ttls::LeaseTtlResolver;
+use crate::execution::pipelines::{PipelineQueue, RespPipeline};
+use crate::execution::script_groups;
+use crate::execution::waiting_scripts::{GROUP_COMMANDS_MAX, OptimisticCommands};
+use crate::plan::CommandSize;
+use crate::resp::reply::RespReply;
+
+pub struct CommandQueue {
+    id: ConnectionId,
+    executor: Executor,
+    /// For `StepsStrategy::Pipeline`.
+    pub pipelined: PipelineQueue,
+    /// For `StepsStrategy::Request`.
+    pub coalesced: CoalescedCommands,
+    /// For procedures that may share a commit.
+    scripts: OptimisticCommands,
+    /// Sends the requests of `coalesced`.
+    requests: CommandPipeline,
+    /// The cluster refused a command of the latest pipeline.
+    was_refused: bool,
+    backlog: BacklogAfterFailure,
+}
+
+impl CommandQueue {
+    pub fn new(id: ConnectionId, executor: Executor) -> CommandQueue {
+        CommandQueue {
+            id,
+            requests: executor.session.command_pipeline(),
+            executor,
+            pipelined: PipelineQueue::default(),
+            coalesced: CoalescedCommands::default(),
+            scripts: OptimisticCommands::default(),
+            was_refused: false,
+            backlog: BacklogAfterFailure::default(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pipelined.commands.is_empty()
+            && self.coalesced.is_empty()
+            && self.scripts.commands.is_empty()
+    }
+
+    /// Appends a command to the ordered pipeline.
+    pub async fn push_steps(&mut self, socket: &mut ClientSocket, mut command: ParsedCommand) {
+        let size = CommandSize::of(&command);
+        let must_wait = self.executor.cluster.is_contended(&command);
+        let has_others = self.pipelined.commands.is_empty() && !self.is_empty();
+        if must_wait || has_others || !self.pipelined.size.plus(size).fits_in_group() {
+            self.flush(socket).await;
+        }
+        if socket.is_closing {
+            return;
+        }
+        if command.operations().next().is_some() && self.is_cancelled(socket, Some(&command)) {
+            command = ParsedCommand::Reply(cancelled());
+        } else if must_wait {
+            self.executor.cluster.await_transactions(&command).await;
+        }
+        match command {
+            ParsedCommand::Reply(reply) if self.is_empty() => socket.reply(reply).await,
+            command => {
+                self.pipelined.size = self.pipelined.size.plus(size);
+                self.pipelined.commands.push(command);
+            }
+        }
+    }
+
+    /// Appends a script or a procedure that may share its commit.
+    pub async fn push_script(
+        &mut self,
+        socket: &mut ClientSocket,
+        call: &CommandCall,
+        command: ParsedCommand,
+    ) {
+        let scripts = self.scripts.commands.len();
+        if scripts == 0 || scripts == GROUP_COMMANDS_MAX {
+            self.flush(socket).await;
+        }
+        if self.is_cancelled(socket, Some(&command)) {
+            self.push_steps(socket, ParsedCommand::Reply(cancelled())).await;
+        } else if !socket.is_closing {
+            self.scripts.keys.extend(self.executor.cluster.stored_keys(call));
+            self.scripts.commands.push(command);
+        }
+    }
+
+    /// Whether a plain request can be sent together with the requests before it.
+    pub fn can_coalesce(&self, parsed: &ParsedCommand) -> bool {
+        let ParsedCommand::SingleKey(command) = parsed else { return false };
+        let cluster = &self.executor.cluster;
+        let is_unordered = cluster.options.is_unordered;
+        !self.coalesced.is_empty()
+            && (cluster.is_format_2() || !self.coalesced.writes(&command.key))
+            && self.coalesced.accepts(command, is_unordered, cluster.value_bytes_max())
+            && !cluster.is_contended(parsed)
+    }
+
+    /// Runs all commands, and buffers their replies.
+    pub async fn flush(&mut self, socket: &mut ClientSocket) {
+        // The two boxes keep idle connections from holding the memory of these large futures.
+        if !self.scripts.commands.is_empty() {
+            Box::pin(self.run_scripts(socket)).await;
+        }
+        let steps = std::mem::take(&mut self.pipelined.size).steps;
+        // A lone command is one plain request, to which primary-only acknowledgement applies.
+        if let [ParsedCommand::SingleKey(lone)] = &self.pipelined.commands[..]
+            && !lone.op.is_collection()
+            && let Some(ParsedCommand::SingleKey(command)) = self.pipelined.commands.pop()
+        {
+            self.coalesced.add(command);
+        } else if !self.pipelined.commands.is_empty() {
+            Box::pin(self.run_pipeline(socket, steps)).await;
+        }
+        if self.coalesced.is_empty() {
+            return;
+        }
+        self.coalesced.run(&self.executor.session, &mut self.requests).await;
+        match self.coalesced.unavailable() {
+            Some((_, true)) => self.on_failure(socket),
+            Some((key, false)) => Box::pin(self.on_failed_read(socket, &key)).await,
+            None => {}
+        }
+        socket.now = clock::now();
+        while let Some(reply) = self.coalesced.next_reply() {
+            socket.reply_in_batch(reply).await;
+        }
+    }
+
+    async fn run_scripts(&mut self, socket: &mut ClientSocket) {
+        let scripts = std::mem::take(&mut self.scripts);
+        let run = async || script_groups::run(&self.executor, scripts).await;
+        let results = socket.while_connected(run).await;
+        let has_failed = results.iter().any(|result| result.as_ref().is_err_and(is_unavailable));
+        if has_failed && !self.is_cancelled(socket, None) {
+            self.on_failure(socket);
+        }
+        for result in results {
+            socket.reply(result.unwrap_or_else(|error| error)).await;
+        }
+    }
+
+    async fn run_pipeline(&mut self, socket: &mut ClientSocket, steps: usize) {
+        let mut commands = std::mem::take(&mut self.pipelined.commands);
+        let mut pipeline = self.new_pipeline(&commands, steps);
+        let mut lease_ttls = LeaseTtlResolver::default();
+        let mut results = Vec::new();
+        for command in commands.drain(..) {
+            let mut outcome = match command.operations().next() {
+                Some(_) => pipeline.next_outcome(),
+                None => Some(CommandOutcome::Done),
+            };
+            if outcome.is_none() {
+                let run = async || self.executor.run_pipeline(self.id, pipeline).await;
+                let Some(returned) = socket.while_connected(run).await else {
+                    return socket.abort();
+                };
+                pipeline = returned;
+                socket.now = clock::now();
+                self.cancel_backlog(socket, pipeline.cancellation());
+                outcome = pipeline.next_outcome();
+            }
+            let executor = &self.executor;
+            let reply = match outcome.expect("a pipeline is returned with an outcome") {
+                CommandOutcome::Done => {
+                    results.extend(command.operations().filter_map(|_| pipeline.next_result()));
+                    if command.operations().any(|operation| operation.format.reports_ttl()) {
+                        let operations = command.operations();
+                        lease_ttls.resolve(&executor.session, operations, &mut results).await;
+                        socket.now = clock::now();
+                    }
+                    executor.reply_to(command, &mut results).await
+                }
+                CommandOutcome::Failed(error) if command.is_oversized(&error) => {
+                    let run =
+                        async || Box::pin(script_groups::run_oversized(executor, command)).await;
+                    let result = socket.while_connected(run).await;
+                    socket.now = clock::now();
+                    if result.as_ref().is_err_and(is_unavailable) {
+                        pipeline.cancel_rest();
+                        self.cancel_backlog(socket, pipeline.cancellation());
+                    }
+                    result.unwrap_or_else(|error| error)
+                }
+                CommandOutcome::Failed(error) => self.failure_reply(&error, &command),
+                CommandOutcome::Cancelled => cancelled(),
+            };
+            socket.reply_in_batch(reply).await;
+            if socket.is_closing {
+                return;
+            }
+        }
+        self.pipelined.commands = commands;
+        self.executor.recent_sets.replace(pipeline.into_recent_sets());
+    }
+
+    fn new_pipeline(&mut self, commands: &[ParsedCommand], steps: usize) -> RespPipeline {
+        let partitioner = self.executor.cluster.known_partitioner();
+        let partitioner = partitioner.expect("it is known before the format");
+        let recent_sets = self.executor.recent_sets.take();
+        let mut pipeline = RespPipeline::new(partitioner, steps).with_recent_sets(recent_sets);
+        for command in commands.iter().filter(|command| command.operations().next().is_some()) {
+            pipeline.push(command.steps());
+        }
+        // A client that was refused once, as for a forbidden key, is likely to be refused again.
+        if std::mem::take(&mut self.was_refused) {
+            pipeline.isolate();
+        }
+        pipeline
+    }
+
+    fn failure_reply(&mut self, error: &Error, command: &ParsedCommand) -> RespReply {
+        if !command.has_write_step() && !error.is_surely_not_done() {
+            return RespReply::no_effect(
+                "the read has no result, because it was pipelined with a write whose \
+                 outcome is unknown",
+            );
+        }
+        let reply = error_reply(error);
+        self.was_refused |= !is_unavailable(&reply);
+        reply
+    }
+
+    /// A command has timed out or has an unknown outcome, which cancels all that have arrived.
+    pub fn on_failure(&mut self, socket: &mut ClientSocket) {
+        let mut cancellation = Cancellation::default();
+        cancellation.record(None, true);
+        self.cancel_backlog(socket, &cancellation);
+    }
+
+    /// A read has timed out, which cancels the commands for its key set.
+    async fn on_failed_read(&mut self, socket: &mut ClientSocket, key: &Bytes) {
+        let partitioner = self.executor.cluster.partitioner().await.ok();
+        let mut cancellation = Cancellation::default();
+        cancellation.record(partitioner.map(|partitioner| partitioner.key_set(key)), false);
+        self.cancel_backlog(socket, &cancellation);
+    }
+
+    fn cancel_backlog(&mut self, socket: &mut ClientSocket, cancellation: &Cancellation) {
+        if !cancellation.is_empty() && !self.executor.cluster.options.is_unordered {
+            let input = &mut socket.input;
+            input.read_ahead();
+            self.backlog.cancel(cancellation, input.parsed_offset(), input.received_offset());
+        }
+    }
+
+    /// Whether the current command must fail without running. After a failed read, that depends on
+    /// the key of `command`.
+    pub fn is_cancelled(&mut self, socket: &ClientSocket, command: Option<&ParsedCommand>) -> bool {
+        let offset = socket.input.parsed_offset();
+        match command {
+            Some(ParsedCommand::SingleKey(command)) if self.backlog.covers(offset) => {
+                let partitioner = self.executor.cluster.known_partitioner();
+                let set = partitioner.map(|partitioner| partitioner.key_set(&command.key));
+                self.backlog.cancels(offset, set, command.op.is_write())
+            }
+            _ => self.backlog.cancels(offset, None, false),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! A client's socket: its buffers, the replies that go into them, and the client's departure.
+
+use std::rc::Rc;
+
+use tandem_client::RecipientGuard;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+
+use super::input::ConnectionReader;
+use super::output::ConnectionWriter;
+use super::pending::UnansweredCommands;
+use crate::execution::offload::{YIELD_INTERVAL, has_many_elements};
+use crate::memory::BufferReservation;
+use crate::resp::failure::Failure;
+use crate::resp::reply::{RespReply, RespVersion};
+use crate::state::RespServer;
+use crate::state::clients::ClientRecord;
+use crate::state::shared::ClientStreamHalves;
+
+/// Buffered replies are written to the socket once they reach this size.
+const WRITE_BYTES: usize = 64 << 10;
+
+pub struct ClientSocket {
+    pub server: Rc<RespServer>,
+    /// What `CLIENT LIST` shows.
+    pub record: Rc<ClientRecord>,
+    pub input: ConnectionReader,
+    pub output: ConnectionWriter,
+    pub unanswered: UnansweredCommands,
+    pub version: RespVersion,
+    /// The client has not authenticated.
+    pub needs_auth: bool,
+    /// No further command runs.
+    pub is_closing: bool,
+    /// Dropped when the client no longer waits for a reply.
+    recipient: Option<RecipientGuard>,
+    reservation: BufferReservation,
+    polled_at: Time,
+    /// The latest reading of the clock. Commands that are parsed together share one reading, and so
+    /// do replies that arrive together.
+    pub now: Time,
+}
+
+impl ClientSocket {
+    pub fn new(
+        server: Rc<RespServer>,
+        record: Rc<ClientRecord>,
+        (reader, writer): ClientStreamHalves,
+        recipient: RecipientGuard,
+    ) -> ClientSocket {
+        let needs_auth = server.shared.options.password.is_some();
+        let now = clock::now();
+        ClientSocket {
+            input: ConnectionReader::new(server.clone(), reader, needs_auth),
+            output: ConnectionWriter::new(writer),
+            unanswered: UnansweredCommands::new(server.clone(), record.clone()),
+            reservation: server.shared.buffers.reserve(),
+            server,
+            record,
+            version: RespVersion::Resp2,
+            needs_auth,
+            is_closing: false,
+            recipient: Some(recipient),
+            polled_at: now,
+            now,
+        }
+    }
+
+    /// The connection's task runs again, after a wait for its client.
+    pub fn on_wake_up(&mut self) {
+        self.now = clock::now();
+        self.polled_at = self.now;
+    }
+
+    /// Buffers a reply. At the buffer's limit, waits until the client reads.
+    pub async fn reply(&mut self, reply: RespReply) {
+        self.now = clock::now();
+        self.reply_in_batch(reply).await;
+    }
+
+    /// Like `reply`, for a caller that has updated `now` since it last waited.
+    pub async fn reply_in_batch(&mut self, reply: RespReply) {
+        // A client without the password must not be able to take much memory.
+        let limit = match self.needs_auth {
+            true => WRITE_BYTES,
+            false => self.server.cluster.options.reply_bytes_max,
+        };
+        match self.unanswered.on_reply(&reply, self.now) {
+            true if has_many_elements(&reply) => {
+                Box::pin(self.output.push_large(reply, self.version)).await;
+            }
+            true => self.output.push(&self.explain_denial(reply), self.version),
+            false => {}
+        }
+        if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
+            self.output.try_write();
+            while !self.update_reservation() && self.output.buffer.len() >= WRITE_BYTES
+                || self.output.buffer.len() > limit
+            {
+                self.write_or_close().await;
+            }
+            self.now = clock::now();
+        }
+        // A long pipeline uses its socket, and yields to other connections.
+        if self.now.since(self.polled_at) >= YIELD_INTERVAL && self.input.buffered_bytes() > 0 {
+            self.output.try_write();
+            self.input.read_ahead();
+            self.update_reservation();
+            tokio::task::yield_now().await;
+            self.on_wake_up();
+        }
+    }
+
+    /// Sends a reply that has the only copy of some data. Returns false only if the socket has
+    /// refused a part of it, so that the data is never delivered twice (rule 55). The end of the
+    /// input proves nothing, because a half-closed client still reads.
+    pub async fn deliver(&mut self, reply: RespReply) -> bool {
+        self.input.read_ahead();
+        if self.input.has_ended() {
+            if self.unanswered.on_reply(&reply, clock::now()) {
+                self.output.push(&reply, self.version);
+            }
+            self.output.write_all_with_probe().await;
+        } else {
+            self.reply(reply).await;
+            self.output.try_write();
+            Box::pin(self.write_while_reading()).await;
+        }
+        self.now = clock::now();
+        self.is_closing |= self.output.is_broken();
+        !self.output.is_broken()
+    }
+
+    /// Writes all replies. A client may send its whole pipeline before it reads any.
+    async fn write_while_reading(&mut self) {
+        while !self.output.buffer.is_empty() {
+            let may_read =
+                self.update_reservation() && !self.input.has_ended() && !self.input.is_full();
+            tokio::select! {
+                biased;
+                () = self.output.write_some() => {}
+                () = self.input.read(), if may_read => {}
+            }
+        }
+    }
+
+    /// Runs commands that do not block. If they may have removed data, they outlast `--timeout`
+    /// only while the client is connected (rule 49).
+    pub async fn while_connected<T>(&mut self, work: impl AsyncFnOnce() -> T) -> T {
+        let departure = async {
+            tokio::time::sleep(self.server.cluster.options.timeout).await;
+            tokio::select! {
+                biased;
+                () = self.input.until_ended() => {}
+                () = self.server.until_draining() => {}
+            }
+            self.recipient = None;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            output = work() => output,
+            never = departure => never,
+        }
+    }
+
+    /// Adds the reason to `NOPERM` if the sidecar's certificate is revoked. `client::Error` does
+    /// not carry the reason.
+    fn explain_denial(&self, reply: RespReply) -> RespReply {
+        if matches!(reply, RespReply::Error(Failure::Denied(_)))
+            && let Some(reason) = self.server.cluster.client.revocation()
+        {
+            return RespReply::Error(Failure::Denied(format!("access denied: {reason}")));
+        }
+        reply
+    }
+
+    /// Whether the input alone fits into the memory that all connections share.
+    pub fn reserve_input(&mut self) -> bool {
+        let fits = self.reservation.resize(self.input.buffered_bytes());
+        self.update_reservation();
+        fits
+    }
+
+    /// Whether both buffers fit into the memory that all connections share.
+    fn update_reservation(&mut self) -> bool {
+        self.reservation.resize(self.input.buffered_bytes() + self.output.buffer.len())
+    }
+
+    async fn write_or_close(&mut self) {
+        let options = &self.server.cluster.options;
+        if tokio::time::timeout(options.timeout, self.output.write_some()).await.is_err() {
+            tracing::error!(
+                client = self.record.id,
+                buffered_bytes = self.output.buffer.len(),
+                limit_bytes = options.reply_bytes_max,
+                "closing a Redis connection that is not reading its replies (see \
+                 --resp-reply-buffer)"
+            );
+            self.abort();
+        }
+    }
+
+    /// Drops the unsent replies, and closes the connection.
+    pub fn abort(&mut self) {
+        self.output.discard();
+        self.is_closing = true;
+    }
+
+    pub fn close_with(&mut self, error: RespReply) {
+        self.output.push(&self.explain_denial(error), self.version);
+        self.is_closing = true;
+    }
+}

@@ -1,0 +1,253 @@
+//! One thread's access to the cluster, and what the thread knows about the cluster.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tandem_client::{Client, Session};
+use tandem_protocol::database::Database;
+use tandem_protocol::placement::Partitioner;
+use tandem_protocol::types::KeySet;
+use tokio::task::spawn_local;
+
+use super::blocked_clients::{BlockedClients, SharedWaitQueues};
+use super::cursors::ScanCursorTable;
+use super::key_locks::KeyLocks;
+use super::pipelines::PipelineRunner;
+use super::waiting_scripts::WaitingScripts;
+use crate::commands::CommandCall;
+use crate::commands::databases::{CommandScope, check_name};
+use crate::commands::errors::error_reply;
+use crate::commands::parsed::ParsedCommand;
+use crate::commands::subscribers::SubscriberCounts;
+use crate::options::SidecarOptions;
+use crate::plan::Mode;
+use crate::random::random_number;
+use crate::resp::reply::{RespReply, value_bytes};
+
+/// The range of `stall_timeout`.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// What the commands of all threads share.
+pub struct SharedExecution {
+    pub(super) cursors: Mutex<ScanCursorTable>,
+    pub(super) key_locks: KeyLocks,
+    pub(super) waiting_scripts: WaitingScripts,
+    wait_queues: Arc<SharedWaitQueues>,
+    subscribers: Arc<SubscriberCounts>,
+}
+
+impl SharedExecution {
+    pub fn new(subscribers: Arc<SubscriberCounts>) -> Arc<SharedExecution> {
+        Arc::new(SharedExecution {
+            cursors: Mutex::new(ScanCursorTable::new(random_number())),
+            key_locks: KeyLocks::default(),
+            waiting_scripts: WaitingScripts::default(),
+            wait_queues: Arc::default(),
+            subscribers,
+        })
+    }
+}
+
+pub struct ClusterAccess {
+    pub(super) shared: Arc<SharedExecution>,
+    pub options: SidecarOptions,
+    pub client: Client,
+    /// For requests that belong to no connection.
+    pub session: Session,
+    pub blocked: Rc<BlockedClients>,
+    pub(super) pipelines: PipelineRunner,
+    /// The format version (rule 35) is tracked, so that a sidecar switches without a restart.
+    is_format_2: Cell<bool>,
+    is_fetching_format: Cell<bool>,
+    /// The cluster's mapping of keys to key sets, which never changes.
+    partitioner: Cell<Option<Partitioner>>,
+    /// By database.
+    scopes: [CommandScope; Database::COUNT as usize],
+}
+
+impl ClusterAccess {
+    pub fn new(
+        shared: Arc<SharedExecution>,
+        options: SidecarOptions,
+        client: Client,
+    ) -> Rc<ClusterAccess> {
+        let session = client.session().with_timeout(options.timeout);
+        let scope = |database| CommandScope { database, subscribers: shared.subscribers.clone() };
+        Rc::new(ClusterAccess {
+            blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
+            pipelines: PipelineRunner::spawn(
+                session.clone(),
+                options.timeout,
+                options.reply_bytes_max,
+            ),
+            scopes: Database::ALL.map(scope),
+            shared,
+            options,
+            client,
+            session,
+            is_format_2: Cell::new(false),
+            is_fetching_format: Cell::new(false),
+            partitioner: Cell::new(None),
+        })
+    }
+
+    /// The mode for a command that a client has just sent.
+    pub fn mode(&self) -> Mode {
+        Mode {
+            is_format_2: self.is_format_2(),
+            is_unordered: self.options.is_unordered,
+            value_bytes_max: self.value_bytes_max(),
+            is_alone: false,
+        }
+    }
+
+    /// Whether the cluster is known to have format 2. If so, `known_partitioner` has a value.
+    pub fn is_format_2(&self) -> bool {
+        self.is_format_2.get()
+    }
+
+    /// Whether the cluster has format 2. The client caches a negative answer for a second.
+    ///
+    /// # Errors
+    /// No primary responded.
+    pub async fn fetch_format_2(&self) -> Result<bool, RespReply> {
+        if !self.is_format_2()
+            && self.session.supports_format_2().await.map_err(|error| error_reply(&error))?
+        {
+            self.partitioner().await?;
+            self.is_format_2.set(true);
+        }
+        Ok(self.is_format_2())
+    }
+
+    /// Fetches the version in the background.
+    pub fn refresh_format(self: &Rc<ClusterAccess>) {
+        if !self.is_format_2() && !self.is_fetching_format.replace(true) {
+            let cluster = self.clone();
+            spawn_local(async move {
+                // After an error, the next pipeline tries again.
+                let _ = cluster.fetch_format_2().await;
+                cluster.is_fetching_format.set(false);
+            });
+        }
+    }
+
+    /// The cluster's limit, which a client without `cluster.toml` learns when it connects.
+    pub fn value_bytes_max(&self) -> usize {
+        self.session.value_bytes_max()
+    }
+
+    /// How long a transaction may keep other connections waiting for the cluster.
+    pub fn stall_timeout(&self) -> Duration {
+        (self.options.timeout / 10).clamp(STALL_TIMEOUT_MIN, STALL_TIMEOUT_MAX)
+    }
+
+    /// Parses a command at the current time. An invalid argument becomes an error reply.
+    pub fn parse(&self, call: &CommandCall) -> ParsedCommand {
+        self.bind(call, call.spec.parse(&call.args))
+    }
+
+    /// Checks the keys of a parsed command, and places them in its database.
+    pub fn bind(
+        &self,
+        call: &CommandCall,
+        parsed: Result<ParsedCommand, RespReply>,
+    ) -> ParsedCommand {
+        use ParsedCommand::{Atomic, Compound, SingleKey};
+        let bound = parsed.and_then(|parsed| {
+            if matches!(parsed, SingleKey(_) | Compound(..) | Atomic(_)) {
+                call.key_names().try_for_each(|key| self.check_key(call.database, key))?;
+            }
+            self.scopes[usize::from(call.database.index())].bind(call.spec, parsed, &call.args)
+        });
+        bound.unwrap_or_else(ParsedCommand::Reply)
+    }
+
+    /// The valid keys that a command names, as they are stored.
+    pub fn stored_keys(&self, call: &CommandCall) -> impl Iterator<Item = Bytes> {
+        let valid = call.key_names().filter(|name| self.check_key(call.database, name).is_ok());
+        valid.map(|name| call.database.key(name))
+    }
+
+    /// The key sets of stored keys, or none if the sidecar has not reached the cluster yet.
+    pub fn sets_of<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) -> BTreeSet<KeySet> {
+        let partitioner = self.known_partitioner();
+        keys.into_iter().filter_map(|key| Some(partitioner?.key_set(key))).collect()
+    }
+
+    /// Whether a transaction on the key set of `key` has stalled.
+    pub fn is_suspect(&self, key: &Bytes) -> bool {
+        self.shared.key_locks.suspects_any(&self.sets_of([key]))
+    }
+
+    /// Whether a command writes a key that an optimistic transaction has locked.
+    pub fn is_contended(&self, command: &ParsedCommand) -> bool {
+        self.shared.key_locks.blocks(command)
+    }
+
+    /// Lets a write wait for the optimistic transactions on its keys, which would otherwise never
+    /// commit under a stream of writes.
+    pub async fn await_transactions(&self, command: &ParsedCommand) {
+        let locks = &self.shared.key_locks;
+        if locks.blocks(command) {
+            // The write is correct without the locks, so it proceeds after a timeout too.
+            let locked = locks.lock(locks.contended_keys(command).cloned().collect());
+            drop(Box::pin(tokio::time::timeout(self.options.timeout, locked)).await);
+        }
+    }
+
+    /// # Errors
+    /// Neither the metaserver nor a server is reachable.
+    pub async fn partitioner(&self) -> Result<Partitioner, RespReply> {
+        if let Some(partitioner) = self.partitioner.get() {
+            return Ok(partitioner);
+        }
+        let view = self.client.view(self.options.timeout).await;
+        let partitioner = view.map_err(RespReply::no_effect)?.spread();
+        // A cluster that waits for its first servers has no key sets yet.
+        if partitioner.count == 0 {
+            return Err(RespReply::no_effect("the cluster has not created its key sets yet"));
+        }
+        self.partitioner.set(Some(partitioner));
+        Ok(partitioner)
+    }
+
+    pub fn known_partitioner(&self) -> Option<Partitioner> {
+        self.partitioner.get()
+    }
+
+    /// # Errors
+    /// The cluster cannot store this key in the database.
+    pub fn check_key(&self, database: Database, key: &[u8]) -> Result<(), RespReply> {
+        check_name(database, key)?;
+        let key_bytes_max = self.client.limits().key_bytes_max as usize;
+        let bytes_max = key_bytes_max.saturating_sub(database.prefix().len());
+        if (1..=bytes_max).contains(&key.len()) {
+            return Ok(());
+        }
+        let cause = if key.is_empty() { "empty" } else { "too large" };
+        Err(RespReply::error(format!(
+            "ERR the key is {cause}; keys must be 1 to {bytes_max} bytes long"
+        )))
+    }
+
+    /// # Errors
+    /// A reply with so many bytes of values cannot be buffered.
+    pub fn check_reply_size(&self, bytes: usize) -> Result<(), RespReply> {
+        if bytes > self.options.reply_bytes_max.max(self.value_bytes_max()) {
+            return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
+        }
+        Ok(())
+    }
+
+    /// Replaces the reply to a read by an error if it cannot be buffered.
+    pub fn limit_reply(&self, reply: RespReply) -> RespReply {
+        self.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply)
+    }
+}

@@ -1,0 +1,173 @@
+//! Runs the commands of one connection on its session.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_client::{BatchOutcome, Error, Only, Session};
+use tandem_protocol::message::{Batch, Condition, StepResult};
+use tandem_session::pipeline::{ConnectionId, RecentKeySets};
+
+use super::cluster::ClusterAccess;
+use super::coalescing::CoalescedCommands;
+use super::lease_ttls::LeaseTtlResolver;
+use super::offload::build_reply;
+use super::pipelines::{RespPipeline, transaction_limits};
+use super::{keyspace, optimistic, per_key_set, script_groups};
+use crate::commands::CommandCall;
+use crate::commands::errors::error_reply;
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
+use crate::commands::reply_format::ReplyFormat;
+use crate::plan::{Mode, Route, StepsStrategy, depends_on_format, plan};
+use crate::resp::reply::RespReply;
+
+/// An `Err` is a failure of the cluster or a limit of the sidecar. An error that depends on the
+/// data, such as `WRONGTYPE`, is an ordinary reply.
+pub type CommandResult = Result<RespReply, RespReply>;
+
+#[derive(Clone)]
+pub struct Executor {
+    pub cluster: Rc<ClusterAccess>,
+    pub session: Session,
+    /// The key sets whose commits the connection may share with others.
+    pub recent_sets: Rc<RefCell<RecentKeySets>>,
+}
+
+impl Executor {
+    pub fn new(cluster: Rc<ClusterAccess>, session: Session) -> Executor {
+        Executor { cluster, session, recent_sets: Rc::default() }
+    }
+
+    /// An executor of the same connection, with other timeouts.
+    pub fn with_session(&self, session: Session) -> Executor {
+        Executor { session, ..self.clone() }
+    }
+
+    /// Runs a pipeline until its next commands have outcomes. Returns none during a shutdown.
+    pub async fn run_pipeline(
+        &self,
+        connection: ConnectionId,
+        pipeline: RespPipeline,
+    ) -> Option<RespPipeline> {
+        self.cluster.pipelines.run(connection, self.session.clone(), pipeline).await
+    }
+
+    /// Runs a command that is not local, without blocking and without sharing its commit.
+    pub async fn run_alone(&self, call: &CommandCall, parsed: ParsedCommand) -> CommandResult {
+        use StepsStrategy::{Batch, PerKeySet, Request};
+
+        if depends_on_format(&parsed) {
+            self.cluster.fetch_format_2().await?;
+        }
+        let mode = Mode { is_alone: true, ..self.cluster.mode() };
+        match (plan(call, &parsed, mode), parsed) {
+            (_, ParsedCommand::Reply(reply)) => Ok(reply),
+            (Route::Keyspace, ParsedCommand::Keyspace(command)) => self.scan(call, &command).await,
+            (Route::Steps(Request), ParsedCommand::SingleKey(command)) => self.send(command).await,
+            (Route::Steps(PerKeySet), ParsedCommand::Compound(operations, aggregation)) => {
+                per_key_set::run(&self.cluster, &self.session, operations, aggregation).await
+            }
+            (Route::Steps(Batch), ParsedCommand::Atomic(AtomicCommand::PutNew(pairs))) => {
+                self.put_new(pairs).await.map_err(|error| error_reply(&error))
+            }
+            (Route::Steps(Batch), parsed) => self.run_batch(parsed).await,
+            _ => {
+                let calls = std::slice::from_ref(call);
+                let results = optimistic::run_calls(self, calls, &BTreeMap::new()).await?;
+                let result = results.and_then(|mut all| all.pop()).expect("no key is watched");
+                Ok(result.reply(&mut std::iter::empty()))
+            }
+        }
+    }
+
+    async fn scan(&self, call: &CommandCall, command: &KeyspaceCommand) -> CommandResult {
+        let deletes =
+            matches!(command, KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase);
+        if deletes && !self.cluster.options.may_flush {
+            return Err(RespReply::error(
+                "ERR this command deletes all keys and is disabled; enable it with --resp-flush",
+            ));
+        }
+        let cursors = &self.cluster.shared.cursors;
+        let reply = keyspace::run(&self.session, cursors, call.database, command).await?;
+        Ok(self.cluster.limit_reply(reply))
+    }
+
+    async fn send(&self, command: KeyCommand) -> CommandResult {
+        let mut requests = CoalescedCommands::default();
+        requests.add(command);
+        requests.run(&self.session, &mut self.session.command_pipeline()).await;
+        match requests.next_reply().expect("there was one command") {
+            error @ RespReply::Error(_) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Runs a command that consists of steps as a transaction of its own.
+    pub(super) async fn run_batch(&self, parsed: ParsedCommand) -> CommandResult {
+        match (self.execute_steps(std::slice::from_ref(&parsed), Vec::new()).await, parsed) {
+            (Ok(results), parsed) => {
+                Ok(self.reply_to(parsed, &mut results.expect("there is no condition")).await)
+            }
+            (Err(error), parsed) if parsed.is_oversized(&error) => {
+                Box::pin(script_groups::run_oversized(self, parsed)).await
+            }
+            (Err(error), ParsedCommand::Compound(operations, aggregation))
+                if self.cluster.options.allow_split
+                    && error.transaction_limit().is_some()
+                    && aggregation != ReplyAggregation::First =>
+            {
+                per_key_set::run(&self.cluster, &self.session, operations, aggregation).await
+            }
+            (Err(error), _) => Err(error_reply(&error)),
+        }
+    }
+
+    /// Converts the results of a command's steps to its reply, and leaves `results` empty. A write
+    /// has been applied, so only the reply to a read can be replaced by an error.
+    pub async fn reply_to(
+        &self,
+        parsed: ParsedCommand,
+        results: &mut Vec<StepResult>,
+    ) -> RespReply {
+        let is_write = parsed.has_write_step();
+        let reply = build_reply(parsed, results).await;
+        if is_write { reply } else { self.cluster.limit_reply(reply) }
+    }
+
+    /// `MSETNX`.
+    async fn put_new(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<RespReply, Error> {
+        let absent =
+            pairs.iter().map(|(key, _)| Condition::new(key.clone(), Only::Absent)).collect();
+        let put =
+            |(key, value)| KeyCommand { key, op: KeyOp::Put(value, None), format: ReplyFormat::Ok };
+        let puts =
+            ParsedCommand::Compound(pairs.into_iter().map(put).collect(), ReplyAggregation::Ok);
+        let results = self.execute_steps(&[puts], absent).await?;
+        Ok(RespReply::Integer(results.is_some().into()))
+    }
+
+    /// Runs the steps of commands as one batch, which waits for locks instead of retrying. Returns
+    /// none if a condition does not hold.
+    pub(super) async fn execute_steps(
+        &self,
+        commands: &[ParsedCommand],
+        conditions: Vec<Condition>,
+    ) -> Result<Option<Vec<StepResult>>, Error> {
+        for command in commands {
+            self.cluster.await_transactions(command).await;
+        }
+        let steps = commands.iter().flat_map(ParsedCommand::steps).collect();
+        let limits = transaction_limits(&self.session, self.cluster.options.reply_bytes_max);
+        Ok(match self.session.execute_batch_within(Batch { conditions, steps }, limits).await? {
+            BatchOutcome::Committed { mut results, .. } => {
+                let operations = commands.iter().flat_map(ParsedCommand::operations);
+                LeaseTtlResolver::default().resolve(&self.session, operations, &mut results).await;
+                Some(results)
+            }
+            BatchOutcome::ConditionFailed { .. } => None,
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! Optimistic transactions, for commands whose writes the sidecar computes from their reads.
+//!
+//! ```text
+//!   queue for the keys --> read them --> apply the commands locally  --> commit
+//!                              ^------------------ conflict ---------------'
+//! ```
+//!
+//! The commit validates all reads, also if nothing was written or a script has failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_client::{Commit, CommitError, Only, Session, Transaction};
+use tandem_os::clock;
+use tandem_protocol::message::{BATCH_STEPS_MAX, TRANSACTION_KEYS_MAX};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
+
+use super::cluster::ClusterAccess;
+use super::evaluation::{Unit, apply_all, read_in_advance};
+use super::executor::Executor;
+use super::key_locks::KeyLock;
+use crate::commands::errors::{commit_failed, contended, error_reply, oversized};
+use crate::commands::parsed::ParsedCommand;
+use crate::commands::{CommandCall, CommandFlag};
+use crate::resp::reply::RespReply;
+
+/// The limit at format 2. The sidecar copies the keys for each attempt of a script.
+const KEYS_MAX: usize = BATCH_STEPS_MAX;
+
+/// For each command, its reply or a local command that has not run. `None` if a guard does not
+/// hold.
+pub type TransactionResults = Option<Vec<ParsedCommand>>;
+
+/// Runs commands atomically, and retries conflicts until the timeout. Each attempt parses them
+/// again, because an absolute expiry time is converted to a TTL.
+pub async fn run_calls(
+    executor: &Executor,
+    calls: &[CommandCall],
+    guards: &BTreeMap<Bytes, Only>,
+) -> Result<TransactionResults, RespReply> {
+    let Executor { cluster, session, .. } = executor;
+    // A key that is overwritten first need not be read.
+    let mut is_read = BTreeMap::new();
+    for call in calls {
+        for key in cluster.stored_keys(call) {
+            is_read.entry(key).or_insert(!call.spec.has(CommandFlag::Overwrites));
+        }
+    }
+    if is_read.len() > TRANSACTION_KEYS_MAX && !cluster.fetch_format_2().await? {
+        return Err(error_reply(&session.transaction_too_large()));
+    }
+    if is_read.len() > KEYS_MAX {
+        return Err(oversized(&format!("{KEYS_MAX} keys")));
+    }
+    let mut held = HeldKeys::lock(cluster, is_read.keys().cloned().collect()).await?;
+    is_read.retain(|_, is_read| *is_read);
+    let read_keys = Vec::from_iter(is_read.into_keys());
+    let apply = async |transaction: &mut Transaction| {
+        read_in_advance(&read_keys, transaction).await?;
+        let commands = calls.iter().map(|call| cluster.parse(call));
+        apply_all(cluster, commands, Unit::AllCommands, transaction).await
+    };
+    held.commit_with_retries(session, guards, apply).await
+}
+
+/// The sidecar's locks on the keys of a transaction, and the end of its last attempt.
+pub struct HeldKeys<'a> {
+    cluster: &'a Rc<ClusterAccess>,
+    locks: Vec<KeyLock<'a>>,
+    /// The key sets of the keys, whether they are locked or not.
+    pub sets: BTreeSet<KeySet>,
+    deadline: Time,
+}
+
+impl<'a> HeldKeys<'a> {
+    /// Queues for keys, for at most the sidecar's timeout.
+    pub async fn lock(
+        cluster: &'a Rc<ClusterAccess>,
+        keys: BTreeSet<Bytes>,
+    ) -> Result<HeldKeys<'a>, RespReply> {
+        HeldKeys::lock_by(cluster, keys, clock::now() + Span::from(cluster.options.timeout)).await
+    }
+
+    async fn lock_by(
+        cluster: &'a Rc<ClusterAccess>,
+        keys: BTreeSet<Bytes>,
+        deadline: Time,
+    ) -> Result<HeldKeys<'a>, RespReply> {
+        let sets = cluster.sets_of(&keys);
+        let locking = cluster.shared.key_locks.lock_unless_suspect(keys, &sets);
+        let timeout = deadline.since(clock::now()).into();
+        let locks = tokio::time::timeout(timeout, locking).await.map_err(|_| contended())?;
+        Ok(HeldKeys { cluster, locks, sets, deadline })
+    }
+
+    /// False for a transaction on a suspect key set, which takes no locks.
+    pub fn has_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
+    /// Commits what `apply` does to a transaction.
+    pub async fn commit_with_retries(
+        &mut self,
+        session: &Session,
+        guards: &BTreeMap<Bytes, Only>,
+        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, RespReply>,
+    ) -> Result<TransactionResults, RespReply> {
+        let cluster = self.cluster;
+        let guarded = |mut transaction: Transaction| {
+            guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
+            transaction
+        };
+        let mut attempts = session.transaction_attempts();
+        loop {
+            let evaluate = async {
+                // At format 2, a retry queues for the contended key at its primary (rule 37).
+                // Without that queue, a backoff would only let another sidecar win every race.
+                let mut transaction = guarded(match cluster.is_format_2() {
+                    true => attempts.begin().await.map_err(|error| error_reply(&error))?,
+                    false => session.transaction(),
+                });
+                match apply(&mut transaction).await {
+                    // The commit of a stale transaction reports the conflict.
+                    Err(_) if transaction.is_stale() => Ok((transaction, Vec::new())),
+                    results => results.map(|results| (transaction, results)),
+                }
+            };
+            let (transaction, results) = self.release_on_stall(Box::pin(evaluate)).await?;
+            let mut keys: BTreeSet<Bytes> = transaction.keys().cloned().collect();
+            let commit = Box::pin(attempts.commit(transaction));
+            let has_committed = is_committed(self.release_on_stall(commit).await)?;
+            cluster.shared.key_locks.clear_suspicion(&self.sets);
+            if has_committed {
+                return Ok(Some(results));
+            }
+            let check_guards = Box::pin(guarded(session.transaction()).commit());
+            if !is_committed(self.release_on_stall(check_guards).await)? {
+                return Ok(None);
+            }
+            if clock::now() >= self.deadline {
+                return Err(contended());
+            }
+            // A script may have used keys that it did not declare.
+            keys.extend(self.locks.iter().map(|lock| lock.key().clone()));
+            if self.locks.len() < keys.len() {
+                self.locks.clear();
+                *self = HeldKeys::lock_by(cluster, keys, self.deadline).await?;
+            }
+            cluster.refresh_format();
+        }
+    }
+
+    /// Waits for `work`, and releases the locks if it stalls.
+    async fn release_on_stall<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if self.has_locks() {
+            if let Ok(output) = tokio::time::timeout(self.cluster.stall_timeout(), &mut work).await
+            {
+                return output;
+            }
+            self.cluster.shared.key_locks.suspect(&self.sets);
+            self.locks.clear();
+        }
+        work.await
+    }
+}
+
+/// Whether the transaction was committed; false after a conflict.
+fn is_committed(result: Result<Commit, CommitError>) -> Result<bool, RespReply> {
+    Ok(result.map_err(|error| commit_failed(&error))? != Commit::Conflict)
+}

@@ -1,0 +1,99 @@
+//! Puts back the elements of a blocking pop whose reply could not be sent (rule 55).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_client::Only;
+use tandem_os::clock;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::Condition;
+use tandem_protocol::text;
+use tandem_protocol::time::Span;
+
+use super::attempt::ATTEMPT_TIMEOUT;
+use super::executor::Executor;
+use crate::commands::CommandCall;
+use crate::commands::blocking::PushCommand;
+use crate::commands::errors::error_reply;
+use crate::resp::failure::Failure;
+use crate::resp::reply::RespReply;
+
+/// The pause after a push that was refused, as by a quota.
+const PUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reverts a pop.
+pub struct PushBack {
+    pub command: PushCommand,
+    pub database: Database,
+    /// The key's TTL before the pop. The key gets it again if the push creates the key.
+    pub ttl_ms: Option<i64>,
+}
+
+impl PushBack {
+    /// Retries each part of the push until it is applied, or cannot be retried safely.
+    pub async fn run(&self, executor: &Executor, client: u64, is_draining: impl Fn() -> bool) {
+        let executor = executor.with_session(executor.session.with_timeout(ATTEMPT_TIMEOUT));
+        for part in self.command.parts() {
+            let deadline = clock::now() + Span::from(ATTEMPT_TIMEOUT);
+            while let RespReply::Error(failure) = self.attempt(&executor, part.clone()).await {
+                if !should_retry(&failure, is_draining()) || clock::now() >= deadline {
+                    tracing::error!(
+                        client,
+                        key = %text::escaped(&part[1]),
+                        "cannot put back what a blocking command popped for a disconnected Redis \
+                         client: {failure}"
+                    );
+                    break;
+                }
+                tokio::time::sleep(PUSH_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn attempt(&self, executor: &Executor, push: Vec<Bytes>) -> RespReply {
+        let parse = |args| executor.cluster.parse(&CommandCall::internal(args, self.database));
+        let name = push[1].clone();
+        let push = parse(push);
+        if let Some(ttl_ms) = self.ttl_ms {
+            let absent = Condition::new(self.database.key(&name), Only::Absent);
+            let expire = parse(vec!["pexpire".into(), name, ttl_ms.to_string().into()]);
+            match executor.execute_steps(&[push.clone(), expire], vec![absent]).await {
+                Ok(Some(_)) => return RespReply::OK,
+                Ok(None) => {}
+                Err(error) => return error_reply(&error),
+            }
+        }
+        executor.run_batch(push).await.unwrap_or_else(|error| error)
+    }
+}
+
+/// A push with an unknown outcome is not retried, because that could duplicate its elements.
+fn should_retry(failure: &Failure, is_draining: bool) -> bool {
+    match failure {
+        Failure::NoEffect(_) => true,
+        Failure::OutOfSpace(_) => !is_draining,
+        Failure::Unknown(_) | Failure::Denied(_) | Failure::Discarded | Failure::Other(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only a push that had no effect is retried, and a full cluster does not delay a drain.
+    //! Method: one failure of each kind.
+
+    use super::*;
+
+    #[test]
+    fn only_transient_failures_without_effect_are_retried() {
+        for (failure, expected) in [
+            (Failure::NoEffect(String::new()), [true, true]),
+            (Failure::OutOfSpace(String::new()), [true, false]),
+            (Failure::Unknown(String::new()), [false, false]),
+            (Failure::Denied(String::new()), [false, false]),
+            (Failure::Other("TRYAGAIN".to_owned()), [false, false]),
+        ] {
+            let retries = [false, true].map(|is_draining| should_retry(&failure, is_draining));
+            assert_eq!(retries, expected, "{failure:?}");
+        }
+    }
+}

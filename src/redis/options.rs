@@ -1,0 +1,29 @@
+//! The options of a sidecar.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+/// The sidecar's options.
+#[derive(Clone, Debug)]
+pub struct SidecarOptions {
+    pub password: Option<Vec<u8>>,
+    /// Whether `FLUSHALL` may delete all keys.
+    pub may_flush: bool,
+    /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or
+    /// at format 1 one that spans key sets.
+    pub allow_split: bool,
+    /// Whether the single-key commands of a pipeline run concurrently.
+    pub is_unordered: bool,
+    /// The limit on a connection's reply buffer.
+    pub reply_bytes_max: usize,
+    /// The limit on a script's processor time.
+    pub script_time_max: Duration,
+    /// The initial threshold of `SLOWLOG`. `None` disables the log.
+    pub slowlog_threshold: Option<Duration>,
+    /// The connection limit.
+    pub clients_max: usize,
+    /// The number of threads that serve connections.
+    pub threads: NonZeroUsize,
+    /// The timeout of an operation.
+    pub timeout: Duration,
+}
