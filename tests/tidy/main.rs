@@ -11,6 +11,7 @@ mod crate_graph;
 mod files;
 mod layout;
 mod manifest;
+mod sidecar_layers;
 mod source;
 mod words;
 
@@ -37,7 +38,7 @@ struct Rule {
 }
 
 fn rules() -> impl Iterator<Item = &'static Rule> {
-    [layout::RULES, crate_graph::RULES, words::RULES, manifest::RULES, files::RULES]
+    [layout::RULES, crate_graph::RULES, sidecar_layers::RULES, words::RULES, manifest::RULES, files::RULES]
         .into_iter()
         .flatten()
 }
