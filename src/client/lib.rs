@@ -107,6 +107,9 @@ pub use compat::{
 };
 pub use connect::transport::{Endpoint, Event, Events, Transport};
 pub use runtime::cluster_requests::AskError;
+#[cfg(feature = "hooks")]
+#[doc(hidden)]
+pub use runtime::simulated::{SimulatedEventLoop, SimulatedSession};
 
 #[doc(inline)]
 pub use tandem_protocol::identity::{Identity, IdentityRole};

@@ -26,9 +26,13 @@ pub fn now() -> Time {
     Time(seconds * 1_000_000_000 + nanoseconds)
 }
 
-/// The CPU time that the calling thread has used.
+/// The CPU time that the calling thread has used. In virtual time, work takes none.
 #[must_use]
 pub fn thread_time() -> Duration {
+    #[cfg(feature = "hooks")]
+    if virtual_now().is_some() {
+        return Duration::ZERO;
+    }
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads it")]
     let reading = clock_gettime(ClockId::ThreadCPUTime);
     Duration::try_from(reading).expect("processor time is positive")

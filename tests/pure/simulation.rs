@@ -55,6 +55,8 @@ fn worlds_with_all_features_exercise_each_of_them() {
         counts.merge(&report.counts);
     }
     let expected = Count::ALL.into_iter().filter(|it| *it != Count::WatchRestartsWithAmpleHistory);
+    // The tests of `tandem-simulate` check the counters of the sidecars, which it links.
+    let expected = expected.take_while(|count| *count != Count::RedisReplies);
     for count in expected {
         assert!(counts.of(count) > 0, "no {} in any world", count.name());
     }

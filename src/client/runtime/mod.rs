@@ -7,4 +7,6 @@ pub(crate) mod event_loop;
 pub(crate) mod failover_polls;
 pub(crate) mod mailbox;
 pub(crate) mod pending_replies;
+#[cfg(feature = "hooks")]
+pub(crate) mod simulated;
 pub(crate) mod transactions;

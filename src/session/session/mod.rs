@@ -264,6 +264,12 @@ impl SessionMachine {
         Some(&call.request.command)
     }
 
+    /// Returns the call that `attempt` belongs to, while that call waits for the reply.
+    #[must_use]
+    pub fn call_of_attempt(&mut self, attempt: AttemptId) -> Option<CallId> {
+        self.calls.at(self.attempts.get(attempt.0)?).map(|(call, _)| call)
+    }
+
     /// Replaces `SessionSettings::outstanding_max`, for a host whose operations make several calls.
     pub fn set_calls_max(&mut self, calls_max: usize) {
         self.settings.outstanding_max = calls_max;

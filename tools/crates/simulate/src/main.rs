@@ -18,9 +18,10 @@ use clap::Parser;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_sim::random::features::{Feature, Features};
-use tandem_sim::{SimulationOptions, SimulationReport, simulate};
+use tandem_sim::{SimulationOptions, SimulationReport};
 use tandem_simulate::Output;
 use tandem_simulate::shrink::shrink;
+use tandem_simulate::simulate;
 use tandem_simulate::trace_file::{self, ReplaySpec};
 
 use crate::summary::Summary;

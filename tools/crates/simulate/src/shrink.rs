@@ -6,7 +6,9 @@
 //! that drew them if two events happen at the same instant; then nothing is dropped.
 
 use tandem_sim::faults::Fault;
-use tandem_sim::{SimulationOptions, SimulationReport, simulate_with};
+use tandem_sim::{SimulationOptions, SimulationReport};
+
+use crate::simulate_with;
 
 /// A reduced run: the indices of its faults, and its report.
 pub struct ShrunkRun {

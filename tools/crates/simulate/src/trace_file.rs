@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::faults::Fault;
 use tandem_sim::random::features::Features;
-use tandem_sim::{SimulationOptions, SimulationReport, simulate, simulate_with};
+use tandem_sim::{SimulationOptions, SimulationReport};
+
+use crate::{simulate, simulate_with};
 
 /// The most lines of text in a file.
 const LINES_MAX: usize = 20_000;

@@ -16,16 +16,17 @@ pub mod watchers;
 pub mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{ReadConsistency, Refusal, Reply, Request};
+use tandem_protocol::message::{Command, ReadConsistency, Refusal, Reply, Request};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
 };
 use tandem_session::coordinator::TransactionOutcome;
 use tandem_session::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionHost, SessionInput,
     SessionMachine, UnknownOutcomeReason, Waiting,
 };
 
@@ -43,6 +44,8 @@ pub struct ClientProcess {
     pub machine: ClientMachine,
     pub wanted: Wanted,
     pub in_flight: BTreeMap<OperationId, InFlight>,
+    /// The operations in flight that the application no longer waits for.
+    pub abandoned: BTreeSet<OperationId>,
     /// The numbers of the writes that it has sent.
     pub sent: BTreeSet<RequestNumber>,
     /// The generator of its operations; none if a test submits them.
@@ -53,6 +56,45 @@ pub struct ClientProcess {
     pub next_tick: Option<ScheduledTick>,
     /// A request for the view is in flight.
     pub asking: bool,
+}
+
+impl ClientProcess {
+    /// Feeds the machine. A session does not retry abandoned operations.
+    pub(crate) fn handle(&mut self, now: Time, input: SessionInput) -> Vec<SessionEffect> {
+        let mut host = SimulatedHost { effects: Vec::new(), abandoned: &self.abandoned };
+        match &mut self.machine {
+            ClientMachine::Session(session) => session.feed(now, input, &mut host),
+            machine => machine.handle(now, input, &mut host.effects),
+        }
+        host.effects
+    }
+}
+
+struct SimulatedHost<'a> {
+    effects: Vec<SessionEffect>,
+    abandoned: &'a BTreeSet<OperationId>,
+}
+
+impl SessionHost for SimulatedHost<'_> {
+    fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr) {
+        self.effects.connect(peer, worker, address);
+    }
+
+    fn send(&mut self, link: LinkId, attempt: AttemptId, request: &Request) {
+        self.effects.send(link, attempt, request);
+    }
+
+    fn fetch_view(&mut self) {
+        self.effects.fetch_view();
+    }
+
+    fn complete(&mut self, call: CallId, command: &Command, outcome: SessionCallOutcome) {
+        self.effects.complete(call, command, outcome);
+    }
+
+    fn is_wanted(&self, call: CallId) -> bool {
+        !self.abandoned.contains(&OperationId(call.0))
+    }
 }
 
 /// The state machine of any kind of client.

@@ -103,6 +103,18 @@ impl World {
         id
     }
 
+    /// The application drops an operation or a transaction, whose requests are then not retried.
+    pub fn abandon(&mut self, client: ClientId, id: OperationId) {
+        let Some(running) = self.clients.get_mut(&client).map(|node| &mut node.running) else {
+            return;
+        };
+        let owned = running.in_flight.iter().filter(|(operation, in_flight)| {
+            **operation == id || in_flight.coordinator.is_some_and(|(owner, _)| owner == id)
+        });
+        running.abandoned.extend(owned.map(|(operation, _)| *operation));
+        self.cancel_transaction(id);
+    }
+
     /// The id of the next operation. Workloads use it to make values unique.
     #[must_use]
     pub fn next_operation(&self) -> u64 {
@@ -117,6 +129,7 @@ impl World {
     ) {
         let Some(running) = self.clients.get_mut(&client).map(|it| &mut it.running) else { return };
         let Some(in_flight) = running.in_flight.remove(&operation) else { return };
+        running.abandoned.remove(&operation);
         let is_forgotten = *outcome == SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)
             && matches!(running.machine, ClientMachine::Session(_))
             && in_flight.operation.needs_format_2();

@@ -9,8 +9,8 @@ use tandem_protocol::Machine;
 use tandem_protocol::message::{Batch, Request, SizeLimits, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_session::coordinator::{
-    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionOutcome,
-    TransactionSettings,
+    Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionLimits,
+    TransactionOutcome, TransactionSettings,
 };
 use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
 
@@ -40,6 +40,7 @@ pub struct RunningTransaction {
     pub batch: Batch,
     /// The application has the outcome.
     pub is_reported: bool,
+    is_cancelled: bool,
     coordinator: Coordinator,
     faults: HostFaults,
     inputs: VecDeque<CoordinatorInput>,
@@ -59,6 +60,18 @@ impl World {
         timeout: Span,
         faults: HostFaults,
     ) -> OperationId {
+        self.transact_within(client, batch, TransactionLimits::default(), timeout, faults)
+    }
+
+    /// Like `transact`, with limits.
+    pub fn transact_within(
+        &mut self,
+        client: ClientId,
+        batch: Batch,
+        limits: TransactionLimits,
+        timeout: Span,
+        faults: HostFaults,
+    ) -> OperationId {
         self.operation_last += 1;
         let id = OperationId(self.operation_last);
         self.record(Fact::Transacted { transaction: id, step: TransactionStep::Began(&batch) });
@@ -68,17 +81,20 @@ impl World {
         };
         let (key_bytes_max, value_bytes_max) =
             (self.settings.limits.key_bytes_max, self.settings.limits.value_bytes_max);
+        let now = node.host.clock.read(self.events.now());
         let settings = TransactionSettings {
             nonce: TransactionNonce(u128::from(self.rng.next_u64() >> 32) << 32 | u128::from(id.0)),
             partitioner: self.settings.key_sets.into(),
             sizes: SizeLimits { key_bytes_max, value_bytes_max },
-            deadline: node.host.clock.read(self.events.now()) + timeout,
+            deadline: now + timeout,
         };
         let transaction = RunningTransaction {
             client,
-            coordinator: Coordinator::new(batch.clone(), settings, |set| session.base(set)),
+            coordinator: Coordinator::new(batch.clone(), settings, |set| session.base(set))
+                .with_limits(now, limits),
             batch,
             is_reported: false,
+            is_cancelled: false,
             faults,
             inputs: VecDeque::new(),
             effects: VecDeque::new(),
@@ -136,8 +152,37 @@ impl World {
                 let mut effects = Vec::new();
                 it.coordinator.handle(clock.read(now), input, &mut effects);
                 it.effects.extend(effects);
+                if it.coordinator.wants_withdrawal() {
+                    self.withdraw_calls(id, client);
+                }
             }
         }
+    }
+
+    /// Aborts a transaction, unless it is already committing.
+    pub(super) fn cancel_transaction(&mut self, id: OperationId) {
+        if let Some(transaction) = self.transactions.get_mut(&id)
+            && !std::mem::replace(&mut transaction.is_cancelled, true)
+        {
+            transaction.inputs.push_back(CoordinatorInput::Cancel);
+            self.events.schedule(self.now(), Event::Coordinate { transaction: id });
+        }
+    }
+
+    /// Ends the calls of a transaction that no server can have applied.
+    fn withdraw_calls(&mut self, id: OperationId, client: ClientId) {
+        let Some(running) = self.clients.get_mut(&client).map(|node| &mut node.running) else {
+            return;
+        };
+        let ClientMachine::Session(session) = &mut running.machine else { return };
+        let (process, mut effects) = (running.number, Vec::new());
+        for (operation, in_flight) in &running.in_flight {
+            if in_flight.coordinator.is_some_and(|(owner, _)| owner == id) {
+                session.withdraw(CallId(operation.0), &mut effects);
+            }
+        }
+        self.perform_client_effects(client, effects);
+        self.deliver_input(Node::Client(client), process, Input::Client(SessionInput::Tick));
     }
 
     /// Drops a coordinator. Its calls in flight continue, as they do when an application drops it.

@@ -110,6 +110,7 @@ impl RandomDriver<'_> {
         if self.clients.is_empty() {
             return;
         }
+        self.application.iter_mut().for_each(|application| application.grant(failovers));
         let each = (failovers * self.swarm.operations).div_ceil(self.clients.len() as u64);
         for &client in &self.clients {
             let node = self.world.clients.get_mut(&client);
@@ -122,6 +123,7 @@ impl RandomDriver<'_> {
 
     /// Revokes the operations that clients have not started.
     pub(super) fn pause_clients(&mut self) {
+        self.application.iter_mut().for_each(|application| application.pause());
         for client in self.world.clients.values_mut() {
             if let Some(workload) = &mut client.running.workload {
                 workload.left = 0;

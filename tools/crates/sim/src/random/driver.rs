@@ -13,6 +13,7 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
+use super::application::Application;
 use super::backpressure::BackpressureFaults;
 use super::disasters::Disasters;
 use super::format::Finalization;
@@ -67,6 +68,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) replication: Option<ReplicationEditor>,
     /// For a run that ends at format 2.
     pub(super) finalization: Option<Finalization>,
+    pub(super) application: Option<Box<dyn Application>>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
     pub(super) last_injected_at: Time,
@@ -100,6 +102,11 @@ impl RandomDriver<'_> {
             }
         }
         let more = self.world.step();
+        if let Some(application) = &mut self.application
+            && self.world.format == FormatVersion::V2
+        {
+            application.on_event(&mut self.world);
+        }
         (self.observe)(&mut self.world);
         more
     }

@@ -22,6 +22,9 @@ pub const FIRST_COUNT_SEED: u64 = 570;
 /// Lower seeds never draw `Feature::Backpressure`, for the same reason.
 pub const FIRST_BACKPRESSURE_SEED: u64 = 580;
 
+/// Lower seeds never draw `Feature::Redis`, for the same reason.
+pub const FIRST_REDIS_SEED: u64 = 600;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -73,10 +76,12 @@ pub enum Feature {
     Counts,
     /// Stores limit and pause the resyncs that they receive.
     Backpressure,
+    /// Redis clients use several sidecars. Only a run that is given an `Application` has them.
+    Redis,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 24] = [
+    pub const ALL: [Feature; 25] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -101,6 +106,7 @@ impl Feature {
         Feature::Replication,
         Feature::Counts,
         Feature::Backpressure,
+        Feature::Redis,
     ];
 
     /// The name on the command line and in trace files.
@@ -131,6 +137,7 @@ impl Feature {
             Feature::Replication => "replication",
             Feature::Counts => "counts",
             Feature::Backpressure => "backpressure",
+            Feature::Redis => "redis",
         }
     }
 }
@@ -174,6 +181,7 @@ impl Features {
             Feature::Replication => seed >= FIRST_REPLICATION_SEED,
             Feature::Counts => seed >= FIRST_COUNT_SEED,
             Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
+            Feature::Redis => seed >= FIRST_REDIS_SEED,
             _ => true,
         };
         Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
@@ -239,7 +247,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_BACKPRESSURE_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_REDIS_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

@@ -28,8 +28,9 @@ pub(super) fn draw(
     failovers: u64,
 ) -> (FormatVersion, Option<Finalization>) {
     let plan = |after_failovers| Some(Finalization { after_failovers, next_request: Time(0) });
-    let needs_format_2 =
-        features.of_format_2() != Features::NONE || features.has(Feature::Replication);
+    let needs_format_2 = features.of_format_2() != Features::NONE
+        || features.has(Feature::Replication)
+        || features.has(Feature::Redis);
     if !needs_format_2 && rng.chance(500_000) {
         (FormatVersion::V1, None)
     } else if seed.is_multiple_of(3) {

@@ -8,6 +8,7 @@
 //! The same seed and options give the same run, input by input. All or some faults of a run can be
 //! replayed as a script, which is how a failing run is shrunk.
 
+pub mod application;
 mod backpressure;
 mod budget;
 mod clients;
@@ -45,6 +46,7 @@ use super::world::World;
 use crate::random::features::{Feature, Features};
 use crate::stats::counts::{Count, Counts};
 use crate::stats::coverage::Coverage;
+use application::ApplicationFactory;
 use disasters::Disasters;
 use disk_images::Images;
 use driver::RandomDriver;
@@ -124,10 +126,10 @@ impl fmt::Display for SimulationReport {
     }
 }
 
-/// Runs the world of a seed.
+/// Runs the world of a seed, without `Feature::Redis`.
 #[must_use]
 pub fn simulate(seed: u64, options: SimulationOptions) -> SimulationReport {
-    simulate_with(seed, options, None, &mut |_| ())
+    simulate_with(seed, options, None, None, &mut |_| ())
 }
 
 /// Runs the world of a seed. A `script` replaces the random faults. `observe` is called after every
@@ -136,10 +138,14 @@ pub fn simulate_with(
     seed: u64,
     options: SimulationOptions,
     script: Option<Vec<(Time, Fault)>>,
+    redis: Option<ApplicationFactory>,
     observe: &mut dyn FnMut(&mut World),
 ) -> SimulationReport {
     let mut rng = Rng::new(seed);
-    let features = Features::draw(seed, &mut rng).without(options.without) | options.with;
+    let mut features = Features::draw(seed, &mut rng).without(options.without) | options.with;
+    if redis.is_none() {
+        features = features.without(Feature::Redis.into());
+    }
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
@@ -172,6 +178,7 @@ pub fn simulate_with(
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
         replication: has(Feature::Replication).then(|| ReplicationEditor::new(seed)),
         finalization,
+        application: redis.filter(|_| has(Feature::Redis)).map(|create| create(seed)),
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),
         observe,
@@ -236,6 +243,7 @@ impl RandomDriver<'_> {
         self.settle();
         self.check_stability();
         self.await_settings();
+        self.await_application();
         self.await_quiescence();
         self.check_wake_ups();
         self.access_every_key();

@@ -121,6 +121,17 @@ counts! {
     /// Blocking pops that got an element.
     BlockingPops "blocking_pops";
     DeliveredMessages "delivered_messages";
+    /// Replies to Redis clients, including errors.
+    RedisReplies "redis_replies";
+    /// Replies of `TRYAGAIN` or `UNCERTAIN`.
+    RedisFailures "redis_failures";
+    /// Redis clients that disconnected while they were blocked.
+    RedisDisconnects "redis_disconnects";
+    /// Transactions of a sidecar with commands of several connections.
+    RedisSharedCommits "redis_shared_commits";
+    SidecarCrashes "sidecar_crashes";
+    /// Sets of Redis keys whose final state was checked, because no data was lost.
+    RedisRoundsChecked "redis_rounds_checked";
 }
 
 /// A value for each counter.

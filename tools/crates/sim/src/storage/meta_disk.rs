@@ -43,14 +43,6 @@ impl MetaDisk {
         self.pending.len()
     }
 
-    /// The key set rows in pending transactions.
-    pub fn pending_sets(&self) -> impl Iterator<Item = &SetRow> + '_ {
-        self.pending.iter().flat_map(|(_, records)| records).filter_map(|record| match record {
-            MetaRecord::Set(row) => Some(row),
-            _ => None,
-        })
-    }
-
     /// Discards the pending transactions.
     pub fn crash(&mut self) {
         self.pending.clear();

@@ -18,6 +18,7 @@ use tandem_replication::replica::Replica;
 use tandem_session::session::{SessionEffect, SessionInput};
 
 use super::node::{Input, Target};
+use crate::clients::ClientMachine;
 use crate::invariants::Violation;
 use crate::network::calls::{CALL_LINK, Caller};
 use crate::network::{Channel, Payload};
@@ -541,10 +542,13 @@ impl World {
         self.trace.step(now, Node::Client(client), &input);
         let Some(node) = self.clients.get_mut(&client) else { return };
         let reading = node.host.clock.read(now);
-        let mut effects = Vec::new();
-        node.running.machine.handle(reading, input, &mut effects);
+        let effects = node.running.handle(reading, input);
+        self.perform_client_effects(client, effects);
+    }
+
+    pub(crate) fn perform_client_effects(&mut self, client: ClientId, effects: Vec<SessionEffect>) {
         for effect in effects {
-            self.trace.log(now, || format!("    c{} {effect:?}", client.0));
+            self.trace.log(self.events.now(), || format!("    c{} {effect:?}", client.0));
             self.perform_client(client, effect);
         }
     }
@@ -558,9 +562,17 @@ impl World {
             SessionEffect::Send { link, attempt, request } => {
                 // A repeater resends old writes, which may equal one that is in flight.
                 if let Some(origin) = request.origin.filter(|it| running.sent.insert(it.number)) {
-                    let mut unsent = running.in_flight.values_mut().filter(|it| it.write.is_none());
-                    let fits = unsent.find(|it| it.operation == request.command);
-                    if let Some(in_flight) = fits {
+                    // A sidecar has equal writes in flight, which only their calls tell apart.
+                    let call = match &mut running.machine {
+                        ClientMachine::Session(session) => session.call_of_attempt(attempt),
+                        _ => None,
+                    };
+                    let fits = running.in_flight.iter_mut().find(|(id, in_flight)| {
+                        in_flight.write.is_none()
+                            && call.is_none_or(|call| call.0 == id.0)
+                            && in_flight.operation == request.command
+                    });
+                    if let Some((_, in_flight)) = fits {
                         in_flight.write = Some(write_id(origin));
                         if let Some((transaction, _)) = in_flight.coordinator {
                             let step = TransactionStep::Sent(write_id(origin));

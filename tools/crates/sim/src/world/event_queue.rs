@@ -101,14 +101,6 @@ impl<E> EventQueue<E> {
         event
     }
 
-    /// Removes any pending event. True time advances to it, but never goes back.
-    pub fn take(&mut self, event_id: EventId) -> Option<E> {
-        let event = self.remove(event_id)?;
-        self.drop_stale();
-        self.now = self.now.max(event_id.at);
-        Some(event)
-    }
-
     /// Advances true time to `at`, unless an event is due earlier.
     pub fn advance(&mut self, at: Time) {
         if self.next_time().is_none_or(|next| next >= at) {

@@ -49,7 +49,7 @@ use crate::stats::coverage::Milestone;
 use crate::storage::meta_disk::{MetaDisk, StateDirectory};
 use crate::world::clock::NodeClock;
 use crate::world::cluster_settings::SettingsWorld;
-use crate::world::event_queue::{EventId, EventQueue};
+use crate::world::event_queue::EventQueue;
 use crate::world::node::{
     ClientNode, Host, Input, MetaNode, ProcessTriggers, ScheduledTick, ServerNode, Target,
 };
@@ -129,8 +129,8 @@ pub enum Event {
     Coordinate {
         transaction: OperationId,
     },
-    /// A server measures its disk and its replicas.
     Blocked(Box<WaitInput>),
+    /// A server measures its disk and its replicas.
     Measure {
         server: ServerId,
         process: Process,
@@ -350,6 +350,7 @@ impl World {
             machine,
             wanted: BTreeMap::new(),
             in_flight: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
             sent: BTreeSet::new(),
             workload,
             outcomes: BTreeMap::new(),
@@ -397,19 +398,6 @@ impl World {
             self.count_situations(&fact, commit.as_ref());
         }
         self.truth.add(&fact);
-    }
-
-    /// All pending events, by time.
-    #[must_use]
-    pub fn enabled(&self) -> Vec<EventId> {
-        self.events.iter().map(|(event_id, _)| event_id).collect()
-    }
-
-    /// Runs one of the pending events.
-    pub fn step_to(&mut self, event_id: EventId) {
-        if let Some(event) = self.events.take(event_id) {
-            self.dispatch(event);
-        }
     }
 
     /// Runs the next event; false if there is none.

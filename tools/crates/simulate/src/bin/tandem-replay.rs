@@ -12,8 +12,9 @@ use anyhow::Result;
 use clap::Parser;
 use serde_json::{Map, Value, json};
 use tandem_protocol::time::{Span, Time};
-use tandem_sim::{SimulationOptions, SimulationReport, World, simulate_with};
+use tandem_sim::{SimulationOptions, SimulationReport, World};
 use tandem_simulate::Output;
+use tandem_simulate::simulate_with;
 use tandem_simulate::table::{Table, tables};
 use tandem_simulate::trace_file;
 

@@ -5,10 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
+use tandem_sim::SimulationOptions;
 use tandem_sim::random::features::{
-    FIRST_BACKPRESSURE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REPLICATION_SEED,
+    FIRST_BACKPRESSURE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REDIS_SEED,
+    FIRST_REPLICATION_SEED,
 };
-use tandem_sim::{SimulationOptions, simulate};
+use tandem_simulate::simulate;
 
 use crate::cases;
 use crate::kills::{Kill, KillSite};
@@ -35,6 +37,16 @@ const NEED_COLLECTIONS: &[Mutant] = &[
     Mutant::MessageOvertakes,
     Mutant::MessageEvictedSilently,
     Mutant::MessagesNotBackfilled,
+];
+
+/// The bugs of the sidecar.
+const NEED_REDIS: &[Mutant] = &[
+    Mutant::ScriptsShareRecordSet,
+    Mutant::BacklogRuns,
+    Mutant::RemovalTimesOut,
+    Mutant::AttemptOutlivesClient,
+    Mutant::PopNotPushedBack,
+    Mutant::OversizedWriteSkipped,
 ];
 
 /// The limits of a search, and its first seed.
@@ -112,6 +124,7 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => FIRST_BACKPRESSURE_SEED,
+        _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
         _ => 0,
     };

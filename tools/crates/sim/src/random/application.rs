@@ -1,0 +1,47 @@
+//! The interface of `Feature::Redis`. The sidecar needs a runtime, so this pure crate cannot link
+//! it, and the caller of a run supplies it.
+
+use tandem_protocol::time::Span;
+
+use super::driver::RandomDriver;
+use crate::world::World;
+
+/// How long the application may take to finish on a healed cluster.
+const FINISH_MAX: Span = Span::from_millis(60_000);
+const FINISH_POLL_INTERVAL: Span = Span::from_millis(50);
+
+/// Clients that run on sessions of the world, and report violations to it.
+pub trait Application {
+    /// Called after every event, once the cluster has format 2.
+    fn on_event(&mut self, world: &mut World);
+
+    /// Grants the work for this many failovers.
+    fn grant(&mut self, failovers: u64);
+
+    /// Revokes the work that has not started.
+    fn pause(&mut self);
+
+    /// Ends the application if its work is done. Otherwise returns what it waits for.
+    fn finish(&mut self, world: &mut World) -> Result<(), String>;
+}
+
+/// Creates the application of a seed.
+pub type ApplicationFactory = fn(u64) -> Box<dyn Application>;
+
+impl RandomDriver<'_> {
+    pub(super) fn await_application(&mut self) {
+        let end = self.world.now() + FINISH_MAX;
+        while self.world.violation.is_none()
+            && let Some(application) = &mut self.application
+        {
+            application.pause();
+            match application.finish(&mut self.world) {
+                Ok(()) => self.application = None,
+                Err(obstacle) if self.world.now() >= end => {
+                    self.report_violation("redis-progress", obstacle);
+                }
+                Err(_) => self.wait_for(FINISH_POLL_INTERVAL),
+            }
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! The Redis clients of one round. They share a queue, and each has two lists of its own.
+//!
+//! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
+//! block on the queue, and disconnect without its reply.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::encode::extend_encode;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use tandem_os::clock;
+use tandem_protocol::types::KeySet;
+use tandem_sim::clients::workload::key_in;
+use tandem_sim::rng::Rng;
+use tandem_sim::stats::counts::Count;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::ledger::{Ledger, Push, WriteOutcome};
+use super::sidecar::Listener;
+
+const CLIENTS: usize = 6;
+
+/// Clients act at multiples of this interval, so that their commands often share a commit.
+const PAUSE: Duration = Duration::from_millis(40);
+
+/// The kinds of commands in `Client::command`.
+const KINDS: usize = 12;
+
+const PIPE_BYTES: usize = 64 << 10;
+
+const PUSH_BOTH: &str =
+    "redis.call('rpush',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[2],ARGV[2]))";
+const POP: &str = "return(redis.call('lpop',KEYS[1]))";
+const OVERSIZED: &str =
+    "redis.call('rpush',KEYS[1],ARGV[1]);redis.pcall('setrange',KEYS[2],2e6,'x');return(0)";
+
+pub struct Round {
+    pub number: u64,
+    pub key_sets: u16,
+    pub listeners: Rc<RefCell<Vec<Listener>>>,
+    pub ledger: Rc<RefCell<Ledger>>,
+}
+
+/// One or more lines, of which the last has the reply that counts.
+struct Command {
+    text: String,
+    effect: Effect,
+}
+
+/// The list that gets the first element of a push.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Target {
+    Queue,
+    OwnList,
+}
+
+enum Effect {
+    Read,
+    /// A write that the final check does not need to know about, such as a move.
+    Write,
+    Push {
+        elements: Vec<Bytes>,
+        target: Target,
+    },
+    /// A push in a script that then exceeds a size limit.
+    Oversized(Bytes),
+    Pop,
+}
+
+impl Round {
+    pub async fn run(self, mut rng: Rng) {
+        let queue = self.key(&mut rng, "queue");
+        let (is_serving, mut all_served) = mpsc::channel(1);
+        let mut lists = vec![queue.clone()];
+        let mut clients = Vec::new();
+        // Commits are shared if several clients send the same kinds of commands to one sidecar.
+        let common_seed = rng.next_u64();
+        for id in 0..CLIENTS {
+            let [first, second, text] = ["first", "second", "text"].map(|name| {
+                let key = self.key(&mut rng, &format!("{id}/{name}"));
+                self.ledger.borrow_mut().assign(&key.clone().into(), id);
+                key
+            });
+            lists.extend([first.clone(), second.clone()]);
+            let is_typical = rng.chance(600_000);
+            let rng = Rng::new(rng.next_u64());
+            let queue = queue.clone();
+            let client = Client { round: &self, id, rng, queue, first, second, text, elements: 0 };
+            let seed = if is_typical { common_seed } else { !common_seed ^ id as u64 };
+            clients.push(client.run(Rng::new(seed), is_serving.clone()));
+        }
+        drop(is_serving);
+        join_all(clients).await;
+        // A sidecar may still be pushing an element back for a client that has left.
+        all_served.recv().await;
+        self.ledger.borrow_mut().on_clients_done();
+
+        let reads = Vec::from_iter(lists.iter().map(|list| format!("LRANGE {list} 0 -1")));
+        let snapshot = self.insist(&mut rng, &format!("MULTI\n{}\nEXEC", reads.join("\n"))).await;
+        let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
+        let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
+        let result = self.ledger.borrow().check(&snapshot);
+        self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
+        self.ledger.borrow_mut().final_check = Some(result);
+    }
+
+    /// A key of this round, in a random key set.
+    fn key(&self, rng: &mut Rng, name: &str) -> String {
+        let set = KeySet(rng.below(self.key_sets.into()) as u16);
+        let key = key_in(set, self.key_sets, &format!("redis/{}/{name}", self.number));
+        String::from_utf8(key.into()).expect("the names are text")
+    }
+
+    fn connect(&self, rng: &mut Rng, is_serving: mpsc::Sender<()>) -> Connection {
+        let (stream, peer) = tokio::io::duplex(PIPE_BYTES);
+        let listeners = self.listeners.borrow();
+        drop(rng.pick(&listeners).expect("a sidecar runs").send((peer, is_serving)));
+        Connection { stream, received: BytesMut::new() }
+    }
+
+    /// Repeats an idempotent command until it succeeds.
+    async fn insist(&self, rng: &mut Rng, text: &str) -> Frame {
+        loop {
+            let mut connection = self.connect(rng, mpsc::channel(1).0);
+            connection.send(text).await;
+            match connection.receive(text).await {
+                Some(Frame::Error(_)) | None => sleep(PAUSE).await,
+                Some(reply) => return reply,
+            }
+        }
+    }
+}
+
+struct Client<'a> {
+    round: &'a Round,
+    id: usize,
+    rng: Rng,
+    queue: String,
+    /// Nobody pops from the client's own lists. Moves go to `second`.
+    first: String,
+    second: String,
+    /// A key for strings.
+    text: String,
+    elements: u64,
+}
+
+impl Client<'_> {
+    /// `habits` chooses the sidecar and the kinds of commands. Most clients use few kinds, and so
+    /// only some key sets.
+    async fn run(mut self, mut habits: Rng, is_serving: mpsc::Sender<()>) {
+        let mut connection = self.round.connect(&mut habits, is_serving);
+        let mut shares = [0; KINDS];
+        for _ in 0..1 << habits.below(4) {
+            shares[habits.below(KINDS as u64) as usize] += 1;
+        }
+        for _ in 0..self.rng.between(1, 4) {
+            let pause = PAUSE.as_nanos() as u64;
+            sleep(Duration::from_nanos(pause - clock::now().0 % pause)).await;
+            let length = self.rng.between(1, 4);
+            let pipeline = Vec::from_iter((0..length).map(|_| self.command(&shares)));
+            if !self.run_pipeline(&mut connection, pipeline).await {
+                return;
+            }
+        }
+        self.block(connection).await;
+    }
+
+    fn element(&mut self) -> String {
+        self.elements += 1;
+        format!("{}.{}.{}", self.round.number, self.id, self.elements)
+    }
+
+    fn command(&mut self, shares: &[u64]) -> Command {
+        use Target::{OwnList, Queue};
+
+        let [a, b] = [self.element(), self.element()];
+        let push = |elements: &[&String], target| Effect::Push {
+            elements: elements.iter().map(|&element| element.clone().into()).collect(),
+            target,
+        };
+        let Client { queue, first, second, text, rng, .. } = self;
+        let both = format!("MULTI\nRPUSH {first} {a}\nRPUSH {second} {b}\nEXEC");
+        let (text, effect) = match rng.weighted(shares) {
+            0 => (format!("RPUSH {first} {a}"), push(&[&a], OwnList)),
+            1 => (format!("RPUSH {second} {a}"), push(&[&a], OwnList)),
+            2 | 3 => (format!("RPUSH {queue} {a}"), push(&[&a], Queue)),
+            4 => (both, push(&[&a, &b], OwnList)),
+            5 => (format!("WATCH {first}\n{both}"), push(&[&a, &b], OwnList)),
+            6 => (format!("EVAL {PUSH_BOTH} 2 {first} {second} {a} {b}"), push(&[&a, &b], OwnList)),
+            7 => (format!("LMOVE {queue} {second} LEFT RIGHT"), Effect::Write),
+            8 => (format!("EVAL {PUSH_BOTH} 2 {queue} {first} {a} {b}"), push(&[&a, &b], Queue)),
+            9 => match rng.below(3) {
+                0 => (format!("RPOP {queue}"), Effect::Pop),
+                1 => (format!("MULTI\nLPOP {queue}\nEXEC"), Effect::Pop),
+                _ => (format!("EVAL {POP} 1 {queue}"), Effect::Pop),
+            },
+            10 => match rng.below(3) {
+                0 => (format!("SET {text} {a} PX 500"), Effect::Write),
+                1 => (format!("GET {text}"), Effect::Read),
+                _ => (format!("LLEN {first}"), Effect::Read),
+            },
+            _ => (format!("EVAL {OVERSIZED} 2 {first} {text} {a}"), Effect::Oversized(a.into())),
+        };
+        Command { text, effect }
+    }
+
+    /// Returns false if the sidecar has crashed.
+    async fn run_pipeline(&self, connection: &mut Connection, pipeline: Vec<Command>) -> bool {
+        let text = Vec::from_iter(pipeline.iter().map(|command| command.text.as_str())).join("\n");
+        self.send(connection, &text).await;
+        let mut has_failed = false;
+        let mut is_connected = true;
+        for command in pipeline {
+            let reply = connection.receive(&command.text).await;
+            is_connected = reply.is_some();
+            let ledger = &mut *self.round.ledger.borrow_mut();
+            if has_failed && reply.as_ref().is_some_and(|it| !matches!(it, Frame::Error(_))) {
+                let message =
+                    format!("{:?} got {reply:?} after a failure in {text:?}", command.text);
+                ledger.report("redis-order", message);
+            }
+            has_failed |= !matches!(command.effect, Effect::Read) && is_unavailable(reply.as_ref());
+            record(ledger, command.effect, reply);
+        }
+        is_connected
+    }
+
+    /// Blocks on the queue until a reply arrives, or for a random time.
+    async fn block(mut self, mut connection: Connection) {
+        let Client { queue, second, rng, .. } = &mut self;
+        let seconds = ["0", "0.2"][rng.below(2) as usize];
+        let (text, effect) = match rng.below(3) {
+            0 => return,
+            1 => (format!("BLPOP {queue} {seconds}"), Effect::Pop),
+            _ => (format!("BLMOVE {queue} {second} LEFT RIGHT {seconds}"), Effect::Write),
+        };
+        self.send(&mut connection, &text).await;
+        let wait = Duration::from_millis(1 << self.rng.below(10));
+        let reply = timeout(wait, connection.receive(&text)).await;
+        let ledger = &mut *self.round.ledger.borrow_mut();
+        match reply {
+            Ok(reply) => record(ledger, effect, reply),
+            Err(_) => ledger.on_disconnect(self.id),
+        }
+    }
+
+    async fn send(&self, connection: &mut Connection, text: &str) {
+        for key in text.split_whitespace().filter(|word| word.starts_with("redis/")) {
+            self.round.ledger.borrow_mut().on_use(&key.to_owned().into(), self.id);
+        }
+        connection.send(text).await;
+    }
+}
+
+/// Records the reply to a command. There is none if the sidecar has crashed.
+fn record(ledger: &mut Ledger, effect: Effect, reply: Option<Frame>) {
+    ledger.counts.add(Count::RedisReplies, reply.is_some().into());
+    ledger.counts.add(Count::RedisFailures, is_unavailable(reply.as_ref()).into());
+    let outcome = match &reply {
+        None => WriteOutcome::Unknown,
+        Some(Frame::Error(text)) if text.starts_with("UNCERTAIN") => WriteOutcome::Unknown,
+        Some(Frame::Error(_) | Frame::Null) => WriteOutcome::NotApplied,
+        Some(_) => WriteOutcome::Applied,
+    };
+    match (effect, reply) {
+        (Effect::Push { elements, target }, reply) => {
+            let is_first_queued = target == Target::Queue;
+            let length = match reply {
+                Some(Frame::Integer(length)) if !is_first_queued && elements.len() == 1 => {
+                    Some(length as usize)
+                }
+                _ => None,
+            };
+            ledger.pushes.push(Push { elements, is_first_queued, outcome, length });
+        }
+        (Effect::Oversized(element), reply) => {
+            if outcome == WriteOutcome::Applied {
+                ledger.report("redis-atomic", format!("an oversized script replied {reply:?}"));
+            }
+            let outcome = WriteOutcome::NotApplied;
+            ledger.pushes.push(Push {
+                elements: vec![element],
+                is_first_queued: false,
+                outcome,
+                length: None,
+            });
+        }
+        // `BLPOP` names the key before the element.
+        (Effect::Pop, Some(reply)) => ledger.delivered.extend(elements_of(&reply).pop()),
+        _ => {}
+    }
+}
+
+fn is_unavailable(reply: Option<&Frame>) -> bool {
+    matches!(reply, Some(Frame::Error(text))
+        if text.starts_with("TRYAGAIN") || text.starts_with("UNCERTAIN"))
+}
+
+fn elements_of(reply: &Frame) -> Vec<Bytes> {
+    match reply {
+        Frame::BulkString(element) => vec![element.clone()],
+        Frame::Array(replies) => replies.iter().flat_map(elements_of).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The client's end of a connection. A text has one command on each line.
+struct Connection {
+    stream: DuplexStream,
+    received: BytesMut,
+}
+
+impl Connection {
+    async fn send(&mut self, text: &str) {
+        let mut bytes = BytesMut::new();
+        for line in text.lines() {
+            let words = line.split(' ').map(|word| Frame::BulkString(word.to_owned().into()));
+            extend_encode(&mut bytes, &Frame::Array(words.collect()), false).expect("it is valid");
+        }
+        // `receive` reports a sidecar that has crashed.
+        let _ = self.stream.write_all(&bytes).await;
+    }
+
+    /// Reads the replies to `text`, and returns the last. None if the connection was closed.
+    async fn receive(&mut self, text: &str) -> Option<Frame> {
+        let mut missing = text.lines().count();
+        loop {
+            match decode_bytes_mut(&mut self.received).expect("the sidecar speaks RESP") {
+                Some((reply, ..)) if missing == 1 => return Some(reply),
+                Some(_) => missing -= 1,
+                None if self.stream.read_buf(&mut self.received).await.ok()? == 0 => return None,
+                None => {}
+            }
+        }
+    }
+}
