@@ -148,18 +148,17 @@ impl Learner {
         sender: PeerMessageSource,
         prepare: Prepare,
     ) {
-        let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
+        let Prepare { epoch, commit, ask, .. } = prepare;
+        let is_current = epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
         // The stream has no gap when this learner learns of a new epoch before its primary does.
-        let continues_stream = self.primary == sender.member && prepare.epoch < state.epoch();
-        if !(is_current || continues_stream)
-            || !self.upstream.append(state, ctx, sender, prepare.entries, prepare.ask.sent)
-        {
+        let continues_stream = self.primary == sender.member && epoch < state.epoch();
+        if !(is_current || continues_stream) || !self.upstream.append(state, ctx, sender, prepare) {
             return;
         }
         if is_current {
-            self.upstream.schedule_ack(prepare.ask);
+            self.upstream.schedule_ack(ask);
         }
-        self.upstream.commit(state, ctx, prepare.commit);
+        self.upstream.commit(state, ctx, commit);
         self.drop_tombstones_if_due(state, ctx);
         state.mark_dirty(ctx);
     }

@@ -91,13 +91,11 @@ impl Secondary {
         sender: PeerMessageSource,
         prepare: Prepare,
     ) {
-        let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
-        if is_current
-            && self.has_joined
-            && self.upstream.append(state, ctx, sender, prepare.entries, prepare.ask.sent)
-        {
-            self.upstream.schedule_ack(prepare.ask);
-            self.commit(state, ctx, prepare.commit);
+        let Prepare { epoch, commit, ask, .. } = prepare;
+        let is_current = epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
+        if is_current && self.has_joined && self.upstream.append(state, ctx, sender, prepare) {
+            self.upstream.schedule_ack(ask);
+            self.commit(state, ctx, commit);
             state.mark_dirty(ctx);
         }
     }

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, LinkId, Member, Op, ReplicationLogEntry};
 
 use crate::effect::StoreEffect;
@@ -69,16 +68,16 @@ impl StreamFromPrimary {
         }
     }
 
-    /// Appends the new ones of `entries` to the log. The primary sent them at `sent` on its own
-    /// clock. Returns false if the message is not from this stream, or is invalid.
+    /// Appends the new entries of `prepare` to the log. Returns false if the message is not from
+    /// this stream, or is invalid.
     pub(super) fn append(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         sender: PeerMessageSource,
-        entries: Vec<Rc<ReplicationLogEntry>>,
-        sent: Time,
+        prepare: Prepare,
     ) -> bool {
+        let Prepare { epoch, entries, ask, .. } = prepare;
         if self.link != Some(sender.link) && !planted(Mutant::OldEpochAccepted) {
             return false;
         }
@@ -95,9 +94,8 @@ impl StreamFromPrimary {
             new.push(entry);
         }
         let is_member = state.watch.is_some() && state.is_member(ctx.me);
-        let epoch = state.epoch();
         if let Some(watch) = &mut state.watch {
-            let sent_at = watch.on_prepare(ctx.now, sender.link, sent);
+            let sent_at = watch.on_prepare(ctx.now, sender.link, ask.sent);
             if is_member {
                 watch.on_entries_received(ctx.now, &new);
             } else {

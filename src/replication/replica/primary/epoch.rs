@@ -43,6 +43,12 @@ impl Primary {
             follower.accepted = state.log.committed();
             (follower.last_heard, follower.last_progress) = (ctx.now, ctx.now);
         }
+        // A learner cannot date the entries that it is first sent in a later epoch (rule 24).
+        for learner in self.followers.values_mut().filter(|it| it.is_learner()) {
+            if learner.is_streaming() && learner.sent < state.log.prepared() {
+                learner.backfill = WatchBackfillProgress::Needed;
+            }
+        }
         for learner in self.followers.select(|_, it| it.is_learner() && it.link.is_none()) {
             self.abort_resync(state, ctx, learner);
         }

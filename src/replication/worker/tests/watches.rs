@@ -4,7 +4,9 @@
 
 use tandem_protocol::message::{ChangeEvent, Rejection, Request};
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::types::{KeySet, Position, RecoveryId, ReplicationLogEntry, Revision};
+use tandem_protocol::types::{
+    KeySet, Origin, Position, RecoveryId, ReplicationLogEntry, RequestNumber, Revision, SessionId,
+};
 use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
 use super::*;
@@ -413,4 +415,59 @@ fn a_primary_without_a_lease_dates_an_entry_by_the_time_of_its_request() {
         let Some(Reply::Events { events, .. }) = harness.answer(request) else { panic!("a page") };
         assert_eq!(events.iter().map(|it| it.age_ms).collect::<Vec<_>>(), [age_ms]);
     }
+}
+
+#[test]
+fn a_learner_that_knows_the_next_epoch_first_still_dates_its_primarys_entries() {
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[3]), &[]);
+    harness.accept(9, 20);
+    let run = CopyRunId(1);
+    let start = PeerMessage::RunStart {
+        set: SET,
+        run,
+        configuration: configuration(1, 9, &[3]),
+        committed: Op(0),
+        dedup: Default::default(),
+        lease_request: harness.ask(),
+    };
+    [start, WATCHED].into_iter().for_each(|message| harness.peer(20, message));
+    harness.learn(configuration(2, 9, &[]), &[3]);
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 1));
+    harness.input(WorkerInput::ChunkStored { set: SET, run, through: None });
+    harness.learn(configuration(3, 9, &[1]), &[]);
+    harness.learn(configuration(4, 1, &[]), &[9]);
+    harness.settle();
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(delivered(&harness, request), Some((vec![1], 1)));
+}
+
+#[test]
+fn a_learner_gets_a_backfill_for_entries_that_are_first_sent_in_a_later_epoch() {
+    let mut primary = WorkerHarness::new(limits());
+    primary.learn(configuration(1, 1, &[]), &[]);
+    watch_from(&mut primary, SET, "", None);
+    primary.up(2, 10);
+    primary.worker.with_replica(SET, primary.now, &mut primary.effects, |replica, ctx| {
+        replica.add_learner(ctx, Epoch(1), member(2), RecoveryId(1));
+    });
+    acknowledge(&mut primary, 0);
+    // The write and the configuration are in one batch of inputs, so no flush is between them.
+    let number = RequestNumber(1);
+    let origin =
+        Origin { session: SessionId(7), number, answered_below: number, base: Revision::default() };
+    let put = Request::new(Command::Put { key: "k".into(), value: "v".into() });
+    primary.send(Request { origin: Some(origin), ..put });
+    primary.worker.with_replica(SET, primary.now, &mut primary.effects, |replica, ctx| {
+        replica.learn(ctx, &configuration(2, 1, &[]));
+    });
+    primary.settle();
+    let is_inherited = |message: &PeerMessage| {
+        matches!(message, PeerMessage::Prepare { epoch: Epoch(2), entries, .. }
+            if entries.iter().any(|it| it.first_epoch == Epoch(1)))
+    };
+    assert!(primary.sent().any(is_inherited), "the learner cannot date this entry");
+    primary.peer(10, primary.ack(2, 1));
+    primary.settle();
+    assert!(primary.sent().any(|it| matches!(it, PeerMessage::Backfill { .. })));
 }
