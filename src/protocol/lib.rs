@@ -13,6 +13,7 @@
 pub use tandem_collections as collections;
 
 pub mod database;
+pub mod evaluate;
 pub mod identity;
 pub mod lateness;
 pub mod limits;

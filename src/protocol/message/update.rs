@@ -1,7 +1,6 @@
 //! Updates: conditional read-modify-write operations on one key (rule 21).
 //!
-//! `Update::evaluate` is the only definition of their semantics. The primary, the client's
-//! transaction buffer and the simulator's specification all call it.
+//! `Update::evaluate` defines their effect on a value, and `crate::evaluate` applies that to a key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -225,16 +224,12 @@ impl Action {
     }
 
     /// Returns true if the action changes a part of the value.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_edit(&self) -> bool {
+    pub(crate) fn is_edit(&self) -> bool {
         matches!(self, Action::Append | Action::Overwrite(_) | Action::SetBit(..))
     }
 
     /// The length of a value of `length` bytes after this edit. `None` if it would overflow.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn edited_length(&self, length: usize, operand: &[u8]) -> Option<usize> {
+    pub(crate) fn edited_length(&self, length: usize, operand: &[u8]) -> Option<usize> {
         let end = match *self {
             Action::Append => length + operand.len(),
             Action::Overwrite(offset) => offset as usize + operand.len(),
@@ -245,8 +240,7 @@ impl Action {
     }
 
     /// Edits a value in place, and returns the action's result. The caller checks `edited_length`.
-    #[doc(hidden)]
-    pub fn edit(&self, value: &mut Vec<u8>, operand: &[u8]) -> i64 {
+    pub(crate) fn edit(&self, value: &mut Vec<u8>, operand: &[u8]) -> i64 {
         let old_length = value.len();
         value.resize(self.edited_length(old_length, operand).expect("the length was checked"), 0);
         let offset = match *self {
@@ -341,7 +335,7 @@ impl Ttl {
         }
     }
 
-    fn store(self, value: Value, known: Option<Expiry>, now: Expiry) -> Change {
+    pub(crate) fn store(self, value: Value, known: Option<Expiry>, now: Expiry) -> Change {
         match self.end(known, now) {
             _ if self == Ttl::EXPIRED => Change::Delete,
             Some(expiry) => Change::Expiring(value, expiry),

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use tandem_os::clock;
 use tandem_protocol::collections::{
-    self, CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext,
-    KeyEvent, PageNumber, PageSource, Stop,
+    CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext, KeyEvent,
+    PageNumber, PageSource, Stop, WorkSlice,
+};
+use tandem_protocol::evaluate::{
+    FinishedOperation, KeyView, StepError, StepEvaluator, WorkingKey, start_operation,
 };
 use tandem_protocol::message::{
-    Action, CurrentValue, KeyMetadata, Only, StepAction, StepResult, Ttl, Update, UpdateOutcome,
-    When,
+    Action, KeyMetadata, Only, Refusal, StepAction, StepResult, Ttl, Update, UpdateOutcome, When,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Change, Expiry, Position, Revision, Value};
@@ -192,123 +194,41 @@ impl BufferedKey {
         self.write.as_ref().map(|it| it.kind).or_else(read).unwrap_or_default()
     }
 
-    fn metadata(&self, current: CurrentValue<'_>) -> KeyMetadata {
-        let metadata = KeyMetadata::of(self.kind(), current.value, current.value.len());
-        KeyMetadata { ttl_ms: current.expiry.map(remaining_ms), ..metadata }
-    }
-
     /// Applies a step to the buffered state, or returns the pages that it lacks.
     pub(super) fn step(
         &mut self,
         action: &StepAction,
-        bytes_max: usize,
+        value_bytes_max: usize,
     ) -> Result<StepResult, Vec<PageNumber>> {
-        Ok(match (action, self.current()) {
-            (_, Some(it)) if self.kind().is_collection() && action.needs_string() => {
-                StepResult::WrongKind(self.metadata(it))
-            }
-            (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
-            (StepAction::Get | StepAction::Fetch, Some(it)) => {
-                StepResult::Found(it.value.clone(), self.metadata(it))
-            }
-            (StepAction::Stat, Some(it)) => StepResult::Stat(self.metadata(it)),
-            (
-                StepAction::Update { update, operand }
-                | StepAction::UpdateString { update, operand },
-                _,
-            ) => self.update_step(update, operand, bytes_max),
-            (StepAction::Collection(operation), _) => return self.collection(operation, bytes_max),
-            (StepAction::Describe(events), _) => {
-                if self.events.describe(events)
-                    && let Some(replay) = &mut self.replay
-                {
-                    replay.steps.push(StepAction::Describe(self.events.as_slice().to_vec()));
-                }
-                StepResult::Unchanged
-            }
-            (
-                StepAction::PutWithLease { .. }
-                | StepAction::Pages(_)
-                | StepAction::Publish { .. }
-                | StepAction::Merged(_),
-                _,
-            ) => {
-                unreachable!("a transaction does not evaluate {action:?}")
-            }
-        })
-    }
-
-    fn update_step(&mut self, update: &Update, operand: &Value, bytes_max: usize) -> StepResult {
-        let was_absent = self.read.is_some() && self.current().is_none();
-        match self.update(update, operand, bytes_max) {
-            UpdateOutcome::Changed(change, written) => {
-                if !was_absent || change.value().is_some() {
-                    self.events.note(update.action.events().iter().copied());
-                }
-                StepResult::Written(written)
-            }
-            UpdateOutcome::Unchanged => StepResult::Unchanged,
-            UpdateOutcome::Unmet => StepResult::Unmet,
-            UpdateOutcome::TooLong => StepResult::TooLong,
-            UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
+        let evaluator = StepEvaluator { now: now(), value_bytes_max };
+        match evaluator.step(self, action, |key, it| key.execute(it, value_bytes_max)) {
+            // As in `metadata`, a transaction reports no revisions.
+            Ok(StepResult::Collection(reply, _)) => Ok(StepResult::Collection(reply, None)),
+            Ok(result) => Ok(result),
+            Err(StepError::Stopped(Stop::MissingPages(_, pages))) => Err(pages),
+            Err(StepError::Stopped(Stop::TooLarge)) => Ok(StepResult::TooLong),
+            Err(_) => Ok(StepResult::Corrupt),
         }
     }
 
-    fn collection(
-        &mut self,
-        encoded: &EncodedOperation,
-        bytes_max: usize,
-    ) -> Result<StepResult, Vec<PageNumber>> {
-        let Some(operation) = encoded.decode() else { return Ok(StepResult::Corrupt) };
+    /// Runs an operation on the pages that the transaction has read or changed.
+    fn execute(
+        &self,
+        operation: &EncodedOperation,
+        element_bytes_max: usize,
+    ) -> Result<FinishedOperation, StepError> {
         let steps = self.ended.len() + self.replay.as_ref().map_or(0, |it| it.steps.len());
-        let context = ExecutionContext {
-            pages: self,
-            unused_id: CollectionId {
-                loss_epoch: LOCAL_COLLECTIONS,
-                op: steps as u64,
-                sequence: 0,
-            },
-            limits: CollectionLimits {
-                element_bytes_max: bytes_max,
-                ..CollectionLimits::UNLIMITED
-            },
-        };
-        let current = self.current();
-        let executed = match collections::execute(
-            &operation,
-            current.map(|it| (self.kind(), it.value)),
-            context,
-        ) {
-            Ok(executed) => executed,
-            Err(Stop::MissingPages(_, pages)) => return Err(pages),
-            Err(Stop::WrongKind(_)) if let Some(it) = current => {
-                return Ok(StepResult::WrongKind(self.metadata(it)));
+        let unused_id =
+            CollectionId { loss_epoch: LOCAL_COLLECTIONS, op: steps as u64, sequence: 0 };
+        let limits = CollectionLimits { element_bytes_max, ..CollectionLimits::UNLIMITED };
+        let context = ExecutionContext { pages: self, unused_id, limits };
+        let mut execution = start_operation(self, operation)?;
+        loop {
+            let resumed = execution.resume(context, &mut WorkSlice::new(u64::MAX));
+            if let Some(executed) = resumed.map_err(StepError::Stopped)? {
+                return Ok((execution, executed));
             }
-            Err(Stop::ElementTooLarge | Stop::TooLarge) => return Ok(StepResult::TooLong),
-            Err(Stop::WrongKind(_) | Stop::Corrupt) => return Ok(StepResult::Corrupt),
-        };
-        if let Some(change) = executed.change {
-            let CollectionChange { header, id, pages, replay: cheaper, further_event, .. } = change;
-            let deleted = header.is_none().then_some(KeyEvent::Delete);
-            let keeps_key = current.is_some() && header.is_some();
-            let write = BufferedWrite {
-                kind: header.as_ref().map(|it| it.0).unwrap_or_default(),
-                value: header.map(|it| it.1),
-                expiry: current.and_then(|it| it.expiry).filter(|_| keeps_key),
-                keeps_expiration: keeps_key
-                    && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
-                increase: None,
-                has_ended: false,
-            };
-            let replayed = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
-            let replay = self.start_replay();
-            replay.bytes += replayed.bytes();
-            replay.steps.push(StepAction::Collection(replayed));
-            replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
-            self.write = Some(write);
-            self.events.note(operation.events().chain(further_event).chain(deleted));
         }
-        Ok(StepResult::Collection(executed.reply.encode(), None))
     }
 
     /// The replay, which starts with the delete that is buffered so far, if there is one.
@@ -320,14 +240,10 @@ impl BufferedKey {
 
     /// The steps of the current transaction. Unless `is_batch`, a string has at most one update.
     fn changing_steps(&self, is_batch: bool) -> Vec<StepAction> {
-        let update = |(action, operand)| StepAction::Update {
-            update: Update { only: Only::Always, action },
-            operand,
-        };
         if let Some(replay) = &self.replay {
             return replay.steps.clone();
         }
-        self.updates(is_batch).into_iter().map(update).collect()
+        self.updates(is_batch).into_iter().map(unconditional_step).collect()
     }
 
     /// `changing_steps`, and the events of all writes unless the steps imply them.
@@ -348,19 +264,14 @@ impl BufferedKey {
         steps
     }
 
-    fn current(&self) -> Option<CurrentValue<'_>> {
-        let (value, expiry) = match (&self.write, &self.read) {
-            (Some(write), _) => (write.value.as_ref()?, write.expiry),
-            (None, Some(read)) => (&read.item.as_ref()?.value, read.expiry),
-            (None, None) => return None,
-        };
-        let revision = self.read.as_ref().and_then(KeyRead::revision).unwrap_or_default();
-        Some(CurrentValue { value, revision, expiry })
+    /// Whether no write so far has replaced the stored TTL or lease.
+    fn keeps_expiration(&self) -> bool {
+        self.write.as_ref().is_none_or(|it| it.keeps_expiration)
     }
 
     /// The value and its remaining TTL in milliseconds, including the buffered write.
     pub(super) fn value(&self) -> Option<(Value, Option<u64>)> {
-        self.current().map(|it| (it.value.clone(), it.expiry.map(remaining_ms)))
+        self.view().map(|it| (it.value.clone(), it.expiry.map(remaining_ms)))
     }
 
     /// Applies an update to the buffered state.
@@ -368,47 +279,14 @@ impl BufferedKey {
         &mut self,
         update: &Update,
         operand: &Value,
-        bytes_max: usize,
+        value_bytes_max: usize,
     ) -> UpdateOutcome {
-        let outcome = update.evaluate(self.current(), operand, now(), bytes_max);
-        if let UpdateOutcome::Changed(change, _) = &outcome {
-            let (value, expiry) = match change {
-                Change::Put(value) => (Some(value.clone()), None),
-                Change::Expiring(value, expiry) => (Some(value.clone()), Some(*expiry)),
-                _ => (None, None),
-            };
-            let keeps_expiration = update.action.keeps_expiration()
-                && self.write.as_ref().is_none_or(|it| it.keeps_expiration);
-            let increase = self.increase_after(&update.action).filter(|_| value.is_some());
-            let kind = match update.action {
-                Action::Expire(ttl, _) if value.is_some() && self.kind().is_collection() => {
-                    let update =
-                        Update { only: Only::Always, action: Action::Expire(ttl, When::Always) };
-                    self.start_replay()
-                        .steps
-                        .push(StepAction::Update { update, operand: Value::new() });
-                    self.kind()
-                }
-                _ => {
-                    self.replay = None;
-                    ValueKind::String
-                }
-            };
-            self.write = Some(BufferedWrite {
-                value,
-                kind,
-                expiry,
-                keeps_expiration,
-                increase,
-                has_ended: false,
-            });
-        }
-        outcome
+        StepEvaluator { now: now(), value_bytes_max }.apply(self, update, operand)
     }
 
     /// `BufferedWrite::increase` after one more write.
     fn increase_after(&self, action: &Action) -> Option<i64> {
-        self.current()?;
+        self.view()?;
         let so_far = self.write.as_ref().map_or(Some(0), |it| it.increase)?;
         match *action {
             Action::Expire(..) => Some(so_far),
@@ -458,6 +336,104 @@ impl BufferedKey {
             _ => vec![(Action::Put(ttl), value)],
         }
     }
+}
+
+impl WorkingKey for BufferedKey {
+    fn view(&self) -> Option<KeyView<'_>> {
+        let (value, revision, expiry) = match (&self.write, &self.read) {
+            (Some(write), _) => (write.value.as_ref()?, None, write.expiry),
+            (None, Some(read)) => (&read.item.as_ref()?.value, read.revision(), read.expiry),
+            (None, None) => return None,
+        };
+        Some(KeyView { kind: self.kind(), value, length: value.len(), revision, expiry })
+    }
+
+    fn metadata(&self, view: KeyView<'_>) -> KeyMetadata {
+        let ttl_ms = view.expiry.map(remaining_ms);
+        KeyMetadata { ttl_ms, ..KeyMetadata::of(view.kind, view.value, view.length) }
+    }
+
+    /// Only the primary knows the deletes before this transaction.
+    fn has_stayed_absent(&self, _: Revision) -> bool {
+        !self.is_written()
+    }
+
+    fn take_string(&mut self, capacity: usize) -> Vec<u8> {
+        let mut copy = Vec::with_capacity(capacity);
+        copy.extend_from_slice(self.view().map_or(&[], |view| view.value));
+        copy
+    }
+
+    fn write(&mut self, action: &Action, change: &Change) {
+        let value = change.value().cloned();
+        let increase = self.increase_after(action).filter(|_| value.is_some());
+        let kind = match *action {
+            Action::Expire(ttl, _) if value.is_some() && self.kind().is_collection() => {
+                let expire = (Action::Expire(ttl, When::Always), Value::new());
+                self.start_replay().steps.push(unconditional_step(expire));
+                self.kind()
+            }
+            _ => {
+                self.replay = None;
+                ValueKind::String
+            }
+        };
+        self.write = Some(BufferedWrite {
+            value,
+            kind,
+            expiry: change.expiry(),
+            keeps_expiration: action.keeps_expiration() && self.keeps_expiration(),
+            increase,
+            has_ended: false,
+        });
+    }
+
+    fn finish_update(&mut self, action: &Action, old_length: Option<usize>) -> Result<(), Refusal> {
+        // The commit omits the delete of a key that is known to be absent, unless it has events.
+        let was_absent = self.read.is_some() && old_length.is_none();
+        if !was_absent || self.view().is_some() {
+            self.events.note(action.events().iter().copied());
+        }
+        Ok(())
+    }
+
+    fn change_collection(
+        &mut self,
+        operation: &EncodedOperation,
+        change: CollectionChange,
+        events: impl Iterator<Item = KeyEvent>,
+    ) -> Result<(), Refusal> {
+        let CollectionChange { header, id, pages, replay: cheaper, .. } = change;
+        let kept = self.view().filter(|_| header.is_some());
+        let write = BufferedWrite {
+            kind: header.as_ref().map(|it| it.0).unwrap_or_default(),
+            value: header.map(|it| it.1),
+            expiry: kept.and_then(|view| view.expiry),
+            keeps_expiration: kept.is_some() && self.keeps_expiration(),
+            increase: None,
+            has_ended: false,
+        };
+        let replayed = cheaper.map_or_else(|| operation.clone(), |it| it.encode());
+        let replay = self.start_replay();
+        replay.bytes += replayed.bytes();
+        replay.steps.push(StepAction::Collection(replayed));
+        replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
+        self.write = Some(write);
+        self.events.note(events);
+        Ok(())
+    }
+
+    fn describe(&mut self, events: &[KeyEvent]) {
+        if self.events.describe(events)
+            && let Some(replay) = &mut self.replay
+        {
+            replay.steps.push(StepAction::Describe(self.events.as_slice().to_vec()));
+        }
+    }
+}
+
+fn unconditional_step((action, operand): (Action, Value)) -> StepAction {
+    StepAction::Update { update: Update { only: Only::Always, action }, operand }
 }
 
 #[cfg(test)]
@@ -561,6 +537,22 @@ mod tests {
             Vec::from_iter(actions),
             [(0, put), (2, add(5)), (3, Action::UNCONDITIONAL_DELETE)]
         );
+    }
+
+    #[test]
+    fn a_buffered_write_invalidates_conditions_on_revisions_as_at_a_primary() {
+        let revision = Revision::default();
+        for (stored, only, writes) in [
+            (Some("7"), Only::Revision(revision), &[Action::Append][..]),
+            (None, Only::AbsentSince(revision), &[Action::Append, Action::Delete]),
+        ] {
+            let update = Update { only, action: Action::Check };
+            let check = StepAction::Update { update, operand: Value::new() };
+            let mut key = read(stored);
+            assert_eq!(key.step(&check, 100), Ok(StepResult::Unchanged));
+            writes.iter().for_each(|action| apply(&mut key, action.clone()));
+            assert_eq!(key.step(&check, 100), Ok(StepResult::Unmet));
+        }
     }
 
     #[test]

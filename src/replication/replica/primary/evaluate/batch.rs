@@ -5,19 +5,21 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::collections::WorkSlice;
+use tandem_protocol::collections::{Stop, WorkSlice};
+use tandem_protocol::evaluate::{StepError, holds};
 use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN};
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, KeyMetadata, Outcome, Refusal, Requirement, SetRevision, Step,
-    StepAction, StepResult, TransactionId,
+    Batch, BatchCommand, BatchRole, Outcome, Refusal, Requirement, SetRevision, Step, StepAction,
+    StepResult, TransactionId,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
 use tandem_protocol::system::{Intent, LeaseRecord, ResidentRow, is_notification};
 use tandem_protocol::types::Written;
 
+use super::collection::await_pages;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
-use crate::replica::primary::task::{BatchProgress, KeyState, TaskRow, TaskRows};
+use crate::replica::primary::task::{BatchProgress, TaskRow, TaskRows};
 
 /// The steps of a batch may grow values by this many times its size limit in total. Steps that
 /// alternately delete and pad a value would otherwise block the worker.
@@ -201,9 +203,9 @@ impl Evaluator<'_> {
                 {
                     false
                 }
-                Requirement::Key(ref only) => !self.holds(only, row),
+                Requirement::Key(ref only) => !holds(only, &self.working(row)),
                 Requirement::Uncontended(ref only) => {
-                    self.turns.is_taken(&condition.key) || !self.holds(only, row)
+                    self.turns.is_taken(&condition.key) || !holds(only, &self.working(row))
                 }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
             }
@@ -243,50 +245,31 @@ impl Evaluator<'_> {
         progress: &mut BatchProgress,
         slice: &mut WorkSlice,
     ) -> Result<StepResult, NoLogEntryReason> {
-        Ok(match (&step.action, &row.state) {
-            (action, Some(it)) if it.kind.is_collection() && action.needs_string() => {
-                StepResult::WrongKind(self.metadata(it))
-            }
-            (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
-            (StepAction::Get | StepAction::Fetch, Some(it)) => {
-                StepResult::Found(it.value.clone(), self.metadata(it))
-            }
-            (StepAction::Stat, Some(it)) => StepResult::Stat(self.metadata(it)),
-            (
-                StepAction::Update { update, operand }
-                | StepAction::UpdateString { update, operand },
-                _,
-            ) => self.update(row, update, operand)?,
-            (StepAction::PutWithLease { value, lease }, _) => {
+        match &step.action {
+            StepAction::PutWithLease { value, lease } => {
                 self.check_space(row.length(), Some(value.len()))?;
                 row.put(value.clone(), Expiration::WithLease(*lease));
-                StepResult::Written(Written::Stored)
+                Ok(StepResult::Written(Written::Stored))
             }
-            (StepAction::Collection(operation), _) => {
-                self.collection(operation, row, progress, slice)?
+            StepAction::Merged(transactions) => {
+                let interest = self.state.watch_interest(self.ctx.now, &step.key);
+                row.start_versions(transactions, interest);
+                Ok(StepResult::Unchanged)
             }
-            (StepAction::Describe(events), _) => {
-                row.describe(events);
-                StepResult::Unchanged
-            }
-            (StepAction::Merged(transactions), _) => {
-                row.start_versions(
-                    transactions,
-                    self.state.watch_interest(self.ctx.now, &step.key),
-                );
-                StepResult::Unchanged
-            }
-            (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),
-            (StepAction::Pages(numbers), _) => self.pages(numbers, row, progress, slice)?,
-        })
-    }
-
-    pub(super) fn metadata(&self, state: &KeyState) -> KeyMetadata {
-        KeyMetadata {
-            revision: state.revision,
-            ttl_ms: self.leases.remaining_ttl_ms(state.expiration, self.ctx.ttl_time()),
-            lease: state.expiration.lease(),
-            ..KeyMetadata::of(state.kind, &state.value, state.length)
+            StepAction::Pages(numbers) => self.pages(numbers, row, progress, slice),
+            action => match self.steps.step(&mut self.working(row), action, |key, operation| {
+                self.execute(key, operation, progress, slice)
+            }) {
+                // The whole batch is refused, because its other steps may depend on this one.
+                Ok(StepResult::TooLong) => Err(self.value_too_large().into()),
+                Ok(result) => Ok(result),
+                Err(StepError::Refused(refusal)) => Err(refusal.into()),
+                Err(StepError::Stopped(Stop::MissingPages(id, pages))) => {
+                    Err(await_pages(id, pages, progress))
+                }
+                Err(StepError::Stopped(_)) => Err(self.too_large().into()),
+                Err(StepError::Paused) => Err(NoLogEntryReason::Suspended),
+            },
         }
     }
 

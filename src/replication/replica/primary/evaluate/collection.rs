@@ -1,17 +1,18 @@
-//! The steps on collections (rule 53).
+//! Runs operations on collections in slices, on the pages that a task has loaded (rule 53).
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::{
-    self, CollectionId, CollectionLimits, CollectionSummary, EncodedOperation, Execution,
-    ExecutionContext, PageNumber, PageSource, Stop, WorkSlice,
+    CollectionId, CollectionLimits, CollectionSummary, EncodedOperation, ExecutionContext,
+    PageNumber, PageSource, Stop, WorkSlice,
 };
-use tandem_protocol::message::{Refusal, StepResult};
+use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
+use tandem_protocol::message::StepResult;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
 
+use super::working_row::WorkingRow;
 use super::{Evaluator, NoLogEntryReason};
 use crate::replica::primary::task::{BatchProgress, TaskRow};
 
@@ -36,33 +37,29 @@ impl PageSource for NewestPages<'_> {
 }
 
 impl Evaluator<'_> {
-    /// Starts or continues an operation.
-    pub(super) fn collection(
+    /// Starts or continues an operation. If it can continue later, `progress` keeps it.
+    pub(super) fn execute(
         &self,
+        key: &WorkingRow<'_>,
         operation: &EncodedOperation,
-        row: &mut TaskRow,
         progress: &mut BatchProgress,
         slice: &mut WorkSlice,
-    ) -> Result<StepResult, NoLogEntryReason> {
+    ) -> Result<FinishedOperation, StepError> {
         let mut execution = match progress.execution.take() {
             Some(execution) => *execution,
             None => {
                 slice.spend(HEADER_WORK);
-                let operation = Cow::Owned(operation.decode().ok_or(Refusal::Malformed)?);
-                match Execution::start(operation, row.state.as_ref().map(|it| (it.kind, &it.value)))
-                {
-                    Ok(execution) => execution,
-                    Err(stop) => return self.stopped(stop, row, progress),
-                }
+                start_operation(key, operation)?
             }
         };
-        let (limits, sizes) = (self.ctx.limits, self.ctx.policy.sizes);
+        let limits = self.ctx.limits;
+        let sizes = self.ctx.policy.sizes;
         let mut unused_id = progress.unused_id();
         if planted(Mutant::CollectionIdReused) {
             unused_id.op = 0;
         }
         let context = ExecutionContext {
-            pages: &NewestPages { evaluator: self, row, loaded: &progress.loaded },
+            pages: &NewestPages { evaluator: self, row: key.row, loaded: &progress.loaded },
             unused_id,
             limits: CollectionLimits {
                 page_entries_max: limits.collection_page_entries_max,
@@ -72,52 +69,17 @@ impl Evaluator<'_> {
                 ..CollectionLimits::UNLIMITED
             },
         };
-        let executed = match execution.resume(context, slice) {
-            Ok(Some(executed)) => executed,
-            Ok(None) => {
-                progress.execution = Some(Box::new(execution));
-                return Err(NoLogEntryReason::Suspended);
+        let error = match execution.resume(context, slice) {
+            Ok(Some(executed)) => {
+                progress.read_entries += executed.read_entries;
+                return Ok((execution, executed));
             }
-            Err(stop) => {
-                let can_continue = matches!(stop, Stop::MissingPages(..));
-                progress.execution = can_continue.then(|| Box::new(execution));
-                return self.stopped(stop, row, progress);
-            }
+            Ok(None) => StepError::Paused,
+            Err(stop @ Stop::MissingPages(..)) => StepError::Stopped(stop),
+            Err(stop) => return Err(StepError::Stopped(stop)),
         };
-        progress.read_entries += executed.read_entries;
-        if let Some(change) = executed.change {
-            if operation.access() == collections::OperationAccess::Store
-                || planted(Mutant::PopRefusedWhenFull)
-            {
-                self.check_space(None, Some(0))?;
-            }
-            let events = execution.operation().events().chain(change.further_event);
-            row.change_collection(change);
-            let deleted = row.state.is_none().then_some(collections::KeyEvent::Delete);
-            row.note(events.chain(deleted));
-        }
-        let revision = row.state.as_ref().and_then(|it| it.revision);
-        Ok(StepResult::Collection(executed.reply.encode(), revision))
-    }
-
-    fn stopped(
-        &self,
-        stop: Stop,
-        row: &TaskRow,
-        progress: &mut BatchProgress,
-    ) -> Result<StepResult, NoLogEntryReason> {
-        let bytes_max = self.ctx.policy.sizes.value_bytes_max;
-        match stop {
-            Stop::WrongKind(_) => {
-                let state = row.state.as_ref().expect("only an existing key has a type");
-                Ok(StepResult::WrongKind(self.metadata(state)))
-            }
-            // As for a string, because the other steps may depend on this one.
-            Stop::ElementTooLarge => Err(Refusal::ValueTooLarge { bytes_max }.into()),
-            Stop::Corrupt => Ok(StepResult::Corrupt),
-            Stop::TooLarge => Err(self.too_large().into()),
-            Stop::MissingPages(id, pages) => Err(await_pages(id, pages, progress)),
-        }
+        progress.execution = Some(Box::new(execution));
+        Err(error)
     }
 
     /// Reads pages of the key's own collection, so the permission for the key covers them.
@@ -144,7 +106,7 @@ impl Evaluator<'_> {
     }
 }
 
-fn await_pages(
+pub fn await_pages(
     collection: CollectionId,
     pages: Vec<PageNumber>,
     progress: &mut BatchProgress,

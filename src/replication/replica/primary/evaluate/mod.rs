@@ -1,16 +1,18 @@
 //! Evaluation: from a task and the newest state of its keys to a log entry or a reply.
 //!
-//! The `Evaluator` defines the semantics of all commands, and has no side effects. An entry carries
-//! the resulting rows, so followers never evaluate anything (rule 1).
+//! The `Evaluator` has no side effects. It passes every write of a key to the `StepEvaluator`. An
+//! entry carries the resulting rows, so followers never evaluate anything (rule 1).
 
 mod batch;
 mod collection;
 mod index;
 mod lease;
 mod single_key;
+mod working_row;
 
 pub use single_key::check_ttl_allowed;
 
+use tandem_protocol::evaluate::StepEvaluator;
 use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
@@ -20,12 +22,15 @@ use tandem_protocol::types::{
     EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
 };
 
+use self::working_row::WorkingRow;
 use super::Primary;
 use super::leases::LeaseTable;
 use super::pages::PageTables;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest};
-use super::task::{BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRows};
+use super::task::{
+    BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows,
+};
 use super::transactions::TransactionTable;
 use super::turns::KeyTurns;
 use super::write::WriteRequester;
@@ -73,6 +78,7 @@ struct Evaluator<'a> {
     leases: &'a LeaseTable,
     page_tables: &'a PageTables,
     turns: &'a KeyTurns,
+    steps: StepEvaluator,
     /// The revision that the entry will get.
     revision: Revision,
     /// While a server is full, writes that add data are refused.
@@ -152,6 +158,14 @@ impl Evaluator<'_> {
         }
     }
 
+    fn working<'a>(&'a self, row: &'a mut TaskRow) -> WorkingRow<'a> {
+        WorkingRow { evaluator: self, row, checks_ttl: true }
+    }
+
+    fn value_too_large(&self) -> Refusal {
+        Refusal::ValueTooLarge { bytes_max: self.ctx.policy.sizes.value_bytes_max }
+    }
+
     /// Refuses to add a key or lengthen a value while a server is full (rule 16).
     fn check_space(
         &self,
@@ -176,6 +190,10 @@ impl Primary {
             leases: &self.leases,
             page_tables: &self.pages,
             turns: &self.requests.turns,
+            steps: StepEvaluator {
+                now: ctx.ttl_time(),
+                value_bytes_max: ctx.policy.sizes.value_bytes_max as usize,
+            },
             revision: state.revision_at(self.next_op(state, ctx)),
             full_server: self.full_server(ctx),
         }

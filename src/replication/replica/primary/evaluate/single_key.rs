@@ -1,13 +1,16 @@
 //! The writes that also exist at format 1: those of one key (rule 21), and transactions (rule 22).
+//!
+//! Each is evaluated as updates, and keeps its own reply and its compact log entry.
 
-use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Update, UpdateOutcome,
+    Action, Command, Expect, KeyFootprint, KeyUpdate, Only, Refusal, StepResult, Ttl, Update,
+    canonical_integer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::types::{EntryChange, Expiry, Key, Record, TransactionChange, Value, Written};
+use tandem_protocol::row::RowChange;
+use tandem_protocol::types::{EntryChange, Key, Record, TransactionChange, Value, Written};
 
+use super::working_row::WorkingRow;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::task::{TaskRow, TaskRows};
@@ -36,34 +39,30 @@ impl Evaluator<'_> {
         command: &Command,
         rows: &mut TaskRows,
     ) -> Result<Mutation, NoLogEntryReason> {
-        let row = rows.at(0);
-        let written = match command {
-            Command::Put { value, .. } | Command::PutWithTtl { value, .. } => {
-                self.put(row, value, command.ttl_ms())?
+        let mut key = self.working(rows.at(0));
+        let written = match *command {
+            Command::Update(ref it) => self.update(&mut key, &it.update, &it.operand)?,
+            Command::Incr { by, .. } => {
+                canonicalize_counter(key.row);
+                // A counter keeps its TTL, and is incremented even while no TTL can be set.
+                key.checks_ttl = false;
+                let update = Update { only: Only::Always, action: Action::Increment(by) };
+                self.update(&mut key, &update, &Value::new())?
             }
-            Command::Delete { .. } if row.state.is_none() => {
+            Command::Delete { .. } if key.row.state.is_none() => {
                 return Err(UnchangedOutcome::Absent.into());
             }
-            Command::Delete { .. } => delete(row),
-            Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. } => {
-                if expect.value().is_some() {
-                    require_string(row)?;
-                }
-                compare(expect, row)?;
+            _ => {
+                let update = put_or_delete(command);
                 match command.value() {
-                    Some(value) => self.put(row, value, command.ttl_ms())?,
-                    None => delete(row),
+                    Some(value) => self.update(&mut key, &update, value)?,
+                    None => {
+                        self.update(&mut key, &update, &Value::new())?.map(|_| Written::Deleted)
+                    }
                 }
             }
-            Command::Incr { by, .. } => {
-                require_string(row)?;
-                self.increment(row, *by)?
-            }
-            Command::Update(it) => {
-                self.update_or_fail(row, it)?.ok_or(UnchangedOutcome::NothingToWrite)?
-            }
-            command => unreachable!("{} is not a write of one key", command.name()),
         };
+        let written = written.ok_or(UnchangedOutcome::NothingToWrite)?;
         Ok(self.single_key_mutation(rows, written))
     }
 
@@ -82,134 +81,25 @@ impl Evaluator<'_> {
         Mutation { key, change, written }
     }
 
-    fn put(
+    /// Applies an update whose failure is that of its request. Returns `None` if nothing changes.
+    fn update(
         &self,
-        row: &mut TaskRow,
-        value: &Value,
-        ttl_ms: Option<u64>,
-    ) -> Result<Written, Refusal> {
-        self.check_space(row.length(), Some(value.len()))?;
-        let deadline = ttl_ms.map(|ttl| Expiry(self.ctx.ttl_time().0.saturating_add(ttl)));
-        row.put(value.clone(), deadline.map_or(Expiration::Never, Expiration::At));
-        row.note([KeyEvent::Set].into_iter().chain(deadline.map(|_| KeyEvent::Expire)));
-        Ok(Written::Stored)
-    }
-
-    /// Increments a counter, which keeps its TTL or lease.
-    fn increment(&self, row: &mut TaskRow, by: i64) -> Result<Written, NoLogEntryReason> {
-        let parse = |value: &Value| std::str::from_utf8(value).ok()?.parse::<i64>().ok();
-        let old = row.state.as_ref().map_or(Some(0), |it| parse(&it.value));
-        let old = old.ok_or(UnchangedOutcome::Rejected(Rejection::NotANumber))?;
-        let new = old.checked_add(by).ok_or(UnchangedOutcome::Rejected(Rejection::Overflow))?;
-        let value = Value::from(new.to_string());
-        // An existing counter grows by a few digits at most, so a full server still accepts that.
-        if row.state.is_none() {
-            self.check_space(None, Some(value.len()))?;
-        }
-        row.put(value, row.expiration());
-        row.note([KeyEvent::Increment]);
-        Ok(Written::Counter(new))
-    }
-
-    /// Whether a condition holds for the newest state of a key.
-    pub(super) fn holds(&self, only: &Only, row: &TaskRow) -> bool {
-        let has_stayed_absent = |since| {
-            row.uncommitted.is_none()
-                && !row.is_changed()
-                && self.state.is_undeleted_since(&row.key, since)
-                || planted(Mutant::AbsentKeyUnchanged)
-        };
-        let compares_header = matches!(only, Only::Value(_)) && row.collection_kind().is_some();
-        only.holds(row.current())
-            && !compares_header
-            && !matches!(*only, Only::AbsentSince(since) if !has_stayed_absent(since))
-    }
-
-    /// Applies an update to a row. A size limit refuses the whole request, because its other
-    /// updates may depend on this one (rule 48).
-    pub(super) fn update(
-        &self,
-        row: &mut TaskRow,
+        key: &mut WorkingRow<'_>,
         update: &Update,
         operand: &Value,
-    ) -> Result<StepResult, Refusal> {
-        if !self.holds(&update.only, row) {
-            return Ok(StepResult::Unmet);
-        }
-        let (bytes_max, old_length) =
-            (self.ctx.policy.sizes.value_bytes_max as usize, row.length());
-        let too_large = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
-        let written = if update.action.is_edit() {
-            let Some(length) = update
-                .action
-                .edited_length(old_length.unwrap_or(0), operand)
-                .filter(|it| *it <= bytes_max)
-            else {
-                return Err(too_large);
-            };
-            // Editing in place keeps a batch of many small edits of one large value linear.
-            let expiration = row.expiration();
-            let mut value = row.state.take().map_or(Vec::new(), |it| it.value.into());
-            value.reserve(length - value.len());
-            let result = update.action.edit(&mut value, operand);
-            row.put(value.into(), expiration);
-            Written::Counter(result)
-        } else {
-            match update.evaluate(row.current(), operand, self.ctx.ttl_time(), bytes_max) {
-                UpdateOutcome::Changed(change, written) => {
-                    let expiration = match change.expiry() {
-                        _ if update.action.keeps_expiration() => row.expiration(),
-                        Some(deadline) => Expiration::At(deadline),
-                        None => Expiration::Never,
-                    };
-                    match change.value() {
-                        Some(_) if matches!(update.action, Action::Expire(..)) => {
-                            row.set_expiration(expiration)
-                        }
-                        Some(value) => row.put(value.clone(), expiration),
-                        None => row.delete(),
-                    }
-                    written
-                }
-                UpdateOutcome::Unchanged => return Ok(StepResult::Unchanged),
-                UpdateOutcome::Unmet => return Ok(StepResult::Unmet),
-                UpdateOutcome::TooLong => return Err(too_large),
-                UpdateOutcome::Rejected(reason) => return Ok(StepResult::Rejected(reason)),
-            }
-        };
-        if row.expiration().deadline().is_some() {
-            check_ttl_allowed(self.state, self.ctx, &row.key)?;
-        }
-        if !(matches!(update.action, Action::Increment(_)) && old_length.is_some()) {
-            self.check_space(old_length, row.length())?;
-        }
-        row.note(update.action.events().iter().copied());
-        Ok(StepResult::Written(written))
-    }
-
-    /// Applies an update whose failure is that of its request. Returns `None` if nothing changes.
-    fn update_or_fail(
-        &self,
-        row: &mut TaskRow,
-        update: &KeyUpdate,
     ) -> Result<Option<Written>, NoLogEntryReason> {
-        if update.update.needs_string() {
-            require_string(row)?;
-        }
-        match self.update(row, &update.update, &update.operand)? {
-            StepResult::Written(written) => Ok(Some(written)),
-            StepResult::Unmet => Err(mismatch(row).into()),
-            StepResult::Rejected(reason) => Err(UnchangedOutcome::Rejected(reason).into()),
-            StepResult::Unchanged
-            | StepResult::TooLong
-            | StepResult::Absent
-            | StepResult::Found(..)
-            | StepResult::Stat(_)
-            | StepResult::WrongKind(_)
-            | StepResult::Collection(..)
-            | StepResult::Pages(_)
-            | StepResult::Corrupt => Ok(None),
-        }
+        let failure = match self.steps.update(key, update, operand)? {
+            StepResult::Written(written) => return Ok(Some(written)),
+            StepResult::Unchanged => return Ok(None),
+            StepResult::TooLong => return Err(self.value_too_large().into()),
+            StepResult::Unmet => {
+                UnchangedOutcome::Mismatch(key.row.view().and_then(|it| it.revision))
+            }
+            StepResult::Rejected(reason) => UnchangedOutcome::Rejected(reason),
+            StepResult::WrongKind(metadata) => UnchangedOutcome::WrongKind(metadata.kind),
+            result => unreachable!("{result:?} is not the result of an update"),
+        };
+        Err(failure.into())
     }
 
     /// Evaluates all updates of a transaction. Their changes form one entry.
@@ -219,10 +109,12 @@ impl Evaluator<'_> {
         rows: &mut TaskRows,
     ) -> Result<Mutation, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
-        let (mut parts, mut bytes, mut needs_rows) = (Vec::new(), 0, false);
-        for update in updates {
-            let row = rows.get(&update.key);
-            match self.update_or_fail(row, update) {
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        let mut needs_rows = false;
+        for KeyUpdate { key, update, operand } in updates {
+            let row = rows.get(key);
+            match self.update(&mut self.working(row), update, operand) {
                 Ok(Some(_)) => {}
                 Ok(None) => continue,
                 Err(NoLogEntryReason::Unchanged(UnchangedOutcome::Mismatch(_)))
@@ -248,11 +140,8 @@ impl Evaluator<'_> {
         }
         if let Some(first) = parts.first() {
             let key = first.key.clone();
-            return Ok(Mutation {
-                key,
-                change: EntryChange::Several(parts),
-                written: Written::Stored,
-            });
+            let change = EntryChange::Several(parts);
+            return Ok(Mutation { key, change, written: Written::Stored });
         }
         let outcome = read_only_outcome(updates, rows);
         if outcome.bytes() > self.ctx.limits.page_bytes_max.max(bytes_max) as usize {
@@ -262,28 +151,30 @@ impl Evaluator<'_> {
     }
 }
 
-fn require_string(row: &TaskRow) -> Result<(), UnchangedOutcome> {
-    row.collection_kind().map_or(Ok(()), |kind| Err(UnchangedOutcome::WrongKind(kind)))
-}
-
-fn delete(row: &mut TaskRow) -> Written {
-    row.delete();
-    Written::Deleted
-}
-
-/// Checks the condition of a compare-and-swap.
-fn compare(expect: &Expect, row: &TaskRow) -> Result<(), UnchangedOutcome> {
-    let holds = match (expect, row.current()) {
-        (Expect::Absent, None) => true,
-        (Expect::Value(expected), Some(found)) => expected == found.value,
-        (Expect::Revision(expected), Some(found)) => *expected == found.revision,
-        (Expect::Absent, Some(_)) | (Expect::Value(_) | Expect::Revision(_), None) => false,
+/// The update of a put, a delete or a compare-and-swap. Its TTL has been validated not to be zero.
+fn put_or_delete(command: &Command) -> Update {
+    let KeyFootprint::Write { value, expect, ttl_ms, .. } = command.footprint() else {
+        unreachable!("{} is not a write of one key", command.name())
     };
-    if holds { Ok(()) } else { Err(mismatch(row)) }
+    let only = match expect {
+        None => Only::Always,
+        Some(Expect::Absent) => Only::Absent,
+        Some(Expect::Value(value)) => Only::Value(value.clone()),
+        Some(Expect::Revision(revision)) => Only::Revision(*revision),
+    };
+    let ttl = ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
+    Update { only, action: value.map_or(Action::UNCONDITIONAL_DELETE, |_| Action::Put(ttl)) }
 }
 
-fn mismatch(row: &TaskRow) -> UnchangedOutcome {
-    UnchangedOutcome::Mismatch(row.state.as_ref().and_then(|it| it.revision))
+/// Unlike `Action::Increment`, `Command::Incr` accepts leading zeros and a plus sign.
+fn canonicalize_counter(row: &mut TaskRow) {
+    if let Some(state) = &mut row.state
+        && canonical_integer(&state.value).is_none()
+        && let Some(number) =
+            str::from_utf8(&state.value).ok().and_then(|it| it.parse::<i64>().ok())
+    {
+        state.value = number.to_string().into();
+    }
 }
 
 /// The outcome of a transaction whose conditions hold and that changes nothing.

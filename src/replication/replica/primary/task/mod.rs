@@ -22,7 +22,7 @@ mod versions;
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};
 pub use progress::{BatchProgress, BatchStart};
-pub use rows::{KeyState, TaskRow, TaskRows};
+pub use rows::{TaskRow, TaskRows};
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
 use tandem_protocol::collections::{CollectionChange, CollectionSummary, KeyEvent};
-use tandem_protocol::message::{CurrentValue, Step};
+use tandem_protocol::evaluate::KeyView;
+use tandem_protocol::message::Step;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
@@ -73,15 +74,6 @@ pub struct TaskRow {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct TaskRows(Vec<TaskRow>);
 
-impl KeyState {
-    pub fn current(&self) -> CurrentValue<'_> {
-        // No condition can name the revision that the task's own change will get.
-        let unassigned = Revision { op: Op(u64::MAX), ..Revision::default() };
-        let revision = self.revision.unwrap_or(unassigned);
-        CurrentValue { value: &self.value, revision, expiry: self.expiration.deadline() }
-    }
-}
-
 impl TaskRow {
     fn new(key: Key, access: KeyAccess) -> TaskRow {
         let indexed = Expiration::Never;
@@ -116,8 +108,9 @@ impl TaskRow {
         });
     }
 
-    pub fn current(&self) -> Option<CurrentValue<'_>> {
-        self.state.as_ref().map(KeyState::current)
+    pub fn view(&self) -> Option<KeyView<'_>> {
+        let KeyState { kind, ref value, length, revision, expiration } = *self.state.as_ref()?;
+        Some(KeyView { kind, value, length, revision, expiry: expiration.deadline() })
     }
 
     /// Takes the state of a key that exists and is unchanged.
