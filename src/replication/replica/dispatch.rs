@@ -45,31 +45,18 @@ impl Replica {
             // Messages that can change the role.
             (
                 _,
-                PeerMessage::NewEpoch {
-                    configuration,
-                    committed,
-                    prepared,
-                    lease_request: ask,
-                    ..
-                },
+                PeerMessage::NewEpoch { configuration, committed, prepared, lease_request, .. },
             ) => {
-                self.on_new_epoch(
-                    ctx,
-                    sender,
-                    &EpochStart { configuration, committed, prepared, ask },
-                );
+                let start = EpochStart { configuration, committed, prepared, ask: lease_request };
+                self.on_new_epoch(ctx, sender, &start);
             }
             (
                 _,
                 PeerMessage::RunStart {
-                    run,
-                    configuration,
-                    committed,
-                    dedup,
-                    lease_request: ask,
-                    ..
+                    run, configuration, committed, dedup, lease_request, ..
                 },
             ) => {
+                let ask = lease_request;
                 let start = ResyncStart { id: run, configuration, committed, dedup, ask };
                 self.on_resync_start(ctx, sender, start);
             }
@@ -113,20 +100,23 @@ impl Replica {
                 primary.on_follower_space(state, ctx, sender, level);
             }
             (ReplicaRole::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
-                primary.on_learner_base(state, sender, run, &writes);
+                if let Some(chunks) = primary.running_resync(state, sender, run) {
+                    chunks.on_base(&writes);
+                }
             }
             (ReplicaRole::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
                 primary.on_chunk_acknowledged(state, ctx, sender, run, through.is_none());
             }
-            (ReplicaRole::Primary(primary), PeerMessage::OutcomesCopied { run, .. })
-                if primary.is_running_resync(sender, run) =>
-            {
-                primary.copy_outcomes(state, ctx, sender.member);
+            (ReplicaRole::Primary(primary), PeerMessage::OutcomesCopied { run, .. }) => {
+                if let Some(chunks) = primary.running_resync(state, sender, run) {
+                    chunks.copy_outcomes(ctx);
+                }
             }
-            (ReplicaRole::Primary(primary), PeerMessage::ResyncFlow { run, flow, .. })
-                if primary.is_running_resync(sender, run) =>
-            {
-                primary.on_resync_flow(state, ctx, sender.member, flow);
+            (ReplicaRole::Primary(primary), PeerMessage::ResyncFlow { set, run, flow }) => {
+                match primary.running_resync(state, sender, run) {
+                    Some(chunks) => chunks.on_flow(ctx, flow),
+                    None => ctx.send(sender.link, set, PeerMessage::ResyncCancelled { set, run }),
+                }
             }
             (_, PeerMessage::ResyncFlow { set, run, .. }) => {
                 ctx.send(sender.link, set, PeerMessage::ResyncCancelled { set, run });

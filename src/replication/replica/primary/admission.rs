@@ -2,11 +2,14 @@
 
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{Command, Refusal, Request};
+use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, RequestHandle};
 
 use super::Primary;
+use super::replicate::release_outcomes;
 use super::requests::{QueuedRequest, RequestQueueKind};
 use super::validate::validate;
+use super::watch::WatchContext;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -30,7 +33,7 @@ impl Primary {
             Err(refusal) => return ctx.refuse(handle, refusal),
         }
         if let Command::ReleaseOutcomes(release) = request.command {
-            return self.release_outcomes(state, ctx, handle, *release);
+            return release_outcomes(&mut self.followers, state, ctx, handle, *release);
         }
         let queued = QueuedRequest::new(ctx, handle, request);
         if matches!(queued.request.command, Command::Watch { .. } | Command::WatchRows { .. }) {
@@ -41,6 +44,45 @@ impl Primary {
             self.admit(state, ctx, queued);
             self.run_tasks(state, ctx);
         }
+    }
+
+    fn on_watch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+    ) {
+        let primary = WatchContext {
+            is_open: self.is_open(),
+            serves_reads: self.serves_reads(ctx.now, ctx.timing),
+            followers: &self.followers,
+            tasks: &self.requests.tasks,
+            transactions: &self.tables.transactions,
+            queue: &mut self.requests.queue,
+        };
+        self.requests.watches.on_request(state, ctx, queued, primary);
+    }
+
+    /// Reads the commit point like a watch, and then starts or ends a hold.
+    ///
+    /// With holds, a backup reads the commit points of one instant (rule 42). The primary still
+    /// serves reads, and replicates writes. The client validates a hold with a second read.
+    fn on_hold(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+        hold_ms: u32,
+    ) {
+        let link = queued.handle.link;
+        queued.request.command = Command::WatchRows { set: state.set, after: None, bytes_max: 1 };
+        self.on_watch(state, ctx, queued);
+        let Some(watch) = &mut state.watch else { return };
+        // A release whose read waits for a lease leaves the hold to its timeout.
+        if hold_ms > 0 || self.serves_reads(ctx.now, ctx.timing) {
+            watch.holds.replace(ctx.now, link, Span::from_millis(hold_ms.into()));
+        }
+        self.advance_commit_point(state, ctx);
     }
 
     /// Starts a request, or queues it if this primary cannot serve it now.

@@ -5,14 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Command, Outcome, Reply, TransactionNonce};
+use tandem_protocol::message::{Command, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, Member};
 
-use super::Primary;
 use crate::effect::{CallToken, WorkerEffect};
 use crate::replica::ReplicaContext;
-use crate::replica::state::ReplicaState;
 
 const CALL_TIMEOUT: Span = Span::from_millis(1_000);
 
@@ -72,41 +70,9 @@ impl OutgoingCalls {
         self.0.retain(|_, call| call.deadline > ctx.now && is_primary(call));
     }
 
-    fn finish(&mut self, token: CallToken) -> Option<CallPurpose> {
+    pub fn finish(&mut self, token: CallToken) -> Option<CallPurpose> {
         let (&purpose, _) = self.0.iter().find(|(_, call)| call.token == token)?;
         self.0.remove(&purpose);
         Some(purpose)
-    }
-}
-
-impl Primary {
-    pub fn on_call_done(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        token: CallToken,
-        reply: Reply,
-    ) {
-        let Some(purpose) = self.calls.finish(token) else { return };
-        let Reply::Executed { position, outcome } = reply else { return };
-        match (purpose, outcome) {
-            (CallPurpose::Query(nonce), outcome) => {
-                self.on_query_outcome(state, ctx, nonce, &outcome, position.revision());
-            }
-            (CallPurpose::Resolve(set), Outcome::Resolved) => {
-                self.on_resolutions_confirmed(set, position.revision())
-            }
-            (CallPurpose::DeleteLeaseKeys(set), Outcome::LeaseKeysDeleted { resume_after }) => {
-                self.on_lease_keys_deleted(state, ctx, set, resume_after);
-            }
-            (CallPurpose::FindLease, Outcome::Lease(lease)) => {
-                self.on_lease_found(state, lease.as_deref())
-            }
-            (
-                CallPurpose::Resolve(_) | CallPurpose::DeleteLeaseKeys(_) | CallPurpose::FindLease,
-                _,
-            ) => {}
-        }
-        self.run_tasks(state, ctx);
     }
 }

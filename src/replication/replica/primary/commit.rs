@@ -9,8 +9,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{EntryChange, Epoch, Op, Position, ReplicationLogEntry};
 
 use super::Primary;
-use super::progress::FollowerProgress;
-use super::requests::CommitWaiter;
+use super::requests::{CommitWaiter, UnansweredRequests};
+use super::resync::ChunkSender;
 use super::watch::last_unreserved;
 use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
@@ -35,7 +35,8 @@ impl Primary {
         ack: FollowerAck,
     ) {
         let FollowerAck { epoch, accepted, sent } = ack;
-        let Some(follower) = self.replying_follower(state, sender, epoch, sent) else { return };
+        let is_open = self.is_open();
+        let Some(follower) = self.followers.replying(state, sender, epoch, sent) else { return };
         if accepted > state.log.prepared() || sent > ctx.now {
             return ctx
                 .protocol_violation(sender, "acknowledgement of a write that was never sent");
@@ -44,8 +45,14 @@ impl Primary {
         follower.on_accepted(ctx.now, accepted);
         // A member that acknowledges this epoch no longer serves in an earlier one.
         state.promises.resign(sender.member, Epoch(epoch.0.saturating_sub(1)));
-        self.start_sending_chunks(state, ctx, sender.member, sent);
-        self.continue_backfill(state, ctx, sender.member, sent);
+        if let Some(chunks) =
+            ChunkSender::new(state, sender.member, follower, &mut self.requests.reads)
+        {
+            chunks.on_ack(ctx, sent);
+        }
+        if is_open {
+            follower.backfill.advance(state, ctx, sender.link, sent);
+        }
         self.advance_commit_point(state, ctx);
     }
 
@@ -58,24 +65,12 @@ impl Primary {
         epoch: Epoch,
         sent: Time,
     ) {
-        let follower = self.replying_follower(state, sender, epoch, sent);
+        let follower = self.followers.replying(state, sender, epoch, sent);
         let Some(follower) = follower.filter(|_| sent <= ctx.now) else { return };
         follower.on_reply(ctx, sender.member, sent);
         if self.is_open() {
             self.admit_queued(state, ctx);
         }
-    }
-
-    /// The follower that sent a reply, unless the reply is from an earlier epoch, link or resync.
-    fn replying_follower(
-        &mut self,
-        state: &ReplicaState,
-        sender: PeerMessageSource,
-        epoch: Epoch,
-        sent: Time,
-    ) -> Option<&mut FollowerProgress> {
-        let is_current = epoch == state.epoch() || planted(Mutant::AcksOfAnyEpoch);
-        self.followers.sender_mut(sender).filter(|it| is_current && !it.is_stale_reply(sent))
     }
 
     /// The store has confirmed entries of the primary's own log.
@@ -100,7 +95,9 @@ impl Primary {
         if self.has_resigned() {
             return;
         }
-        self.send_primary_acks(state, ctx);
+        if !self.requests.primary_acks.is_empty() && self.is_open() {
+            self.requests.primary_acks.acknowledge(state, ctx, &self.followers);
+        }
         let mut limit = state.log.appended();
         // A handover admits no writes, so there is nothing to slow down.
         if !self.membership.blocks_writes() {
@@ -112,12 +109,13 @@ impl Primary {
         {
             limit = limit.min(cap);
         }
-        if self.is_holding_commits(state, ctx) {
+        if state.watch.as_ref().is_some_and(|it| it.holds.is_active(ctx.now)) && self.is_open() {
             limit = state.log.committed();
         }
         let Some(through) = self.followers.accepted_by_all(limit) else { return };
         let through = last_unreserved(state, through);
-        let (epoch, before) = (state.epoch(), state.log.committed());
+        let epoch = state.epoch();
+        let before = state.log.committed();
         if let Some(watch) = state.watch.as_mut().filter(|_| through > before)
             && (self.serves_reads(ctx.now, ctx.timing) || planted(Mutant::DeposedCommitDated))
         {
@@ -126,11 +124,17 @@ impl Primary {
         while state.log.committed() < through
             && let Some(entry) = state.commit_next(ctx)
         {
-            self.pages.on_committed(&entry);
-            self.notify_watches(state, ctx, &entry);
+            self.tables.pages.on_committed(&entry);
+            self.requests.watches.on_committed(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
-            self.note_deadlines(state, ctx, &entry);
-            self.wake_key_polls(ctx, &entry);
+            if !matches!(entry.change, EntryChange::Put(_) | EntryChange::Delete) {
+                self.expiry.on_committed(ctx, state.set, &entry);
+                self.schedule_expiry(state, ctx);
+            }
+            let UnansweredRequests { key_polls, queue, .. } = &mut self.requests;
+            if !key_polls.is_empty() && !planted(Mutant::WakeUpLost) {
+                entry.changes().for_each(|change| key_polls.wake(ctx, change.key, queue));
+            }
         }
         self.try_open(state, ctx);
         if state.log.committed() > before {

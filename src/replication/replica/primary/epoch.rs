@@ -2,12 +2,16 @@
 
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, LogEntryId, Member};
 
+use super::primary_ack::OpAllocator;
 use super::progress::FollowerProgress;
+use super::resync::ChunkSender;
 use super::watch::WatchBackfillProgress;
 use super::{Primary, PrimaryPhase};
 use crate::effect::WorkerEvent;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -18,7 +22,7 @@ impl Primary {
         self.phase = PrimaryPhase::Reconciling;
         self.followers.retain(|_, follower| !follower.is_learner());
         self.reconcile_to = state.log.prepared();
-        self.must_skip_ops = !is_reset;
+        self.ops = OpAllocator::new(!is_reset);
     }
 
     /// Takes the followers from the new configuration, and sends them the epoch's first message.
@@ -71,12 +75,10 @@ impl Primary {
         let (set, epoch) = (state.set, configuration.epoch);
         let (committed, prepared) = (state.log.committed(), state.log.prepared());
         ctx.send_clock(link, set);
-        let ask = ctx.lease_request();
-        ctx.send(
-            link,
-            set,
-            PeerMessage::NewEpoch { set, configuration, committed, prepared, lease_request: ask },
-        );
+        let lease_request = ctx.lease_request();
+        let start =
+            PeerMessage::NewEpoch { set, configuration, committed, prepared, lease_request };
+        ctx.send(link, set, start);
         if !follower.is_learner() {
             (follower.sent, follower.commit_sent) = (committed, committed);
             let starts: Vec<LogEntryId> = state.log.history().starts().collect();
@@ -84,7 +86,7 @@ impl Primary {
                 ctx.send(link, set, PeerMessage::History { set, epoch, starts });
             }
         }
-        self.share_watch_history(state, ctx, member);
+        self.requests.watches.share_history(state, ctx, follower);
         state.mark_dirty(ctx);
     }
 
@@ -118,14 +120,35 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         link: LinkId,
     ) {
-        let Some((member, _)) = self.followers.iter().find(|(_, it)| it.link == Some(link)) else {
-            return;
-        };
+        let linked = self.followers.iter().find(|(_, follower)| follower.link == Some(link));
+        let Some((member, _)) = linked else { return };
         if let Some(follower) = self.followers.get_mut(member) {
             follower.link = None;
         }
         if !self.followers.is_proposed(member) {
             self.abort_resync(state, ctx, member);
+        }
+    }
+
+    /// Records a follower's space level (rule 16).
+    pub fn on_follower_space(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        sender: PeerMessageSource,
+        level: SpaceLevel,
+    ) {
+        let Some(follower) = self.followers.sender_mut(sender) else { return };
+        let was_full = follower.is_full();
+        follower.level = level;
+        if was_full && !follower.is_full() {
+            // The time in which the follower was full does not count as a stall.
+            follower.last_progress = ctx.now;
+            if let Some(chunks) =
+                ChunkSender::new(state, sender.member, follower, &mut self.requests.reads)
+            {
+                chunks.resume(ctx);
+            }
         }
     }
 
@@ -146,9 +169,21 @@ impl Primary {
             return ctx.retry_open_at(until);
         }
         self.phase = PrimaryPhase::Open;
-        self.load_tables(state, ctx);
+        if self.tables.load(state, ctx.now, &mut self.requests.tasks) {
+            // Resume the work that the previous primary left unfinished.
+            state.log.window().for_each(|entry| self.update_tables(state, ctx, entry));
+            self.tables.leases.resume(&mut self.requests.tasks);
+            if self.tables.has_format_row {
+                self.expiry.rewind();
+            }
+        }
         self.schedule_expiry(state, ctx);
-        self.start_backfills(state, ctx);
+        // The history now has the inherited entries.
+        for follower in self.followers.values_mut().filter(|it| it.is_streaming()) {
+            if let Some(link) = follower.link {
+                follower.backfill.advance(state, ctx, link, ctx.now);
+            }
+        }
         ctx.note(WorkerEvent::Opened { set: state.set, epoch: state.epoch() });
         self.admit_queued(state, ctx);
     }

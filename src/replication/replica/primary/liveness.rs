@@ -10,9 +10,9 @@ use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 
-use super::Primary;
+use super::progress::Followers;
+use super::replicate::LocalLogProgress;
 use crate::effect::WorkerEvent;
-use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
@@ -55,85 +55,58 @@ impl FailureDetectionTimers {
             self.last_complaint = NO_TIME;
         }
     }
-}
 
-impl Primary {
-    pub(super) fn check_liveness(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        if self.has_resigned() {
-            return;
-        }
-        self.complain_about_secondaries(state, ctx);
-        if ctx.level >= Some(SpaceLevel::Hard) {
-            // The time in which this server is full does not count as a stall.
-            self.local_log.on_progress(ctx.now);
-        }
-        if self.should_yield_to_secondary(state, ctx) {
-            return self.resign(state, ctx);
-        }
-        if planted(Mutant::RemovesByItself) {
-            self.followers
-                .retain(|member, it| !it.is_unresponsive(ctx, member, ctx.timing.complain));
-        }
-        if self.has_lease(ctx.now, ctx.timing) {
-            return self.liveness.end_pause();
-        }
-        if planted(Mutant::ForgetsOnPause) {
-            self.followers.proposed = None;
-        }
-        if self.is_open() && !self.liveness.is_paused() {
-            ctx.note(WorkerEvent::Paused { set: state.set, epoch: state.epoch() });
-        }
-        let pause = ctx.now.since(*self.liveness.paused_since.get_or_insert(ctx.now));
-        if pause >= ctx.timing.resign && ctx.meta.silence(ctx.now) >= ctx.timing.resign {
-            self.resign(state, ctx);
-        }
-    }
-
-    fn complain_about_secondaries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        let timeout = ctx.timing.complain;
-        if ctx.now.since(self.liveness.last_complaint) < timeout {
-            return;
-        }
-        self.liveness.last_complaint = ctx.now;
-        for (member, follower) in self.followers.iter() {
-            if !follower.is_learner() && follower.is_unresponsive(ctx, member, timeout) {
-                ctx.send_meta(ToMeta::FollowerUnresponsive {
-                    member,
-                    sets: vec![(state.set, state.epoch())],
-                });
-            }
-        }
-    }
-
-    /// Whether the primary's own disk hangs, while a secondary has a longer log and can take over.
-    fn should_yield_to_secondary(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
-        self.local_log.is_hung(&state.log, ctx)
-            && self.followers.secondaries().any(|it| it.accepted > state.log.appended())
-            && ctx.meta.is_up()
-    }
-
-    /// Records a follower's space level (rule 16).
-    pub fn on_follower_space(
+    /// Complains about silent secondaries. Returns true if the primary must resign.
+    pub fn check(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: PeerMessageSource,
-        level: SpaceLevel,
-    ) {
-        let Some(follower) = self.followers.sender_mut(sender) else { return };
-        let was_full = follower.is_full();
-        follower.level = level;
-        if was_full && !follower.is_full() {
-            // The time in which the follower was full does not count as a stall.
-            follower.last_progress = ctx.now;
-            self.resume_resync(state, ctx, sender.member);
+        followers: &mut Followers,
+        local_log: &mut LocalLogProgress,
+        is_open: bool,
+    ) -> bool {
+        let timeout = ctx.timing.complain;
+        if ctx.now.since(self.last_complaint) >= timeout {
+            self.last_complaint = ctx.now;
+            for (member, follower) in followers.iter() {
+                if !follower.is_learner() && follower.is_unresponsive(ctx, member, timeout) {
+                    let sets = vec![(state.set, state.epoch())];
+                    ctx.send_meta(ToMeta::FollowerUnresponsive { member, sets });
+                }
+            }
         }
+        if ctx.level >= Some(SpaceLevel::Hard) {
+            // The time in which this server is full does not count as a stall.
+            local_log.on_progress(ctx.now);
+        }
+        // The primary's own disk hangs, while a secondary has a longer log and can take over.
+        if local_log.is_hung(&state.log, ctx)
+            && followers.secondaries().any(|it| it.accepted > state.log.appended())
+            && ctx.meta.is_up()
+        {
+            return true;
+        }
+        if planted(Mutant::RemovesByItself) {
+            followers.retain(|member, it| !it.is_unresponsive(ctx, member, timeout));
+        }
+        if is_open && followers.are_leased(ctx.now, ctx.timing.lease) {
+            self.end_pause();
+            return false;
+        }
+        if planted(Mutant::ForgetsOnPause) {
+            followers.proposed = None;
+        }
+        if is_open && !self.is_paused() {
+            ctx.note(WorkerEvent::Paused { set: state.set, epoch: state.epoch() });
+        }
+        let pause = ctx.now.since(*self.paused_since.get_or_insert(ctx.now));
+        pause >= ctx.timing.resign && ctx.meta.silence(ctx.now) >= ctx.timing.resign
     }
 
     /// The worker was idle, so silent followers and expired leases are not failures (rule 27).
-    pub fn on_wake(&mut self, now: Time) {
-        self.liveness.paused_since = Some(now);
-        self.liveness.follows_idle = true;
-        self.followers.values_mut().for_each(|follower| follower.last_heard = now);
+    pub fn on_wake(&mut self, now: Time, followers: &mut Followers) {
+        self.paused_since = Some(now);
+        self.follows_idle = true;
+        followers.values_mut().for_each(|follower| follower.last_heard = now);
     }
 }

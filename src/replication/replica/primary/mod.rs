@@ -7,24 +7,28 @@
 //!        +-------------------------------------+--- on command, or when cut off ---> Resigned
 //! ```
 //!
+//! `Primary` orders the calls of its components, and is the only type that appends to the log.
+//!
 //! | module | job |
 //! |---|---|
-//! | `epoch` | starting an epoch, opening, resigning |
-//! | `progress` | the replication progress and the lease of each follower |
-//! | `replicate`, `commit` | sending entries; counting acknowledgements and replying to clients |
-//! | `liveness` | detecting failed followers and a hung disk |
-//! | `reconfigure` | adding a learner, handing over, confirming removals |
-//! | `resync` | copying the key set to a learner |
-//! | `requests` | the bookkeeping of client requests, from the queue to the reply |
-//! | `admission` | whether a request starts, waits or is refused |
-//! | `validate` | the checks of a request that depend on the format |
-//! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
-//! | `key_polls` | the long polls of blocked clients |
-//! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
-//! | `primary_ack`, `turns` | primary-only writes; the order of contending transactions |
-//! | `tables`, `transactions`, `leases` | transactions and leases: their state and recovery |
-//! | `pages` | the uncommitted pages of collections, and the deletion of detached pages |
-//! | `expiry`, `calls` | expiring keys and leases on time; requests to other key sets |
+//! | `epoch`, `commit` | opening and resigning; counting acknowledgements and replying to clients |
+//! | `reconfigure`, `learners` | membership changes; starting and aborting resyncs |
+//! | `admission`, `validate` | whether a request starts, waits or is refused |
+//! | `read`, `scan`, `count`, `write` | the execution of each kind of request |
+//! | `run_tasks`, `evaluate` | from a task to its log entry or reply |
+//! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
+//!
+//! Each component owns its state, and is lent the other components that it needs.
+//!
+//! | module | state |
+//! |---|---|
+//! | `progress`, `replicate`, `resync` | what each follower, and the own log, has been sent |
+//! | `liveness` | the timers that detect failed followers and a hung disk |
+//! | `requests`, `watch`, `key_polls` | the unanswered requests and long polls |
+//! | `task`, `turns` | the work that waits for keys; the order of contending transactions |
+//! | `primary_ack` | primary-only writes, and the ops that they may have used |
+//! | `tables`: `transactions`, `leases`, `pages` | the newest state of the system rows |
+//! | `expiry`, `calls` | the position in the TTL index; the requests to other key sets |
 
 mod admission;
 mod calls;
@@ -34,6 +38,7 @@ mod epoch;
 mod evaluate;
 mod expiry;
 mod key_polls;
+mod learners;
 mod leases;
 mod liveness;
 mod pages;
@@ -44,7 +49,9 @@ mod reconfigure;
 mod replicate;
 mod requests;
 mod resync;
+mod run_tasks;
 mod scan;
+mod system_writes;
 mod tables;
 mod task;
 mod transactions;
@@ -64,14 +71,14 @@ use tandem_protocol::types::{Expiry, KeySet, LinkId, Member, Op};
 
 use self::calls::OutgoingCalls;
 use self::expiry::ExpiryProgress;
-use self::leases::{LeaseTable, OrphanSearch, Revocations};
+use self::leases::{OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
-use self::pages::PageTables;
+use self::primary_ack::OpAllocator;
 use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
-use self::replicate::LocalLogProgress;
+use self::replicate::{LocalLogProgress, broadcast_commit_point, send_new_entries};
 use self::requests::UnansweredRequests;
-use self::transactions::TransactionTable;
+use self::tables::Tables;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use super::state::ReplicaState;
@@ -91,20 +98,13 @@ pub struct Primary {
     phase: PrimaryPhase,
     /// The last inherited entry, which must commit before this primary opens.
     reconcile_to: Op,
-    /// An earlier primary may have acknowledged the next ops and lost them, so this primary skips
-    /// them before its first write (rule 20).
-    must_skip_ops: bool,
+    ops: OpAllocator,
     followers: Followers,
     local_log: LocalLogProgress,
     liveness: FailureDetectionTimers,
     membership: MembershipChange,
     requests: UnansweredRequests,
-    /// `transactions`, `leases`, `pages` and `has_format_row` are built.
-    has_tables: bool,
-    has_format_row: bool,
-    transactions: TransactionTable,
-    leases: LeaseTable,
-    pages: PageTables,
+    tables: Tables,
     revocations: Revocations,
     orphans: OrphanSearch,
     expiry: ExpiryProgress,
@@ -116,17 +116,13 @@ impl Primary {
         Primary {
             phase: PrimaryPhase::Reconciling,
             reconcile_to: Op(0),
-            must_skip_ops: true,
+            ops: OpAllocator::new(true),
             followers: Followers::default(),
             local_log: LocalLogProgress::new(now),
             liveness: FailureDetectionTimers::new(now),
             membership: MembershipChange::new(now),
             requests: UnansweredRequests::default(),
-            has_tables: false,
-            has_format_row: false,
-            transactions: TransactionTable::default(),
-            leases: LeaseTable::new(set),
-            pages: PageTables::default(),
+            tables: Tables::new(set),
             revocations: Revocations::default(),
             orphans: OrphanSearch::default(),
             expiry: ExpiryProgress::default(),
@@ -136,8 +132,11 @@ impl Primary {
 
     /// Sends the entries and watch events of a batch of inputs.
     pub fn flush(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        self.replicate(state, ctx);
-        self.reply_to_due_watches(state, ctx);
+        if !self.has_resigned() {
+            self.followers.values_mut().for_each(|follower| send_new_entries(follower, state, ctx));
+            self.local_log.submit_new_entries(state, ctx);
+        }
+        self.requests.watches.reply_to_due(state, ctx);
     }
 
     /// Runs the periodic tasks. `has_watch_expired` means that the watch history was just dropped.
@@ -147,7 +146,15 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         has_watch_expired: bool,
     ) {
-        self.maintain_watches(state, ctx, has_watch_expired);
+        if has_watch_expired {
+            // Requests can only be left after a pause of this process. Their watches restart.
+            self.requests.watches.schedule_progress(state, ctx, |_| true);
+        } else {
+            if state.watch.as_mut().is_some_and(|watch| watch.holds.expire(ctx.now)) {
+                self.advance_commit_point(state, ctx);
+            }
+            self.requests.watches.maintain(state, ctx, &self.followers);
+        }
         self.expire_queued(ctx);
         if self.is_open() {
             state.expire_outcomes(ctx);
@@ -155,21 +162,31 @@ impl Primary {
         self.try_open(state, ctx);
         self.maintain_membership_change(state, ctx);
         self.maintain_resyncs(state, ctx);
-        self.check_liveness(state, ctx);
-        self.broadcast_commit_point(state, ctx);
-        self.expire_lease_polls(state, ctx);
-        self.expire_key_polls(ctx);
+        let is_open = self.is_open();
+        if !self.has_resigned()
+            && self.liveness.check(state, ctx, &mut self.followers, &mut self.local_log, is_open)
+        {
+            self.resign(state, ctx);
+        }
+        broadcast_commit_point(&mut self.followers, state, ctx);
+        for (nonce, queued) in self.requests.lease_polls.extract(|_, it| it.deadline <= ctx.now) {
+            self.reply_with_lease(state, ctx, queued.handle, nonce);
+        }
+        self.requests.key_polls.expire(ctx, &mut self.requests.queue);
         self.requests.turns.expire(ctx.now);
         self.schedule_expiry(state, ctx);
-        if self.is_open() && self.has_format_row {
-            self.calls.expire(ctx);
-            self.query_intents(state, ctx);
-            self.collect_records(state, ctx);
-            self.search_orphans(state, ctx);
-            self.continue_revocations(state, ctx);
-            self.delete_garbage(state, ctx);
+        if self.is_open() && self.tables.has_format_row {
+            self.maintain_system_rows(state, ctx);
         }
         self.admit_queued(state, ctx);
+    }
+
+    pub fn on_wake(&mut self, now: Time) {
+        self.liveness.on_wake(now, &mut self.followers);
+    }
+
+    pub fn waiting_watches(&self) -> usize {
+        self.requests.watches.count()
     }
 
     pub fn is_open(&self) -> bool {
@@ -255,17 +272,20 @@ impl Primary {
             && self.membership.is_idle()
             && state.log.window_ops() == 0
             && self.followers.values().all(is_caught_up)
-            && self.next_expiry(state).is_none_or(|deadline| deadline > until)
-            && self.transactions.is_empty()
-            && !self.leases.has_revoked()
-            && !self.pages.has_garbage()
+            && self
+                .expiry
+                .next_expiry(state, &self.tables.leases)
+                .is_none_or(|deadline| deadline > until)
+            && self.tables.transactions.is_empty()
+            && !self.tables.leases.has_revoked()
+            && !self.tables.pages.has_garbage()
             && self.revocations.is_idle()
             && self.orphans.is_idle()
     }
 
     pub fn add_stats(&self, now: Time, stats: &mut TransactionStats) {
-        self.transactions.add_stats(now, stats);
-        stats.leases += self.leases.len() as u64;
+        self.tables.transactions.add_stats(now, stats);
+        stats.leases += self.tables.leases.len() as u64;
         stats.lock_waiters += self.requests.tasks.waiting() as u64;
     }
 

@@ -11,10 +11,7 @@ use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{GarbagePages, PageKey};
 use tandem_protocol::types::{EntryChange, Op, ReplicationLogEntry, Value};
 
-use super::Primary;
-use super::evaluate::Mutation;
-use super::requests::PendingStoreRead;
-use crate::effect::StoreRead;
+use super::requests::{PendingStoreRead, PendingStoreReads};
 use crate::replica::ReplicaContext;
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
@@ -28,7 +25,7 @@ pub struct PageTables {
     /// The garbage rows, and the op that wrote each.
     garbage: BTreeMap<PageKey, (Op, Vec<Subtree>)>,
     /// The last entry that deleted garbage. The next one waits for its commit.
-    last_deletion: Op,
+    pub last_deletion: Op,
 }
 
 impl PageTables {
@@ -68,76 +65,50 @@ impl PageTables {
     pub fn remove_garbage(&mut self, name: PageKey) {
         self.garbage.remove(&name);
     }
-}
 
-impl Primary {
-    /// Deletes some garbage, or reads the interior page that is next.
-    #[inline]
-    pub(super) fn delete_garbage(
-        &mut self,
-        state: &mut ReplicaState,
+    /// The changes that delete some leaves. If an interior page is next, reads it instead.
+    pub fn delete_leaves(
+        &self,
+        state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-    ) {
-        if self.pages.has_garbage()
-            && self.pages.last_deletion <= state.log.committed()
-            && self.can_append(state, ctx)
-            && !self.requests.reads.has_garbage_read()
-        {
-            self.delete_leaves(state, ctx);
-        }
-    }
-
-    fn delete_leaves(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        let (mut changes, rows_max) = (Vec::new(), ctx.limits.index_page_rows_max as usize);
+        reads: &mut PendingStoreReads,
+    ) -> Vec<RowChange> {
+        let rows_max = ctx.limits.index_page_rows_max as usize;
+        let mut changes = Vec::new();
         // Until a garbage row has committed, the store may lack the newest version of its pages.
-        let committed =
-            self.pages.garbage.iter().filter(|(_, it)| {
-                it.0 <= state.log.committed() || planted(Mutant::GarbageUncommitted)
-            });
+        let committed = self
+            .garbage
+            .iter()
+            .filter(|(_, it)| it.0 <= state.log.committed() || planted(Mutant::GarbageUncommitted));
         for (&name, (_, subtrees)) in committed {
             match subtrees.last() {
                 _ if changes.len() >= rows_max => break,
                 Some(last) if last.height > 0 && changes.is_empty() => {
                     let key = PageKey { page: last.page, ..name }.encode();
-                    let read = PendingStoreRead::GarbagePage(Box::new(name));
-                    let token = self.requests.reads.start(ctx, read);
-                    return ctx.effect(StoreRead::Get { set: state.set, token, key });
+                    reads.get(ctx, state.set, key, PendingStoreRead::GarbagePage(Box::new(name)));
+                    break;
                 }
                 Some(last) if last.height > 0 => break,
                 Some(_) | None => pop_leaves(name, subtrees.clone(), rows_max, &mut changes),
             }
         }
-        self.append_deletion(state, ctx, changes);
+        changes
     }
 
-    /// The store has read the last page that the garbage row `name` lists.
-    pub(super) fn on_garbage_page_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
+    /// The changes that delete the last page of the garbage row `name`, which the store has read.
+    pub fn delete_interior_page(
+        &self,
+        ctx: &ReplicaContext<'_>,
         name: PageKey,
         found: ValueIfPresent,
-    ) {
-        let row = self.pages.garbage.get(&name).filter(|_| self.can_append(state, ctx));
-        let Some((parent, others)) = row.and_then(|(_, it)| it.split_last()) else { return };
+    ) -> Option<Vec<RowChange>> {
+        let (parent, others) = self.garbage.get(&name)?.1.split_last()?;
         let children = found.iter().flat_map(|it| Subtree::below(&it.value));
         let children = children.filter(|child| child.height < parent.height);
         let mut changes = vec![RowChange::delete(PageKey { page: parent.page, ..name }.encode())];
         let subtrees = others.iter().copied().chain(children).collect();
         pop_leaves(name, subtrees, ctx.limits.index_page_rows_max as usize, &mut changes);
-        self.append_deletion(state, ctx, changes);
-    }
-
-    fn append_deletion(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        changes: Vec<RowChange>,
-    ) {
-        if !changes.is_empty() {
-            self.append(state, ctx, Mutation::of_rows(changes, None), None);
-            self.pages.last_deletion = state.log.prepared();
-        }
+        Some(changes)
     }
 }
 

@@ -7,7 +7,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{LinkId, Member, Op, ServerId};
+use tandem_protocol::types::{CopyRunId, Epoch, LinkId, Member, Op, ServerId};
 
 use super::resync::Resync;
 use super::watch::WatchBackfillProgress;
@@ -15,6 +15,7 @@ use crate::links::PeerMessageSource;
 use crate::members::MemberMap;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
+use crate::replica::state::ReplicaState;
 
 /// The secondaries and learners of a primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -152,6 +153,18 @@ impl Followers {
     pub fn full_server(&self) -> Option<ServerId> {
         self.required_members().find(|(_, it)| it.is_full()).map(|(member, _)| member.server)
     }
+
+    /// The follower that sent a reply, unless the reply is from an earlier epoch, link or resync.
+    pub fn replying(
+        &mut self,
+        state: &ReplicaState,
+        sender: PeerMessageSource,
+        epoch: Epoch,
+        sent: Time,
+    ) -> Option<&mut FollowerProgress> {
+        let is_current = epoch == state.epoch() || planted(Mutant::AcksOfAnyEpoch);
+        self.sender_mut(sender).filter(|it| is_current && !it.is_stale_reply(sent))
+    }
 }
 
 impl FollowerProgress {
@@ -173,6 +186,11 @@ impl FollowerProgress {
 
     pub fn is_learner(&self) -> bool {
         self.resync.is_some()
+    }
+
+    /// Whether `id` is the current attempt of this learner's resync.
+    pub fn is_resyncing(&self, id: CopyRunId) -> bool {
+        self.resync.as_ref().is_some_and(|resync| resync.id == id)
     }
 
     /// Whether this follower gets new entries: it is a secondary, or its resync has started.

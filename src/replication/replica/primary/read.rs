@@ -7,17 +7,24 @@
 //! acknowledged a message that was sent after the read arrived. None of them knew a later primary
 //! at that time, and any later primary would be one of them.
 
-use tandem_protocol::message::{Command, ReadConsistency, Refusal, Reply, Request};
+use tandem_protocol::database::KeyCounts;
+use tandem_protocol::message::{
+    Command, LeaseAction, Outcome, ReadConsistency, Refusal, Reply, Request,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, LeaseId, StoredValue, ValueKind, length_of};
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
 use super::Primary;
+use super::count::{count_reply, start_count};
+use super::evaluate::UnchangedOutcome;
 use super::leases::LeaseTable;
-use super::requests::{PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind, ScanProgress};
+use super::requests::{
+    PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind, ScanProgress, UnansweredRequests,
+};
 use super::task::Job;
-use crate::effect::{ReadToken, StoreRead};
+use crate::effect::ReadToken;
 use crate::replica::ReplicaContext;
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
@@ -35,13 +42,8 @@ impl FoundKey {
     #[inline]
     pub fn new(stored: StoredValue, leases: &LeaseTable, now: Expiry) -> FoundKey {
         let StoredValue { value, revision, expiration, kind } = stored;
-        FoundKey {
-            value,
-            revision,
-            ttl_ms: leases.remaining_ttl_ms(expiration, now),
-            lease: expiration.lease(),
-            kind,
-        }
+        let ttl_ms = leases.remaining_ttl_ms(expiration, now);
+        FoundKey { value, revision, ttl_ms, lease: expiration.lease(), kind }
     }
 }
 
@@ -57,19 +59,27 @@ impl Primary {
             Command::Get { key } => (PointRead::Get, key),
             Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
             Command::Stat { key } => (PointRead::Stat, key),
-            Command::AwaitChange { .. } => return self.on_await_change(state, ctx, queued),
-            Command::GetForUpdate { .. } => return self.on_get_for_update(state, ctx, queued),
-            Command::Count { .. } => return self.start_count(state, ctx, queued),
+            Command::AwaitChange { .. } => {
+                let UnansweredRequests { key_polls, reads, .. } = &mut self.requests;
+                let Some(stat) = key_polls.start(state, ctx, queued, reads) else { return };
+                return self.start_read(state, ctx, stat);
+            }
+            Command::GetForUpdate { .. } => {
+                let Some(read) = self.requests.turns.take(ctx, queued) else { return };
+                // A task sees the writes that were admitted before it, also the uncommitted ones.
+                return self.submit(state, ctx, Job::Request(read));
+            }
+            Command::Count { .. } => return start_count(&mut self.requests, state, ctx, queued),
             Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
             _ => return self.on_lease_read(state, ctx, queued),
         };
-        if let Some(found) = self.acknowledged_value(state, &key) {
+        if let Some(found) = self.requests.primary_acks.acknowledged_value(state, &key) {
             let found = with_deadline(found, state.latest_expiry(&key));
             return ctx.reply(handle, self.point_reply(ctx, kind, state.position(), found));
         }
         // The intent's transaction may be acknowledged already (rule 37).
         let is_locked = if planted(Mutant::ReadPassesResolve) {
-            self.transactions.locks().excludes(&key, false)
+            self.tables.transactions.locks().excludes(&key, false)
         } else {
             state.resident.is_locked(&key) && !planted(Mutant::ReadPassesIntent)
         };
@@ -78,8 +88,7 @@ impl Primary {
         }
         let read =
             PendingStoreRead::Point { handle, kind, deadline, started_at: state.log.committed() };
-        let token = self.requests.reads.start(ctx, read);
-        ctx.effect(StoreRead::Get { set: state.set, token, key });
+        self.requests.reads.get(ctx, state.set, key, read);
     }
 
     /// The store has read one key, for a client or for a task.
@@ -112,19 +121,22 @@ impl Primary {
                 self.submit(state, ctx, Job::Request(kind.request(handle, key, deadline)));
             }
             Some(PendingStoreRead::TaskRow { ticket, row }) => {
-                self.on_row_read(state, ctx, ticket, row, found)
+                self.requests.tasks.on_row_read(state, ticket, row, found);
+                self.continue_task(state, ctx, ticket);
             }
             Some(PendingStoreRead::TaskPage { ticket }) => {
-                self.on_page_read(state, ctx, ticket, &key, found)
+                self.requests.tasks.on_page_read(ticket, &key, found);
+                self.continue_task(state, ctx, ticket);
             }
             Some(PendingStoreRead::GarbagePage(name)) => {
-                self.on_garbage_page_read(state, ctx, *name, found)
+                let changes = self.tables.pages.delete_interior_page(ctx, *name, found);
+                self.append_page_deletion(state, ctx, changes.unwrap_or_default());
             }
             Some(PendingStoreRead::PolledKey { seen })
                 if found.as_ref().map(|it| it.revision) != seen
                     && !planted(Mutant::PollMissesChange) =>
             {
-                self.end_key_polls(ctx, &key);
+                self.requests.key_polls.wake(ctx, &key, &mut self.requests.queue);
                 self.admit_queued(state, ctx);
             }
             Some(_) | None => {}
@@ -141,7 +153,9 @@ impl Primary {
         found: ValueIfPresent,
     ) -> Reply {
         match found {
-            Some(found) => kind.reply(position, FoundKey::new(found, &self.leases, ctx.ttl_time())),
+            Some(found) => {
+                kind.reply(position, FoundKey::new(found, &self.tables.leases, ctx.ttl_time()))
+            }
             None => Reply::Absent { position },
         }
     }
@@ -193,6 +207,63 @@ impl Primary {
             self.admit(state, ctx, queued);
         }
     }
+
+    /// The store has read its counts, as of the start of the read.
+    pub fn on_count_done(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        token: ReadToken,
+        counts: &KeyCounts,
+    ) {
+        let Some(PendingStoreRead::Count { queued, started_at }) =
+            self.requests.reads.finish(token)
+        else {
+            return;
+        };
+        if !self.may_return_read(ctx) {
+            return self.requests.queue.push(ctx, *queued);
+        }
+        ctx.reply(queued.handle, count_reply(state, &queued.request.command, counts, started_at));
+    }
+
+    /// Answers a `Command::FindLease`, or starts a `LeaseAction::Await`.
+    fn on_lease_read(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+    ) {
+        let (nonce, timeout_ms) = match &queued.request.command {
+            Command::Lease(it) => match it.action {
+                LeaseAction::Await { timeout_ms } => (it.nonce, timeout_ms),
+                _ => unreachable!("all other actions are writes"),
+            },
+            Command::FindLease { lease } => (lease.nonce, 0),
+            command => unreachable!("{} does not read a lease", command.name()),
+        };
+        if timeout_ms == 0 || self.tables.leases.is_settled(nonce) {
+            return self.reply_with_lease(state, ctx, queued.handle, nonce);
+        }
+        queued.deadline = queued.deadline.min(ctx.now + Span::from_millis(timeout_ms.into()));
+        self.requests.lease_polls.push(ctx, nonce, queued);
+    }
+
+    /// The table is the newest state, so the reply waits for the whole window.
+    pub(super) fn reply_with_lease(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        handle: RequestHandle,
+        nonce: u64,
+    ) {
+        let leases = &self.tables.leases;
+        let info = leases.get(nonce).map(|record| leases.describe(nonce, record, ctx.ttl_time()));
+        let command = Command::FindLease { lease: LeaseId { set: state.set, nonce } };
+        let queued = QueuedRequest::new(ctx, handle, Request::new(command));
+        let outcome = UnchangedOutcome::Executed(Outcome::Lease(info));
+        self.reply_unchanged(state, ctx, queued, outcome, state.log.prepared());
+    }
 }
 
 /// Adds the key's deadline in the TTL table of format 1, if it has one.
@@ -231,14 +302,10 @@ impl PointRead {
             PointRead::GetWithTtl => {
                 Reply::FoundWithTtl { position, revision, value, ttl_ms, lease }
             }
-            PointRead::Stat => Reply::Stat {
-                position,
-                revision,
-                length: length_of(kind, &value),
-                ttl_ms,
-                lease,
-                kind,
-            },
+            PointRead::Stat => {
+                let length = length_of(kind, &value);
+                Reply::Stat { position, revision, length, ttl_ms, lease, kind }
+            }
         }
     }
 }

@@ -162,6 +162,11 @@ impl MembershipChange {
             handover.started = NO_TIME;
         }
     }
+
+    /// The barrier for a learner also blocks writes, but is not a change of membership yet.
+    pub fn is_handing_over(&self) -> bool {
+        self.blocks_writes() && !self.is_idle()
+    }
 }
 
 impl Primary {
@@ -176,7 +181,8 @@ impl Primary {
         }
         let ready = self.followers.iter().find_map(|(member, follower)| {
             let resync = follower.resync.as_ref()?;
-            let is_caught_up = resync.is_complete() && follower.accepted == state.log.prepared()
+            let is_caught_up = resync.completed_at().is_some()
+                && follower.accepted == state.log.prepared()
                 || planted(Mutant::ProposedTooEarly);
             let is_alive = follower.link.is_some() && follower.is_leased(ctx.now, ctx.timing.lease);
             (is_caught_up && is_alive).then_some((member, resync.recovery))
@@ -184,12 +190,8 @@ impl Primary {
         if let Some((learner, recovery)) = ready {
             self.followers.proposed = Some(learner);
             self.membership.lift_write_barrier();
-            self.membership.request(
-                state,
-                ctx,
-                ReconfigurationKind::Add { learner, recovery },
-                None,
-            );
+            let kind = ReconfigurationKind::Add { learner, recovery };
+            self.membership.request(state, ctx, kind, None);
             self.admit_queued(state, ctx);
         }
     }

@@ -2,13 +2,12 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{Outcome, OutcomeRelease, PeerMessage, Reply};
+use tandem_protocol::message::{Outcome, OutcomeRelease, PeerMessage};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{LinkId, Op, ReplicationLogEntry, RequestHandle};
 
-use super::Primary;
-use super::progress::FollowerProgress;
+use super::progress::{FollowerProgress, Followers};
 use crate::effect::StoreEffect;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
@@ -44,7 +43,7 @@ impl LocalLogProgress {
             && ctx.now.since(self.last_progress) >= ctx.progress_timeout()
     }
 
-    fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+    pub fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let log = &state.log;
         if self.submitted >= log.prepared() {
             return;
@@ -65,56 +64,39 @@ impl LocalLogProgress {
     }
 }
 
-impl Primary {
-    pub(super) fn replicate(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        if self.has_resigned() {
-            return;
+/// Drops the outcomes that a session has received, on all replicas (rule 49). This needs no
+/// entry, because a replica that misses it only keeps the outcomes for longer.
+pub fn release_outcomes(
+    followers: &mut Followers,
+    state: &mut ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+    handle: RequestHandle,
+    release: OutcomeRelease,
+) {
+    if state.outcomes.release(release.session, &release.numbers) {
+        // A follower has an outcome only once it has committed the entry.
+        broadcast_commit_point(followers, state, ctx);
+        for link in followers.values().filter(|it| it.is_streaming()).flat_map(|it| it.link) {
+            ctx.send(link, state.set, PeerMessage::ReleaseOutcomes(release.clone()));
         }
-        for follower in self.followers.values_mut() {
-            send_new_entries(follower, state, ctx);
-        }
-        self.local_log.submit_new_entries(state, ctx);
     }
+    state.reply_executed(ctx, handle, Outcome::Released);
+}
 
-    /// Drops the outcomes that a session has received, on all replicas (rule 49). This needs no
-    /// entry, because a replica that misses it only keeps the outcomes for longer.
-    pub(super) fn release_outcomes(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        handle: RequestHandle,
-        release: OutcomeRelease,
-    ) {
-        if state.outcomes.release(release.session, &release.numbers) {
-            // A follower has an outcome only once it has committed the entry.
-            self.broadcast_commit_point(state, ctx);
-            for link in
-                self.followers.values().filter(|it| it.is_streaming()).flat_map(|it| it.link)
-            {
-                ctx.send(link, state.set, PeerMessage::ReleaseOutcomes(release.clone()));
-            }
-        }
-        ctx.reply(
-            handle,
-            Reply::Executed { position: state.position(), outcome: Outcome::Released },
-        );
-    }
-
-    /// Sends the commit point to the followers that did not get it together with an entry.
-    pub(super) fn broadcast_commit_point(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
-        let commit = state.log.committed();
-        for follower in self.followers.values_mut() {
-            if let Some(link) = follower.link
-                && follower.commit_sent < commit
-                && follower.is_streaming()
-            {
-                follower.commit_sent = commit;
-                send_prepare(state, ctx, link, Vec::new(), commit);
-            }
+/// Sends the commit point to the followers that did not get it together with an entry.
+pub fn broadcast_commit_point(
+    followers: &mut Followers,
+    state: &ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+) {
+    let commit = state.log.committed();
+    for follower in followers.values_mut() {
+        if let Some(link) = follower.link
+            && follower.commit_sent < commit
+            && follower.is_streaming()
+        {
+            follower.commit_sent = commit;
+            send_prepare(state, ctx, link, Vec::new(), commit);
         }
     }
 }
@@ -146,8 +128,10 @@ pub fn send_prepare(
     entries: Vec<Rc<ReplicationLogEntry>>,
     commit: Op,
 ) {
-    let (set, epoch, ask) = (state.set, state.epoch(), ctx.lease_request());
-    ctx.send(link, set, PeerMessage::Prepare { set, epoch, entries, commit, lease_request: ask });
+    let set = state.set;
+    let epoch = state.epoch();
+    let lease_request = ctx.lease_request();
+    ctx.send(link, set, PeerMessage::Prepare { set, epoch, entries, commit, lease_request });
 }
 
 /// The first entries of `window` that fit into `bytes_max`, but at least one, and their size.

@@ -25,16 +25,14 @@ use tandem_protocol::row::Row;
 use tandem_protocol::system::is_system;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    ChangedKeys, CopyRunId, EntryChange, Expiry, Key, LinkId, LogEntryId, Member, Op, RecoveryId,
-    ReplicationLogEntry,
+    ChangedKeys, CopyRunId, EntryChange, Expiry, Key, KeySet, LinkId, LogEntryId, Member, Op,
+    RecoveryId, ReplicationLogEntry,
 };
 
-use super::Primary;
-use super::progress::FollowerProgress;
-use super::replicate::{send_new_entries, send_prepare};
-use super::requests::PendingStoreRead;
+use super::progress::{FollowerProgress, Followers};
+use super::replicate::send_prepare;
+use super::requests::{PendingStoreRead, PendingStoreReads};
 use crate::effect::{PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
-use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
@@ -44,7 +42,7 @@ use crate::replica::state::ReplicaState;
 pub struct Resync {
     /// The metaserver's recovery that this resync belongs to.
     pub recovery: RecoveryId,
-    id: CopyRunId,
+    pub id: CopyRunId,
     stage: ResyncStage,
     flow: ResyncFlowState,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
@@ -118,7 +116,7 @@ impl ChunkFlowControl {
 }
 
 impl Resync {
-    fn idle(recovery: RecoveryId, not_before: Time) -> Resync {
+    pub fn idle(recovery: RecoveryId, not_before: Time) -> Resync {
         Resync {
             recovery,
             id: CopyRunId(0),
@@ -143,14 +141,18 @@ impl Resync {
         self.started_at
     }
 
-    /// Whether the learner has stored all chunks.
-    pub fn is_complete(&self) -> bool {
-        matches!(self.stage, ResyncStage::Complete { .. })
+    pub fn is_sending(&self) -> bool {
+        matches!(self.stage, ResyncStage::Sending(_))
+    }
+
+    /// When the learner had stored all chunks.
+    pub fn completed_at(&self) -> Option<Time> {
+        if let ResyncStage::Complete { since } = self.stage { Some(since) } else { None }
     }
 
     /// Whether the learner has asked that commits wait for it (rule 60).
     pub fn is_throttled(&self) -> bool {
-        self.flow == ResyncFlowState::Throttled && matches!(self.stage, ResyncStage::Sending(_))
+        self.flow == ResyncFlowState::Throttled && self.is_sending()
     }
 
     pub fn on_entries_sent(&mut self, through: Op, bytes: usize) {
@@ -162,6 +164,60 @@ impl Resync {
         while let Some((_, bytes)) = self.unacknowledged.pop_front_if(|(op, _)| *op <= accepted) {
             self.unacknowledged_bytes -= bytes;
         }
+    }
+
+    /// Starts an attempt if one is due. Returns the op after which the replication stream starts.
+    pub fn try_start(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        learner: Member,
+        link: LinkId,
+    ) -> Option<Op> {
+        let configuration = state.configuration.clone()?;
+        // A learner of an older version has to wait until no transaction is in the window.
+        let is_transaction =
+            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, EntryChange::Several(_));
+        if !ctx.peers.supports_transactions(learner) && state.log.window().any(is_transaction)
+            || !matches!(self.stage, ResyncStage::Idle { not_before } if not_before <= ctx.now)
+        {
+            return None;
+        }
+        let ReplicaState { set, ref log, .. } = *state;
+        let run = ctx.counters.next_resync(ctx.me);
+        let committed =
+            if planted(Mutant::FeedFromPrepared) { log.prepared() } else { log.committed() };
+        let has_ttl_table = state.expiries.next().is_some();
+        // An acknowledgement names its message by the time of sending, so `RunStart` must be older
+        // than the message after the TTL table. A lease from an earlier time is always safe.
+        let sent = Time(ctx.now.0.saturating_sub(has_ttl_table.into()));
+        self.id = run;
+        self.stage = ResyncStage::Starting { has_ttl_table };
+        self.started_at = sent;
+        self.stream_start = committed;
+
+        let dedup = if planted(Mutant::DedupNotCopied) {
+            DedupSnapshot::default()
+        } else {
+            state.dedup.snapshot()
+        };
+        let lease_request = LeaseRequest { sent, ..ctx.lease_request() };
+        let start =
+            PeerMessage::RunStart { set, run, configuration, committed, dedup, lease_request };
+        ctx.send(link, set, start);
+        for keys in split_expiries(state.expiries.snapshot(), ctx.limits.chunk_bytes_max as usize) {
+            ctx.send(link, set, PeerMessage::RunExpiries { set, run, keys });
+        }
+        if has_ttl_table {
+            send_prepare(state, ctx, link, Vec::new(), committed);
+        }
+        Some(committed)
+    }
+
+    /// Ends the current attempt, and schedules the next one.
+    pub fn abort(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet, learner: Member) {
+        ctx.note(WorkerEvent::ResyncEnded { set, learner, complete: false, copied: self.copied });
+        *self = Resync::idle(self.recovery, ctx.now + ctx.timing.heartbeat);
     }
 
     fn chunks(&mut self) -> Option<&mut ChunkFlowControl> {
@@ -191,7 +247,7 @@ impl Resync {
 
     /// Whether the learner is silent, stalled, or so far behind that its backlog takes too much
     /// memory.
-    fn has_failed(
+    pub fn has_failed(
         &self,
         learner: Member,
         follower: &FollowerProgress,
@@ -211,322 +267,117 @@ impl Resync {
     }
 }
 
-/// Starting and ending resyncs.
-impl Primary {
-    pub fn is_resyncing_learner(&self) -> bool {
-        self.followers.values().any(|it| it.resync.as_ref().is_some_and(Resync::is_started))
-    }
-
-    /// Adds a learner and starts its resync, unless it is a follower already.
-    pub fn add_learner(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-        recovery: RecoveryId,
-    ) {
-        if self.has_resigned() || learner == ctx.me {
-            return;
-        }
-        if let Some(follower) = self.followers.get_mut(learner) {
-            if let Some(resync) = &mut follower.resync {
-                resync.recovery = recovery;
-            }
-            return;
-        }
-        let (link, resync) = (ctx.peers.outbound(learner), Resync::idle(recovery, ctx.now));
-        self.followers
-            .get_or_insert_with(learner, || FollowerProgress::new(ctx.now, link, Some(resync)));
-        ctx.pending.followers_changed = true;
-        self.start_resync(state, ctx, learner);
-    }
-
-    /// Removes a learner. A proposed learner stays until the outcome of the proposal is known.
-    pub fn remove_learner(&mut self, ctx: &mut ReplicaContext<'_>, learner: Member) {
-        let is_learner = self.followers.get(learner).is_some_and(FollowerProgress::is_learner);
-        if is_learner && !self.followers.is_proposed(learner) {
-            self.followers.retain(|member, _| member != learner);
-            ctx.pending.followers_changed = true;
-        }
-    }
-
-    /// Starts an attempt if one is due and the link is up.
-    pub(super) fn start_resync(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-    ) {
-        let Some(configuration) = state.configuration.clone() else { return };
-        // A learner of an older version has to wait until no transaction is in the window.
-        let is_transaction =
-            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, EntryChange::Several(_));
-        if !ctx.peers.supports_transactions(learner) && state.log.window().any(is_transaction) {
-            return;
-        }
-        let Some(follower) = self.followers.get_mut(learner) else { return };
-        let (Some(link), Some(resync)) = (follower.link, &mut follower.resync) else { return };
-        if !matches!(resync.stage, ResyncStage::Idle { not_before } if not_before <= ctx.now) {
-            return;
-        }
-        let (set, run, log) = (state.set, ctx.counters.next_resync(ctx.me), &state.log);
-        let committed =
-            if planted(Mutant::FeedFromPrepared) { log.prepared() } else { log.committed() };
-        resync.id = run;
-        let has_ttl_table = state.expiries.next().is_some();
-        // An acknowledgement names its message by the time of sending, so `RunStart` must be older
-        // than the message after the TTL table. A lease from an earlier time is always safe.
-        let sent = Time(ctx.now.0.saturating_sub(has_ttl_table.into()));
-        resync.stage = ResyncStage::Starting { has_ttl_table };
-        resync.started_at = sent;
-        resync.stream_start = committed;
-        follower.restart_stream(ctx.now, committed);
-
-        let dedup = if planted(Mutant::DedupNotCopied) {
-            DedupSnapshot::default()
-        } else {
-            state.dedup.snapshot()
-        };
-        let ask = LeaseRequest { sent, ..ctx.lease_request() };
-        ctx.send(
-            link,
-            set,
-            PeerMessage::RunStart { set, run, configuration, committed, dedup, lease_request: ask },
-        );
-        for keys in split_expiries(state.expiries.snapshot(), ctx.limits.chunk_bytes_max as usize) {
-            ctx.send(link, set, PeerMessage::RunExpiries { set, run, keys });
-        }
-        if has_ttl_table {
-            send_prepare(state, ctx, link, Vec::new(), committed);
-        }
-        self.share_watch_history(state, ctx, learner);
-        ctx.note(WorkerEvent::ResyncStarted { set, learner });
-        // Commits do not wait for a new learner, so entries could leave the window before a flush.
-        if let Some(follower) = self.followers.get_mut(learner) {
-            send_new_entries(follower, state, ctx);
-        }
-    }
-
-    /// Ends the current attempt, and schedules the next one.
-    pub(super) fn abort_resync(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-    ) {
-        let Some(follower) = self.followers.get_mut(learner) else { return };
-        let Some(resync) = follower.resync.as_mut().filter(|it| it.is_started()) else { return };
-        ctx.note(WorkerEvent::ResyncEnded {
-            set: state.set,
-            learner,
-            complete: false,
-            copied: resync.copied,
-        });
-        *resync = Resync::idle(resync.recovery, ctx.now + ctx.timing.heartbeat);
-        follower.has_joined = false;
-        self.membership.lift_write_barrier();
-    }
-
-    /// The learner cannot continue the attempt `id`.
-    pub fn on_resync_rejected(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-        id: CopyRunId,
-    ) {
-        let resync = self.followers.get(learner).and_then(|it| it.resync.as_ref());
-        if resync.is_some_and(|it| it.id == id) && !self.followers.is_proposed(learner) {
-            self.abort_resync(state, ctx, learner);
-        }
-    }
-
-    /// The chunks in flight on the bulk connection of `link` are lost.
-    pub fn on_bulk_down(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        link: LinkId,
-    ) {
-        let is_sending = |it: &Resync| matches!(it.stage, ResyncStage::Sending(_));
-        let affected = self
-            .followers
-            .select(|_, it| it.link == Some(link) && it.resync.iter().any(is_sending));
-        for learner in affected {
-            self.abort_resync(state, ctx, learner);
-        }
-    }
-
-    /// Aborts the resyncs that have failed, starts those that are due, and proposes a learner.
-    pub(super) fn maintain_resyncs(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
-        let (mut failed, mut idle) = (Vec::new(), Vec::new());
-        for (learner, follower) in self.followers.iter() {
-            let Some(resync) = &follower.resync else { continue };
-            let may_abort = !self.followers.is_proposed(learner);
-            let lag = state.log.prepared().0.saturating_sub(follower.accepted.0);
-            if may_abort && ctx.view.is_dead(learner) {
-                failed.push(learner);
-            } else if !resync.is_started() {
-                idle.push(learner);
-            } else if may_abort && resync.has_failed(learner, follower, lag, ctx) {
-                failed.push(learner);
-            }
-            if let ResyncStage::Complete { since } = resync.stage
-                && ctx.now.since(since) >= ctx.timing.heartbeat
-            {
-                self.membership.let_learner_catch_up(ctx, lag);
-            }
-        }
-        for learner in failed {
-            self.abort_resync(state, ctx, learner);
-            if ctx.view.is_dead(learner) {
-                self.remove_learner(ctx, learner);
-            }
-        }
-        for learner in idle {
-            self.start_resync(state, ctx, learner);
-        }
-        // No acknowledgement releases the commits if the throttling learner is gone.
-        if self.followers.were_throttling {
-            self.advance_commit_point(state, ctx);
-        }
-        self.try_propose_learner(state, ctx);
-    }
+/// Sends the data of one resync, after its start.
+pub struct ChunkSender<'a> {
+    resync: &'a mut Resync,
+    state: &'a ReplicaState,
+    learner: Member,
+    link: LinkId,
+    is_full: bool,
+    last_heard: &'a mut Time,
+    reads: &'a mut PendingStoreReads,
 }
 
-/// Sending chunks.
-impl Primary {
-    fn resync_mut(&mut self, learner: Member) -> Option<&mut Resync> {
-        self.followers.get_mut(learner)?.resync.as_mut()
+impl<'a> ChunkSender<'a> {
+    /// `None` unless `follower` is a learner whose link is up.
+    pub fn new(
+        state: &'a ReplicaState,
+        learner: Member,
+        follower: &'a mut FollowerProgress,
+        reads: &'a mut PendingStoreReads,
+    ) -> Option<Self> {
+        let is_full = follower.is_full();
+        let FollowerProgress { link, resync, last_heard, .. } = follower;
+        let resync = resync.as_mut()?;
+        Some(ChunkSender { resync, state, learner, link: (*link)?, is_full, last_heard, reads })
+    }
+
+    /// Ends the read of a chunk. `None` if its attempt is no longer running.
+    pub fn after_read(
+        state: &'a ReplicaState,
+        chunk: ChunkRead,
+        followers: &'a mut Followers,
+        reads: &'a mut PendingStoreReads,
+    ) -> Option<Self> {
+        let follower =
+            followers.get_mut(chunk.learner).filter(|it| it.is_resyncing(chunk.resync))?;
+        let sender = Self::new(state, chunk.learner, follower, reads)?;
+        sender.resync.chunks()?.is_reading = false;
+        Some(sender)
     }
 
     /// The learner has a stale replica that is based on `writes`. The resync is incremental if all
     /// of them are in this replica's history.
-    pub fn on_learner_base(
-        &mut self,
-        state: &ReplicaState,
-        sender: PeerMessageSource,
-        id: CopyRunId,
-        writes: &[LogEntryId],
-    ) {
+    pub fn on_base(self, writes: &[LogEntryId]) {
         let Some(base) = writes.first().map(|write| write.op) else { return };
-        let is_shared = |write: &LogEntryId| state.log.id_of(write.op) == Some(*write);
-        if !writes.iter().all(is_shared) && !planted(Mutant::BaseByOpAlone) {
-            return;
-        }
-        if let Some(resync) = self.followers.sender_mut(sender).and_then(|it| it.resync.as_mut())
-            && resync.id == id
-            && matches!(resync.stage, ResyncStage::Starting { .. })
-            && base <= resync.stream_start
+        let is_shared = |write: &LogEntryId| self.state.log.id_of(write.op) == Some(*write);
+        if (writes.iter().all(is_shared) || planted(Mutant::BaseByOpAlone))
+            && matches!(self.resync.stage, ResyncStage::Starting { .. })
+            && base <= self.resync.stream_start
         {
-            resync.base = Some(base);
+            self.resync.base = Some(base);
         }
     }
 
     /// Starts to copy when a learner has acknowledged the start of the resync, with its reply to
     /// a message that was `sent` at this time. Chunks can overtake the replication stream.
-    pub(super) fn start_sending_chunks(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-        sent: Time,
-    ) {
-        let Some(resync) = self.resync_mut(learner) else { return };
-        if let ResyncStage::Starting { has_ttl_table } = resync.stage
-            && (!has_ttl_table || sent > resync.started_at)
+    pub fn on_ack(self, ctx: &mut ReplicaContext<'_>, sent: Time) {
+        if let ResyncStage::Starting { has_ttl_table } = self.resync.stage
+            && (!has_ttl_table || sent > self.resync.started_at)
         {
-            resync.stage = ResyncStage::Outcomes { through: Op(0) };
-            self.copy_outcomes(state, ctx, learner);
+            self.resync.stage = ResyncStage::Outcomes { through: Op(0) };
+            self.copy_outcomes(ctx);
         }
     }
 
     /// Sends the next page of the outcomes that the replication stream lacks. After the last page,
     /// starts the chunks.
-    pub fn copy_outcomes(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-    ) {
-        let Some(follower) = self.followers.get_mut(learner) else { return };
-        let (Some(link), Some(resync)) = (follower.link, &mut follower.resync) else { return };
-        let ResyncStage::Outcomes { through } = resync.stage else { return };
-        let (set, bytes_max) = (state.set, ctx.limits.chunk_bytes_max as usize);
-        let outcomes = state.outcomes.page(through, resync.stream_start, bytes_max);
+    pub fn copy_outcomes(self, ctx: &mut ReplicaContext<'_>) {
+        let ResyncStage::Outcomes { through } = self.resync.stage else { return };
+        let set = self.state.set;
+        let bytes_max = ctx.limits.chunk_bytes_max as usize;
+        let outcomes = self.state.outcomes.page(through, self.resync.stream_start, bytes_max);
         if let Some(last) = outcomes.last()
-            && ctx.peers.supports(learner, FEATURE_OUTCOMES)
+            && ctx.peers.supports(self.learner, FEATURE_OUTCOMES)
             && !planted(Mutant::OutcomesNotCopied)
         {
-            resync.stage = ResyncStage::Outcomes { through: last.position.op };
-            return ctx.send(
-                link,
-                set,
-                PeerMessage::CopyOutcomes { set, run: resync.id, outcomes },
-            );
+            self.resync.stage = ResyncStage::Outcomes { through: last.position.op };
+            let message = PeerMessage::CopyOutcomes { set, run: self.resync.id, outcomes };
+            return ctx.send(self.link, set, message);
         }
-        let cursor = resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
+        let cursor = self.resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
         let chunks =
             ChunkFlowControl { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };
-        resync.stage = ResyncStage::Sending(chunks);
-        self.resume_resync(state, ctx, learner);
+        self.resync.stage = ResyncStage::Sending(chunks);
+        self.resume(ctx);
     }
 
     /// Restarts the progress timer, and reads the next chunk.
-    pub(super) fn resume_resync(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-    ) {
-        if let Some(resync) = self.resync_mut(learner) {
-            resync.last_progress = ctx.now;
-            self.read_next_chunk(state, ctx, learner);
-        }
-    }
-
-    /// Whether `id` is the current attempt of the learner `sender`.
-    pub fn is_running_resync(&self, sender: PeerMessageSource, id: CopyRunId) -> bool {
-        let follower = self.followers.get(sender.member).filter(|it| it.link == Some(sender.link));
-        follower.and_then(|it| it.resync.as_ref()).is_some_and(|it| it.id == id)
+    pub fn resume(self, ctx: &mut ReplicaContext<'_>) {
+        self.resync.last_progress = ctx.now;
+        self.read_next_chunk(ctx);
     }
 
     /// The learner pauses or resumes the current attempt (rule 60).
-    pub fn on_resync_flow(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-        flow: ResyncFlowState,
-    ) {
-        let Some(resync) = self.resync_mut(learner) else { return };
+    pub fn on_flow(self, ctx: &mut ReplicaContext<'_>, flow: ResyncFlowState) {
         if !planted(Mutant::ResyncPauseIgnored) {
-            resync.flow = flow;
+            self.resync.flow = flow;
         }
         // A pause is not a stall, but frequent pauses must not hide the loss of a chunk.
-        if resync.chunks().is_some_and(|it| it.in_flight == 0) {
-            resync.last_progress = ctx.now;
+        if self.resync.chunks().is_some_and(|it| it.in_flight == 0) {
+            self.resync.last_progress = ctx.now;
         }
         if !planted(Mutant::ResyncNotResumed) {
-            self.read_next_chunk(state, ctx, learner);
+            self.read_next_chunk(ctx);
         }
     }
 
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.
-    fn read_next_chunk(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        learner: Member,
-    ) {
-        let follower = self.followers.get_mut(learner).filter(|it| !it.is_full());
-        let Some(resync) = follower.and_then(|it| it.resync.as_mut()) else { return };
+    fn read_next_chunk(self, ctx: &mut ReplicaContext<'_>) {
+        let ChunkSender { resync, state, learner, is_full, reads, .. } = self;
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
-        if resync.flow != ResyncFlowState::Running
+        if is_full
+            || resync.flow != ResyncFlowState::Running
             || chunks.is_reading
             || chunks.is_exhausted
             || chunks.in_flight >= ctx.limits.chunks_in_flight_max
@@ -534,9 +385,10 @@ impl Primary {
             return;
         }
         chunks.is_reading = true;
-        let (set, reads) = (state.set, &mut self.requests.reads);
+        let set = state.set;
         let chunk = ChunkRead { learner, resync: resync.id, read_at: state.log.committed() };
-        let (items_max, bytes_max) = (ctx.limits.chunk_items_max, ctx.limits.chunk_bytes_max);
+        let items_max = ctx.limits.chunk_items_max;
+        let bytes_max = ctx.limits.chunk_bytes_max;
         match chunks.cursor.clone() {
             ResyncCursor::Records(after) => {
                 let token =
@@ -553,19 +405,9 @@ impl Primary {
         }
     }
 
-    /// Ends the read of a chunk. Returns the link and the resync if the attempt is still running.
-    fn finish_chunk_read(&mut self, chunk: ChunkRead) -> Option<(LinkId, &mut Resync)> {
-        let follower = self.followers.get_mut(chunk.learner)?;
-        let link = follower.link?;
-        let resync = follower.resync.as_mut().filter(|it| it.id == chunk.resync)?;
-        resync.chunks()?.is_reading = false;
-        Some((link, resync))
-    }
-
     /// Sends the records with `after < key <= through` that the store has read.
-    pub(super) fn send_range_chunk(
-        &mut self,
-        state: &ReplicaState,
+    pub fn send_range_chunk(
+        self,
         ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Option<Key>,
@@ -575,73 +417,68 @@ impl Primary {
         if planted(Mutant::SystemRowsNotTransferred) {
             records.retain(|row| !is_system(&row.key));
         }
-        let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
-        let Some(chunks) = resync.chunks() else { return };
+        let Some(chunks) = self.resync.chunks() else { return };
         chunks.on_chunk_sent(ResyncCursor::Records(through.clone()), through.is_none());
-        resync.count_sent(&records, &[]);
-        resync.copied.base = None;
-        let (set, ChunkRead { learner, resync: run, read_at }) = (state.set, chunk);
+        self.resync.count_sent(&records, &[]);
+        self.resync.copied.base = None;
+        let set = self.state.set;
+        let ChunkRead { resync: run, read_at, .. } = chunk;
         let message = PeerMessage::CopyChunk { set, run, after, through, read_at, records };
-        ctx.effect(WorkerEffect::SendPeer { link, lane: PeerChannel::Bulk(set), message });
-        self.read_next_chunk(state, ctx, learner);
+        self.send(ctx, message);
     }
 
     /// Sends the changes after the op `after`. Falls back to a full resync if the store no longer
     /// knows them.
-    pub(super) fn send_delta_chunk(
-        &mut self,
-        state: &ReplicaState,
+    pub fn send_delta_chunk(
+        self,
         ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Op,
         changes: Option<ChangedKeys>,
     ) {
-        let (set, ChunkRead { learner, resync: run, read_at }) = (state.set, chunk);
-        let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
-        let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
+        let set = self.state.set;
+        let ChunkRead { resync: run, read_at, .. } = chunk;
+        let ResyncStage::Sending(chunks) = &mut self.resync.stage else { return };
         let Some(ChangedKeys { mut records, mut deleted, through: ends }) = changes else {
             chunks.cursor = ResyncCursor::Records(None);
-            return self.read_next_chunk(state, ctx, learner);
+            return self.read_next_chunk(ctx);
         };
         if planted(Mutant::ChangesWithoutDeletes) {
             deleted.clear();
         }
         let last_key = records.last().map(|it| &it.key).or(deleted.last());
-        let through = last_key.filter(|_| ends < resync.stream_start).cloned();
+        let through = last_key.filter(|_| ends < self.resync.stream_start).cloned();
         if planted(Mutant::SystemRowsNotTransferred) {
             records.retain(|row| !is_system(&row.key));
         }
         chunks.on_chunk_sent(ResyncCursor::Changes(ends), through.is_none());
-        resync.count_sent(&records, &deleted);
-        resync.copied.base = resync.base;
+        self.resync.count_sent(&records, &deleted);
+        self.resync.copied.base = self.resync.base;
         let message =
             PeerMessage::CopyChanges { set, run, after, ends, through, read_at, records, deleted };
-        ctx.effect(WorkerEffect::SendPeer { link, lane: PeerChannel::Bulk(set), message });
-        self.read_next_chunk(state, ctx, learner);
+        self.send(ctx, message);
     }
 
-    /// The learner has stored a chunk.
-    pub fn on_chunk_acknowledged(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        sender: PeerMessageSource,
-        id: CopyRunId,
-        is_last: bool,
-    ) {
-        let Some(follower) = self.followers.sender_mut(sender) else { return };
-        let Some(resync) = follower.resync.as_mut().filter(|it| it.id == id) else { return };
-        let Some(chunks) = resync.chunks() else { return };
+    fn send(self, ctx: &mut ReplicaContext<'_>, message: PeerMessage) {
+        let lane = PeerChannel::Bulk(self.state.set);
+        ctx.effect(WorkerEffect::SendPeer { link: self.link, lane, message });
+        self.read_next_chunk(ctx);
+    }
+
+    /// The learner has stored a chunk. Returns true if that completes the resync.
+    pub fn on_stored(self, ctx: &mut ReplicaContext<'_>, is_last: bool) -> bool {
+        let Some(chunks) = self.resync.chunks() else { return false };
         chunks.in_flight = chunks.in_flight.saturating_sub(1);
-        follower.last_heard = ctx.now;
-        resync.last_progress = ctx.now;
-        if !is_last {
-            return self.read_next_chunk(state, ctx, sender.member);
+        *self.last_heard = ctx.now;
+        self.resync.last_progress = ctx.now;
+        if is_last {
+            self.resync.stage = ResyncStage::Complete { since: ctx.now };
+            let ChunkSender { state, learner, resync: &mut Resync { copied, .. }, .. } = self;
+            ctx.note(WorkerEvent::ResyncEnded { set: state.set, learner, complete: true, copied });
+        } else {
+            self.read_next_chunk(ctx);
         }
-        resync.stage = ResyncStage::Complete { since: ctx.now };
-        let (set, learner, copied) = (state.set, sender.member, resync.copied);
-        ctx.note(WorkerEvent::ResyncEnded { set, learner, complete: true, copied });
-        self.try_propose_learner(state, ctx);
+        is_last
     }
 }
 

@@ -16,6 +16,8 @@ use tandem_protocol::types::{
 
 use super::Primary;
 use super::requests::{PendingStoreRead, QueuedRequest, RequestQueueKind, ScanProgress};
+use super::resync::ChunkSender;
+use super::task::{IndexPurpose, Job};
 use super::watch::reply_with_position;
 use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
@@ -68,11 +70,8 @@ impl Primary {
                     let entry = IndexEntry { key: key.clone(), expiration };
                     if is_index(key) { entry.key } else { entry.row_key() }
                 };
-                (
-                    IndexEntry::prefix(expiration).into(),
-                    after.as_ref().map(row_key),
-                    page(u32::MAX, u32::MAX, false),
-                )
+                let prefix = IndexEntry::prefix(expiration).into();
+                (prefix, after.as_ref().map(row_key), page(u32::MAX, u32::MAX, false))
             }
             Command::Changes { after, items_max, bytes_max, .. } => {
                 if after.loss_epoch != state.loss_epoch() || after.op > committed {
@@ -134,6 +133,7 @@ impl Primary {
         records: Vec<Row>,
         through: Option<Key>,
     ) {
+        let locks = self.tables.transactions.locks();
         match self.requests.reads.finish(token) {
             Some(PendingStoreRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
                 self.requests.queue.push(ctx, *queued);
@@ -149,16 +149,35 @@ impl Primary {
                 self.finish_page(state, ctx, *queued, read_at, records, through);
             }
             Some(PendingStoreRead::RangeChunk { chunk, after }) => {
-                self.send_range_chunk(state, ctx, chunk, after, records, through);
+                if let Some(chunks) = ChunkSender::after_read(
+                    state,
+                    chunk,
+                    &mut self.followers,
+                    &mut self.requests.reads,
+                ) {
+                    chunks.send_range_chunk(ctx, chunk, after, records, through);
+                }
+            }
+            Some(PendingStoreRead::RevokedKeys { queued }) if !self.can_append(state, ctx) => {
+                ctx.refuse(queued.handle, Refusal::Busy);
             }
             Some(PendingStoreRead::RevokedKeys { queued }) => {
-                self.on_revoked_keys_read(state, ctx, queued, &records, through)
+                let entries =
+                    records.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
+                let purpose = IndexPurpose::Revoke { queued, resume_after: through };
+                self.submit(state, ctx, Job::Index(entries.collect(), purpose));
             }
-            Some(PendingStoreRead::DueRows) => self.on_due_rows_read(state, ctx, &records, through),
+            Some(PendingStoreRead::DueRows) => {
+                let tasks = &mut self.requests.tasks;
+                self.expiry.on_due_rows_read(state, ctx, &records, through, tasks, locks);
+                self.schedule_expiry(state, ctx);
+            }
             Some(PendingStoreRead::GarbageCandidates) => {
-                self.on_garbage_candidates_read(state, ctx, &records, through)
+                let tasks = &mut self.requests.tasks;
+                self.expiry.on_garbage_candidates_read(&records, through, tasks, locks);
+                self.schedule_expiry(state, ctx);
             }
-            Some(PendingStoreRead::OrphanSearch) => self.on_lease_index_read(&records, through),
+            Some(PendingStoreRead::OrphanSearch) => self.orphans.on_index_read(&records, through),
             Some(
                 PendingStoreRead::Point { .. }
                 | PendingStoreRead::Count { .. }
@@ -204,30 +223,21 @@ impl Primary {
         }
         let bytes = rows.iter().map(|it| it.key.len() + it.value.len()).sum();
         ctx.pending.scans.on_page_sent(rows.len(), bytes);
-        let (position, more, now) = (state.position_at(read_at), through.is_some(), ctx.ttl_time());
+        let position = state.position_at(read_at);
+        let more = through.is_some();
+        let now = ctx.ttl_time();
         let reply = match command {
             Command::ScanRows { .. } => {
                 let event = |Row { key, mut value, revision, expiration, kind }| {
                     remove_notifications(&key, &mut value);
                     let deadline = expiration.deadline().or(state.expiries.of(&key));
-                    let (ttl_ms, lease) =
-                        (deadline.map(|it| remaining_ttl_ms(it, now)), expiration.lease());
-                    ChangeEvent {
-                        key,
-                        value: Some(value),
-                        revision,
-                        age_ms: 0,
-                        ttl_ms,
-                        lease,
-                        kind,
-                    }
+                    let ttl_ms = deadline.map(|it| remaining_ttl_ms(it, now));
+                    let lease = expiration.lease();
+                    let value = Some(value);
+                    ChangeEvent { key, value, revision, age_ms: 0, ttl_ms, lease, kind }
                 };
-                Reply::Rows {
-                    position,
-                    ttl_clock: now,
-                    rows: rows.into_iter().map(event).collect(),
-                    more,
-                }
+                let rows = rows.into_iter().map(event).collect();
+                Reply::Rows { position, ttl_clock: now, rows, more }
             }
             Command::LeaseKeys { .. } => {
                 let entries =
@@ -238,12 +248,8 @@ impl Primary {
                     revision: Revision::default(),
                     kind: ValueKind::String,
                 };
-                Reply::Page {
-                    position,
-                    records: entries.map(record).collect(),
-                    more,
-                    keys_only: true,
-                }
+                let records = entries.map(record).collect();
+                Reply::Page { position, records, more, keys_only: true }
             }
             _ => Reply::Page {
                 position,
@@ -297,15 +303,19 @@ impl Primary {
                 }
                 let is_hidden = |key: &Key| is_system(key) && state.is_format_2(ctx);
                 deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_hidden(key));
-                let records = records
-                    .into_iter()
-                    .filter(|it| !is_hidden(&it.key))
-                    .map(Record::from)
-                    .collect();
+                let visible = records.into_iter().filter(|row| !is_hidden(&row.key));
+                let records = visible.map(Record::from).collect();
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
             Some(PendingStoreRead::DeltaChunk { chunk, after }) => {
-                self.send_delta_chunk(state, ctx, chunk, after, changes);
+                if let Some(chunks) = ChunkSender::after_read(
+                    state,
+                    chunk,
+                    &mut self.followers,
+                    &mut self.requests.reads,
+                ) {
+                    chunks.send_delta_chunk(ctx, chunk, after, changes);
+                }
             }
             Some(_) | None => {}
         }

@@ -4,66 +4,79 @@
 //! opens, and then applies each entry as it appends it. Its tables are therefore the newest state.
 
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{PageKey, ResidentKey, ResidentRow};
-use tandem_protocol::types::{EntryChange, ReplicationLogEntry, Revision, Value};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, Revision, Value};
 
-use super::Primary;
-use crate::replica::ReplicaContext;
+use super::leases::LeaseTable;
+use super::pages::PageTables;
+use super::task::Tasks;
+use super::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
 
-impl Primary {
-    /// Builds the tables, and resumes the work that the previous primary left unfinished. Only this
-    /// primary changes the log from now on, so that is needed once.
-    pub(super) fn load_tables(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        if std::mem::replace(&mut self.has_tables, true) {
-            return;
+/// The newest state of the resident rows, and of the pages that the window changes.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Tables {
+    is_loaded: bool,
+    pub has_format_row: bool,
+    pub transactions: TransactionTable,
+    pub leases: LeaseTable,
+    pub pages: PageTables,
+}
+
+impl Tables {
+    pub fn new(set: KeySet) -> Tables {
+        Tables {
+            is_loaded: false,
+            has_format_row: false,
+            transactions: TransactionTable::default(),
+            leases: LeaseTable::new(set),
+            pages: PageTables::default(),
+        }
+    }
+
+    /// Decodes the committed rows. Only this primary changes the log from then on, so that is
+    /// needed once. Returns false if it was done before.
+    pub fn load(&mut self, state: &ReplicaState, now: Time, tasks: &mut Tasks) -> bool {
+        if std::mem::replace(&mut self.is_loaded, true) {
+            return false;
         }
         for (key, value, revision) in state.resident.rows() {
             if !(planted(Mutant::GarbageNotResumed) && matches!(key, ResidentKey::Garbage(_))) {
-                self.set_resident_row(ctx, key, Some(value), revision);
+                self.set_resident_row(now, key, Some(value), revision, tasks);
             }
         }
         if planted(Mutant::SharedLockInMemory) {
             self.transactions.forget_shared_locks();
         }
-        for entry in state.log.window() {
-            self.update_tables(state, ctx, entry);
-        }
-        self.resume_leases();
-        if self.has_format_row {
-            self.expiry.rewind();
-        }
+        true
     }
 
-    /// Applies an entry of the window to the tables of the newest state.
-    pub(super) fn update_tables(
+    /// Applies a row of an uncommitted entry. Returns its key if it is a resident row.
+    pub fn apply(
         &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        entry: &ReplicationLogEntry,
-    ) {
-        if let EntryChange::Rows(change) = &entry.change {
-            for row in &change.rows {
-                if let Some(page) = PageKey::decode(&row.key) {
-                    self.pages.on_appended(entry.op, page, row.value.clone());
-                }
-                let Some(key) = ResidentKey::decode(&row.key) else { continue };
-                self.set_resident_row(ctx, key, row.value.as_ref(), state.revision_at(entry.op));
-                if let ResidentKey::Lease(nonce) = key {
-                    self.on_lease_changed(state, ctx, nonce);
-                }
-            }
+        now: Time,
+        row: &RowChange,
+        revision: Revision,
+        tasks: &mut Tasks,
+    ) -> Option<ResidentKey> {
+        if let Some(page) = PageKey::decode(&row.key) {
+            self.pages.on_appended(revision.op, page, row.value.clone());
         }
-        self.settle_name_keys(entry);
+        let key = ResidentKey::decode(&row.key)?;
+        self.set_resident_row(now, key, row.value.as_ref(), revision, tasks);
+        Some(key)
     }
 
     /// Puts or deletes a resident row in the tables of the newest state.
     fn set_resident_row(
         &mut self,
-        ctx: &ReplicaContext<'_>,
+        now: Time,
         key: ResidentKey,
         value: Option<&Value>,
         revision: Revision,
+        tasks: &mut Tasks,
     ) {
         let decoded = value.filter(|_| key != ResidentKey::Dependencies);
         match (key, decoded.and_then(|value| ResidentRow::decode(key, value))) {
@@ -72,7 +85,7 @@ impl Primary {
                 self.transactions.raise_watermark(watermark)
             }
             (_, Some(ResidentRow::Intent(intent))) => {
-                self.transactions.add_intent(intent, value.map_or(0, Value::len), ctx.now);
+                self.transactions.add_intent(intent, value.map_or(0, Value::len), now);
             }
             (_, Some(ResidentRow::Record { nonce, intents })) => {
                 self.transactions.add_record(nonce, revision, intents)
@@ -86,7 +99,7 @@ impl Primary {
             }
             (ResidentKey::Garbage(name), None) => self.pages.remove_garbage(name),
             (ResidentKey::Intent(nonce), None) => {
-                self.transactions.remove_intent(nonce, |key| self.requests.tasks.on_unlocked(key));
+                self.transactions.remove_intent(nonce, |key| tasks.on_unlocked(key));
             }
             (ResidentKey::Record(nonce), None) => self.transactions.remove_record(nonce),
             (ResidentKey::Lease(nonce), None) => self.leases.remove(nonce),

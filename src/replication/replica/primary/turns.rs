@@ -7,13 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Batch, Command, Only, Outcome, Reply, Requirement, StepAction};
+use tandem_protocol::message::{Batch, Command, Only, Outcome, Requirement, StepAction};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 
-use super::Primary;
 use super::requests::{ParkedRequests, QueuedRequest};
-use super::task::Job;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -104,60 +102,50 @@ impl KeyTurns {
         };
         key.cloned()
     }
-}
 
-impl Primary {
-    pub(super) fn on_get_for_update(
+    /// Gives a `GetForUpdate` the turn and returns its read, or has it wait for the turn.
+    pub fn take(
         &mut self,
-        state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         mut queued: QueuedRequest,
-    ) {
-        let Command::GetForUpdate { key } = &queued.request.command else { return };
+    ) -> Option<QueuedRequest> {
+        let Command::GetForUpdate { key } = &queued.request.command else { return None };
         // The key may be a slice of a large network buffer.
         let key = Key::copy_from_slice(key);
-        let turns = &mut self.requests.turns;
-        if turns.is_taken(&key) {
-            return turns.waiters.push(ctx, key, queued);
+        if self.is_taken(&key) {
+            self.waiters.push(ctx, key, queued);
+            return None;
         }
-        if turns.current.len() < ctx.limits.queue_requests_max {
+        if self.current.len() < ctx.limits.queue_requests_max {
             let turn =
                 KeyTurn { started: ctx.now, until: ctx.now + TURN_TIMEOUT, has_ended: false };
-            turns.current.insert(key.clone(), turn);
+            self.current.insert(key.clone(), turn);
         }
-        // A task sees the writes that were admitted before it, also if they have not committed.
         queued.request.command = Command::GetWithTtl { key };
-        self.submit(state, ctx, Job::Request(queued));
+        Some(queued)
     }
 
     /// Returns a write unless it must wait for a turn to end.
-    pub(super) fn yield_to_turns(
+    pub fn admit_write(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) -> Option<QueuedRequest> {
-        let turns = &mut self.requests.turns;
-        let Some(key) = turns.awaited_by(&queued.request.command) else { return Some(queued) };
+        let Some(key) = self.awaited_by(&queued.request.command) else { return Some(queued) };
         if queued.may_wait() {
-            turns.waiters.push(ctx, key, queued);
+            self.waiters.push(ctx, key, queued);
         } else {
-            let outcome = Outcome::LockConflict;
-            ctx.reply(queued.handle, Reply::Executed { position: state.position(), outcome });
+            state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
         }
         None
     }
 
-    /// After each turn that has ended, starts the waiting writes up to the next reader.
+    /// Removes a turn that has ended, and returns its key.
     #[inline]
-    pub(super) fn pass_turns(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        while let Some(key) = self.requests.turns.ended.pop() {
-            self.requests.turns.current.remove(&key);
-            while !self.requests.turns.is_taken(&key)
-                && let Some(queued) = self.requests.turns.waiters.pop(&key)
-            {
-                self.admit(state, ctx, queued);
-            }
-        }
+    pub fn pop_ended(&mut self) -> Option<Key> {
+        let key = self.ended.pop()?;
+        self.current.remove(&key);
+        Some(key)
     }
 }

@@ -7,11 +7,12 @@
 
 use std::rc::Rc;
 
+use tandem_protocol::merged::reserved_ops;
 use tandem_protocol::message::{
     AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request, Step, StepAction,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::FormatVersion;
+use tandem_protocol::row::{FormatVersion, RowChange};
 use tandem_protocol::system::{ResidentKey, ResidentRow};
 use tandem_protocol::types::{
     EntryChange, Expiry, Key, Op, Origin, ReplicationLogEntry, RequestHandle, Written,
@@ -20,6 +21,8 @@ use tandem_protocol::types::{
 use super::Primary;
 use super::commit::write_reply;
 use super::evaluate::{Mutation, UnchangedOutcome, check_ttl_allowed};
+use super::leases::read_revoked_keys;
+use super::primary_ack::apply_key_rule;
 use super::requests::QueuedRequest;
 use super::task::Job;
 use crate::dedup::DedupLookup;
@@ -60,7 +63,13 @@ impl Primary {
                 return self.on_query(state, ctx, handle, **id, *may_abort);
             }
             Command::DeleteLeaseKeys { .. } => {
-                return self.on_delete_lease_keys(state, ctx, queued);
+                return read_revoked_keys(
+                    state,
+                    ctx,
+                    queued,
+                    &self.tables.transactions,
+                    &mut self.requests.reads,
+                );
             }
             _ => {}
         }
@@ -68,13 +77,15 @@ impl Primary {
             return;
         }
         if !self.requests.turns.is_empty() {
-            let Some(unblocked) = self.yield_to_turns(state, ctx, queued) else { return };
+            let Some(unblocked) = self.requests.turns.admit_write(state, ctx, queued) else {
+                return;
+            };
             queued = unblocked;
         }
         if let Command::Batch(command) = &mut queued.request.command
             && planted(Mutant::WatermarkCheckedEarly)
             && let BatchRole::Commit { id, .. } = &mut command.role
-            && self.transactions.may_commit(id.start, state.loss_epoch())
+            && self.tables.transactions.may_commit(id.start, state.loss_epoch())
         {
             id.start.op = Op(u64::MAX);
         }
@@ -91,18 +102,15 @@ impl Primary {
             }
             _ => return self.submit(state, ctx, Job::Request(queued)),
         };
-        self.append(
-            state,
-            ctx,
-            Mutation { key, change, written: Written::Stored },
-            Some(requester),
-        );
+        let put = Mutation { key, change, written: Written::Stored };
+        self.append(state, ctx, put, Some(requester));
     }
 
     #[inline]
     fn can_put_blindly(&self, ctx: &ReplicaContext<'_>, key: &Key) -> bool {
-        let is_free = self.is_key_free(key)
-            || planted(Mutant::WritePassesLock) && !self.requests.tasks.is_using(key);
+        let tasks = &self.requests.tasks;
+        let is_free = tasks.is_free(key, self.tables.transactions.locks())
+            || planted(Mutant::WritePassesLock) && !tasks.is_using(key);
         is_free && !self.puts_must_read(ctx)
     }
 
@@ -110,7 +118,7 @@ impl Primary {
     /// a collection that has pages (rule 54).
     #[inline]
     pub(super) fn puts_must_read(&self, ctx: &ReplicaContext<'_>) -> bool {
-        self.pages.has_pages && !planted(Mutant::OverwrittenNotCollected)
+        self.tables.pages.has_pages && !planted(Mutant::OverwrittenNotCollected)
             || self.full_server(ctx).is_some()
     }
 
@@ -168,7 +176,7 @@ impl Primary {
         request: &mut Request,
     ) -> Result<(), Refusal> {
         if request.ack_level == AckLevel::Primary {
-            self.apply_key_rule(state, ctx, request)?;
+            apply_key_rule(state, ctx, &self.followers, request)?;
         }
         match &request.command {
             Command::PutWithTtl { key, .. } | Command::CasWithTtl { key, .. } => {
@@ -218,10 +226,8 @@ impl Primary {
         if observed > committed && !planted(Mutant::ConditionOnUncommitted) {
             self.requests.queue.await_commit_unchanged(ctx, observed, queued, outcome);
         } else if self.serves_reads(ctx.now, ctx.timing) {
-            ctx.reply(
-                queued.handle,
-                outcome.into_reply(state.position_at(observed.max(committed))),
-            );
+            let position = state.position_at(observed.max(committed));
+            ctx.reply(queued.handle, outcome.into_reply(position));
         } else {
             self.requests.queue.push(ctx, queued);
         }
@@ -238,22 +244,20 @@ impl Primary {
     ) {
         let Mutation { key, mut change, written } = mutation;
         if let EntryChange::Rows(change) = &mut change
-            && !std::mem::replace(&mut self.has_format_row, true)
+            && !std::mem::replace(&mut self.tables.has_format_row, true)
         {
             change.rows.push(ResidentRow::Format(FormatVersion::V2).put());
         }
-        self.reserve_ops(state, ctx, &change);
-        let (epoch, op) = (state.epoch(), self.take_op(state, ctx));
+        // The superseded versions of a merged batch take the ops of empty entries (rule 24).
+        for _ in 0..reserved_ops(&change) {
+            self.append_rows(state, ctx, Vec::new());
+        }
+        let epoch = state.epoch();
+        let op = self.ops.take_op(state, ctx);
         let origin = requester.and_then(|it| it.origin);
-        let entry = Rc::new(ReplicationLogEntry {
-            epoch,
-            first_epoch: epoch,
-            op,
-            origin,
-            key,
-            change,
-            written,
-        });
+        let entry =
+            ReplicationLogEntry { epoch, first_epoch: epoch, op, origin, key, change, written };
+        let entry = Rc::new(entry);
         self.requests.uncommitted.insert(&entry);
         match requester {
             Some(WriteRequester { handle, ack_level: AckLevel::Primary, .. })
@@ -270,7 +274,7 @@ impl Primary {
             None => {}
         }
         let affects_tables =
-            matches!(entry.change, EntryChange::Rows(_)) || !self.leases.is_empty();
+            matches!(entry.change, EntryChange::Rows(_)) || !self.tables.leases.is_empty();
         let appended = affects_tables.then(|| entry.clone());
         if let Some(watch) = &mut state.watch {
             watch.on_entries_received(ctx.now, std::slice::from_ref(&entry));
@@ -280,6 +284,39 @@ impl Primary {
         if let Some(entry) = appended {
             self.update_tables(state, ctx, &entry);
         }
+    }
+
+    /// Appends an entry that no request waits for.
+    pub(super) fn append_rows(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        rows: Vec<RowChange>,
+    ) {
+        self.append(state, ctx, Mutation::of_rows(rows, None), None);
+    }
+
+    /// Applies an entry of the window to the tables, and starts what follows for its leases.
+    pub(super) fn update_tables(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        entry: &ReplicationLogEntry,
+    ) {
+        let rows =
+            if let EntryChange::Rows(change) = &entry.change { &change.rows[..] } else { &[] };
+        let revision = state.revision_at(entry.op);
+        for row in rows {
+            let key = self.tables.apply(ctx.now, row, revision, &mut self.requests.tasks);
+            let Some(ResidentKey::Lease(nonce)) = key else { continue };
+            self.schedule_expiry(state, ctx);
+            while self.tables.leases.is_settled(nonce)
+                && let Some(queued) = self.requests.lease_polls.pop(&nonce)
+            {
+                self.reply_with_lease(state, ctx, queued.handle, nonce);
+            }
+        }
+        self.tables.leases.settle_name_keys(entry, &mut self.requests.tasks);
     }
 }
 

@@ -16,7 +16,7 @@ pub use watch::{RETENTION, WatchHistoryPart, WatchInterest, WatchPage, WatchStat
 use std::rc::Rc;
 
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
+use tandem_protocol::message::{Outcome, PeerMessage, Refusal, Reply, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{FormatVersion, StoredValue};
 use tandem_protocol::time::Time;
@@ -146,6 +146,16 @@ impl ReplicaState {
     #[inline]
     pub fn is_format_2(&self, ctx: &ReplicaContext<'_>) -> bool {
         ctx.policy.format >= FormatVersion::V2 || self.resident.has_format_row()
+    }
+
+    /// Replies with an outcome that needs no entry.
+    pub fn reply_executed(
+        &self,
+        ctx: &mut ReplicaContext<'_>,
+        to: RequestHandle,
+        outcome: Outcome,
+    ) {
+        ctx.reply(to, Reply::Executed { position: self.position(), outcome });
     }
 
     /// Whether there are too few members to accept writes (rule 12).

@@ -52,17 +52,18 @@ impl Evaluator<'_> {
                 Ok(Mutation::of_rows(changes, Some(outcome)))
             }
             &BatchRole::Prepare { id, timeout_ms, .. } => {
-                if !self.transactions.can_add_intent(id.nonce, self.ctx.limits) {
+                if !self.tables.transactions.can_add_intent(id.nonce, self.ctx.limits) {
                     return Err(UnchangedOutcome::Executed(Outcome::LockConflict).into());
                 }
                 let outcome = run(rows)?;
                 self.prepare(batch, id, timeout_ms, rows, outcome)
             }
             BatchRole::Commit { id, intents } => {
-                if self.transactions.record(id.nonce).is_some() {
+                if self.tables.transactions.record(id.nonce).is_some() {
                     return Err(Refusal::Malformed.into());
                 }
-                let may_commit = self.transactions.may_commit(id.start, self.state.loss_epoch());
+                let may_commit =
+                    self.tables.transactions.may_commit(id.start, self.state.loss_epoch());
                 let outcome = if may_commit { run(rows)? } else { Outcome::Aborted };
                 self.commit(batch, *id, intents, rows, outcome)
             }
@@ -275,7 +276,7 @@ impl Evaluator<'_> {
 
     /// Ends blind puts in this key set, before the first page can be replaced (rule 54).
     fn note_first_page(&self, rows: &TaskRows) -> Option<RowChange> {
-        (!self.page_tables.has_pages && rows.changes_pages()).then(|| ResidentRow::HasPages.put())
+        (!self.tables.pages.has_pages && rows.changes_pages()).then(|| ResidentRow::HasPages.put())
     }
 
     /// Adds the key sets to which the batch's transaction attaches keys to their leases' records.
@@ -283,7 +284,9 @@ impl Evaluator<'_> {
         let mut changed = BTreeMap::<u64, LeaseRecord>::new();
         for condition in &batch.conditions {
             let Requirement::Lease { nonce, attaches } = condition.requires else { continue };
-            let Some(record) = changed.get(&nonce).or(self.leases.get(nonce)) else { continue };
+            let Some(record) = changed.get(&nonce).or(self.tables.leases.get(nonce)) else {
+                continue;
+            };
             if let Err(index) = record.sets.binary_search(&attaches) {
                 let mut record = record.clone();
                 record.sets.insert(index, attaches);

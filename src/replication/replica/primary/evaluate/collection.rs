@@ -31,7 +31,7 @@ impl PageSource for NewestPages<'_> {
         let key = PageKey { collection, page };
         self.row
             .changed_page(&key)
-            .or_else(|| self.evaluator.page_tables.uncommitted(&key))
+            .or_else(|| self.evaluator.tables.pages.uncommitted(&key))
             .or_else(|| self.loaded.get(&key).cloned())
     }
 }

@@ -29,7 +29,7 @@ impl Evaluator<'_> {
         rows: &mut TaskRows,
     ) -> Result<Mutation, Refusal> {
         let (nonce, row) = (command.nonce, rows.at(0));
-        let old = self.leases.get(nonce);
+        let old = self.tables.leases.get(nonce);
         if old.is_some_and(|record| record.key != command.key) {
             return Err(Refusal::Malformed);
         }
@@ -55,8 +55,9 @@ impl Evaluator<'_> {
                 self.revoke(nonce, record, row, &mut changes)
             }
         };
-        let info =
-            new.as_ref().map(|record| self.leases.describe(nonce, record, self.ctx.ttl_time()));
+        let info = new
+            .as_ref()
+            .map(|record| self.tables.leases.describe(nonce, record, self.ctx.ttl_time()));
         if new.as_ref() != old {
             changes.push(record_change(nonce, new));
         }
@@ -69,7 +70,7 @@ impl Evaluator<'_> {
         let row = rows.at(0);
         let (now, was_absent) = (self.ctx.ttl_time(), row.state.is_none());
         let (mut changes, mut first_waiter) = (Vec::new(), None);
-        for (nonce, record) in self.leases.of_key(&row.key.clone()) {
+        for (nonce, record) in self.tables.leases.of_key(&row.key.clone()) {
             if record.deadline > now && !self.is_detached(nonce, record, row) {
                 first_waiter = first_waiter
                     .or(matches!(record.state, LeaseState::Waiting { .. })
@@ -91,7 +92,7 @@ impl Evaluator<'_> {
 
     /// Whether `row` is the name key of the lease `nonce`, and the lease is held.
     pub(super) fn is_held(&self, nonce: u64, row: &TaskRow) -> bool {
-        self.leases.get(nonce).is_some_and(|record| {
+        self.tables.leases.get(nonce).is_some_and(|record| {
             record.key == row.key
                 && matches!(record.state, LeaseState::Held { .. })
                 && !self.is_detached(nonce, record, row)
@@ -136,14 +137,15 @@ impl Evaluator<'_> {
         waits: bool,
         row: &mut TaskRow,
     ) -> Result<Option<LeaseRecord>, Refusal> {
-        let has_waiters = self.leases.has_waiters(&row.key) && !planted(Mutant::AcquireSkipsQueue);
+        let has_waiters =
+            self.tables.leases.has_waiters(&row.key) && !planted(Mutant::AcquireSkipsQueue);
         let is_free = row.state.is_none() && !has_waiters;
         if !is_free && !waits {
             return Ok(None);
         }
         self.check_space(None, Some(record.value.len()))?;
         let bytes_max = self.ctx.limits.leases_bytes_max;
-        if self.leases.bytes() >= bytes_max as usize {
+        if self.tables.leases.bytes() >= bytes_max as usize {
             return Err(Refusal::TooManyLeases { bytes_max });
         }
         Ok(Some(if is_free { self.grant(nonce, record, row) } else { record }))

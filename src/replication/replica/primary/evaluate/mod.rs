@@ -19,19 +19,17 @@ use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::{IndexEntry, ResidentRow};
 use tandem_protocol::types::{
-    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
+    EntryChange, Key, Op, Position, Record, Revision, RowsChange, ServerId, Written,
 };
 
 use self::working_row::WorkingRow;
 use super::Primary;
-use super::leases::LeaseTable;
-use super::pages::PageTables;
 use super::read::FoundKey;
-use super::requests::{PointRead, QueuedRequest};
+use super::requests::{PointRead, QueuedRequest, UnansweredRequests};
+use super::tables::Tables;
 use super::task::{
-    BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows,
+    BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows, Ticket,
 };
-use super::transactions::TransactionTable;
 use super::turns::KeyTurns;
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
@@ -74,9 +72,7 @@ pub enum UnchangedOutcome {
 struct Evaluator<'a> {
     state: &'a ReplicaState,
     ctx: &'a ReplicaContext<'a>,
-    transactions: &'a TransactionTable,
-    leases: &'a LeaseTable,
-    page_tables: &'a PageTables,
+    tables: &'a Tables,
     turns: &'a KeyTurns,
     steps: StepEvaluator,
     /// The revision that the entry will get.
@@ -136,20 +132,30 @@ impl From<Refusal> for NoLogEntryReason {
     }
 }
 
-impl Evaluator<'_> {
+impl<'a> Evaluator<'a> {
+    fn new(
+        state: &'a ReplicaState,
+        ctx: &'a ReplicaContext<'a>,
+        tables: &'a Tables,
+        turns: &'a KeyTurns,
+        next_op: Op,
+        full_server: Option<ServerId>,
+    ) -> Self {
+        let value_bytes_max = ctx.policy.sizes.value_bytes_max as usize;
+        let steps = StepEvaluator { now: ctx.ttl_time(), value_bytes_max };
+        let revision = state.revision_at(next_op);
+        Evaluator { state, ctx, tables, turns, steps, revision, full_server }
+    }
+
     fn command(
         &self,
         command: &Command,
         rows: &mut TaskRows,
     ) -> Result<Mutation, NoLogEntryReason> {
         if let Some(kind) = PointRead::of(command) {
-            let found = rows
-                .at(0)
-                .take_stored()
-                .map(|it| FoundKey::new(it, self.leases, self.ctx.ttl_time()));
-            return Err(found
-                .map_or(UnchangedOutcome::Absent, |it| UnchangedOutcome::Found(kind, it))
-                .into());
+            let stored = rows.at(0).take_stored().ok_or(UnchangedOutcome::Absent)?;
+            let found = FoundKey::new(stored, &self.tables.leases, self.ctx.ttl_time());
+            return Err(UnchangedOutcome::Found(kind, found).into());
         }
         match command {
             Command::Lease(command) => Ok(self.lease(command, rows)?),
@@ -158,7 +164,7 @@ impl Evaluator<'_> {
         }
     }
 
-    fn working<'a>(&'a self, row: &'a mut TaskRow) -> WorkingRow<'a> {
+    fn working<'r>(&'r self, row: &'r mut TaskRow) -> WorkingRow<'r> {
         WorkingRow { evaluator: self, row, checks_ttl: true }
     }
 
@@ -183,20 +189,15 @@ impl Primary {
         state: &'a ReplicaState,
         ctx: &'a ReplicaContext<'a>,
     ) -> Evaluator<'a> {
-        Evaluator {
+        let next_op = self.ops.next_op(state, ctx);
+        Evaluator::new(
             state,
             ctx,
-            transactions: &self.transactions,
-            leases: &self.leases,
-            page_tables: &self.pages,
-            turns: &self.requests.turns,
-            steps: StepEvaluator {
-                now: ctx.ttl_time(),
-                value_bytes_max: ctx.policy.sizes.value_bytes_max as usize,
-            },
-            revision: state.revision_at(self.next_op(state, ctx)),
-            full_server: self.full_server(ctx),
-        }
+            &self.tables,
+            &self.requests.turns,
+            next_op,
+            self.full_server(ctx),
+        )
     }
 
     /// Evaluates a task whose rows are loaded, and acts on the outcome.
@@ -237,13 +238,11 @@ impl Primary {
                         if let Command::DeleteLeaseKeys { cause, .. } = queued.request.command {
                             page.changes.push(ResidentRow::Dependencies(vec![cause]).put());
                         }
-                        (
-                            Some(Mutation::of_rows(page.changes, Some(outcome))),
-                            Some(WriteRequester::of(&queued)),
-                        )
+                        let mutation = Mutation::of_rows(page.changes, Some(outcome));
+                        (Some(mutation), Some(WriteRequester::of(&queued)))
                     }
                     IndexPurpose::Expire => {
-                        self.expiry.on_page_evaluated(entries.len(), self.next_op(state, ctx));
+                        self.expiry.on_page_evaluated(entries.len(), self.ops.next_op(state, ctx));
                         ctx.counters.transactions.expired_keys +=
                             (entries.len() - page.stale) as u64;
                         (page.into_mutation(), None)
@@ -274,7 +273,8 @@ impl Primary {
         }
         let command = &queued.request.command;
         let evaluated = if let Command::Batch(batch) = command {
-            let (now, is_resumed) = (self.batch_start(state, ctx), suspended.is_some());
+            let now = self.batch_start(state, ctx);
+            let is_resumed = suspended.is_some();
             let mut progress = suspended.map_or_else(|| BatchProgress::new(now), |it| *it);
             if is_resumed
                 && command.is_write()
@@ -290,9 +290,11 @@ impl Primary {
                 if command.is_write() && !planted(Mutant::CollectionIdUnreserved) {
                     self.requests.tasks.reserved_ids.reserve(&now, batch.batch.steps.len());
                 }
-                let (loaded_rows, progress) = (rows.as_slice().len(), Some(Box::new(progress)));
-                let task = Task { job: Job::Request(queued), rows, progress };
-                return self.latch_and_read(state, ctx, task, loaded_rows);
+                let loaded_rows = rows.as_slice().len();
+                let task =
+                    Task { job: Job::Request(queued), rows, progress: Some(Box::new(progress)) };
+                let ticket = self.requests.tasks.latch(task, loaded_rows);
+                return self.continue_task(state, ctx, ticket);
             }
             evaluated
         } else {
@@ -309,9 +311,7 @@ impl Primary {
             // read either, so queuing it again until the leases are back would loop forever.
             Err(NoLogEntryReason::Unchanged(UnchangedOutcome::Executed(
                 outcome @ (Outcome::LockConflict | Outcome::Aborted),
-            ))) => {
-                ctx.reply(queued.handle, Reply::Executed { position: state.position(), outcome })
-            }
+            ))) => state.reply_executed(ctx, queued.handle, outcome),
             Err(NoLogEntryReason::Unchanged(outcome)) => {
                 let skips_wait = planted(Mutant::ReadOfUncommitted) && command.needs_format_2();
                 let observed = rows.newest_uncommitted().filter(|_| !skips_wait);
@@ -321,7 +321,7 @@ impl Primary {
     }
 
     fn batch_start(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> BatchStart {
-        let revision = state.revision_at(self.next_op(state, ctx));
+        let revision = state.revision_at(self.ops.next_op(state, ctx));
         BatchStart {
             clock: ctx.clock,
             revision,
@@ -334,22 +334,29 @@ impl Primary {
     /// Runs further steps of a suspended batch. Returns true if it is suspended again. Otherwise
     /// `evaluate` finishes it.
     pub(super) fn advance_batch(
-        &self,
+        &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        task: &mut Task,
+        ticket: Ticket,
     ) -> bool {
-        let command = task.job.request().map(|it| &it.request.command);
-        let (Some(Command::Batch(command)), Some(progress)) = (command, &mut task.progress) else {
+        let full_server = self.full_server(ctx);
+        let next_op = self.ops.next_op(state, ctx);
+        let UnansweredRequests { tasks, turns, .. } = &mut self.requests;
+        let Some(Task { job: Job::Request(queued), rows, progress: Some(progress) }) =
+            tasks.latched_mut(ticket)
+        else {
             return false;
         };
+        let Command::Batch(command) = &queued.request.command else { return false };
         // These steps may grow, even if the server was full before and is full again afterwards.
-        progress.start.is_full &= self.full_server(ctx).is_some();
+        progress.start.is_full &= full_server.is_some();
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
         let mut slice = ctx.pending.slices.current;
-        self.evaluator(state, ctx).advance(command, &mut task.rows, progress, &mut slice);
-        (ctx.pending.slices.current, ctx.clock) = (slice, clock);
+        Evaluator::new(state, ctx, &self.tables, turns, next_op, full_server)
+            .advance(command, rows, progress, &mut slice);
+        ctx.pending.slices.current = slice;
+        ctx.clock = clock;
         progress.end.is_none()
     }
 

@@ -26,7 +26,11 @@ impl WorkingKey for WorkingRow<'_> {
         let expiration = self.row.expiration();
         KeyMetadata {
             revision: view.revision,
-            ttl_ms: self.evaluator.leases.remaining_ttl_ms(expiration, self.evaluator.steps.now),
+            ttl_ms: self
+                .evaluator
+                .tables
+                .leases
+                .remaining_ttl_ms(expiration, self.evaluator.steps.now),
             lease: expiration.lease(),
             ..KeyMetadata::of(view.kind, view.value, view.length)
         }

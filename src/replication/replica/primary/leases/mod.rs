@@ -12,22 +12,17 @@ mod orphans;
 mod revocation;
 
 pub use orphans::OrphanSearch;
-pub use revocation::Revocations;
+pub use revocation::{Revocations, read_revoked_keys};
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{Command, LeaseAction, LeaseInfo, LeaseState, Outcome, Request};
+use tandem_protocol::message::{LeaseInfo, LeaseState};
 use tandem_protocol::row::{Expiration, LeaseId};
 use tandem_protocol::system::LeaseRecord;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry, RequestHandle};
+use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry};
 
-use super::Primary;
-use super::evaluate::UnchangedOutcome;
-use super::requests::QueuedRequest;
-use super::task::KeyUpkeep;
-use crate::replica::ReplicaContext;
-use crate::replica::state::{ReplicaState, remaining_ttl_ms};
+use super::task::{KeyUpkeep, Tasks};
+use crate::replica::state::remaining_ttl_ms;
 
 /// The memory of a lease in all tables of a primary, apart from its key and value.
 const LEASE_BYTES: usize = 512;
@@ -116,18 +111,10 @@ impl LeaseTable {
     }
 
     pub fn describe(&self, nonce: u64, record: &LeaseRecord, now: Expiry) -> Box<LeaseInfo> {
-        let LeaseRecord { ref key, kind, state, ttl_ms, deadline, ref sets, .. } = *record;
-        let (id, remaining_ms) =
-            (LeaseId { set: self.set, nonce }, remaining_ttl_ms(deadline, now));
-        Box::new(LeaseInfo {
-            id,
-            key: key.clone(),
-            kind,
-            state,
-            ttl_ms,
-            remaining_ms,
-            sets: sets.clone(),
-        })
+        let LeaseRecord { key, kind, state, ttl_ms, deadline, sets, .. } = record.clone();
+        let id = LeaseId { set: self.set, nonce };
+        let remaining_ms = remaining_ttl_ms(deadline, now);
+        Box::new(LeaseInfo { id, key, kind, state, ttl_ms, remaining_ms, sets })
     }
 
     /// Adds or replaces a record, which the entry `op` wrote.
@@ -156,7 +143,7 @@ impl LeaseTable {
     }
 
     /// Whether a lease is held or gone, which ends a `LeaseAction::Await`.
-    fn is_settled(&self, nonce: u64) -> bool {
+    pub fn is_settled(&self, nonce: u64) -> bool {
         self.get(nonce).is_none_or(|record| matches!(record.state, LeaseState::Held { .. }))
     }
 
@@ -170,95 +157,27 @@ impl LeaseTable {
             holders.any(|&(_, nonce)| it.lease() != Some(LeaseId { set: self.set, nonce }))
         })
     }
-}
 
-fn record_bytes(record: &LeaseRecord) -> usize {
-    LEASE_BYTES + 2 * (record.key.len() + record.value.len() + size_of_val(&record.sets[..]))
-}
-
-impl Primary {
     /// The previous primary may have failed between the release of a lock and its next grant.
-    pub(super) fn resume_leases(&mut self) {
-        for key in self.leases.by_key.keys().filter(|key| self.leases.has_waiters(key)) {
-            self.requests.tasks.schedule(KeyUpkeep::SettleLeases, key);
+    pub fn resume(&self, tasks: &mut Tasks) {
+        for key in self.by_key.keys().filter(|key| self.has_waiters(key)) {
+            tasks.schedule(KeyUpkeep::SettleLeases, key);
         }
     }
 
     /// Schedules the consequences of an entry for the leases of the keys that it changes.
-    pub(super) fn settle_name_keys(&mut self, entry: &ReplicationLogEntry) {
-        if self.leases.by_key.is_empty() {
+    pub fn settle_name_keys(&self, entry: &ReplicationLogEntry, tasks: &mut Tasks) {
+        if self.by_key.is_empty() {
             return;
         }
         for change in entry.changes() {
-            if self.leases.needs_settling(change.key, change.value.map(|_| change.expiration)) {
-                self.requests.tasks.schedule(KeyUpkeep::SettleLeases, change.key);
+            if self.needs_settling(change.key, change.value.map(|_| change.expiration)) {
+                tasks.schedule(KeyUpkeep::SettleLeases, change.key);
             }
         }
     }
+}
 
-    /// An entry has changed the record of a lease.
-    pub(super) fn on_lease_changed(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        nonce: u64,
-    ) {
-        self.schedule_expiry(state, ctx);
-        if self.leases.is_settled(nonce) {
-            while let Some(queued) = self.requests.lease_polls.pop(&nonce) {
-                self.reply_with_lease(state, ctx, queued.handle, nonce);
-            }
-        }
-    }
-
-    /// Answers a `Command::FindLease`, or starts a `LeaseAction::Await`.
-    pub(super) fn on_lease_read(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        mut queued: QueuedRequest,
-    ) {
-        let (nonce, timeout_ms) = match &queued.request.command {
-            Command::Lease(it) => match it.action {
-                LeaseAction::Await { timeout_ms } => (it.nonce, timeout_ms),
-                _ => unreachable!("all other actions are writes"),
-            },
-            Command::FindLease { lease } => (lease.nonce, 0),
-            command => unreachable!("{} does not read a lease", command.name()),
-        };
-        if timeout_ms == 0 || self.leases.is_settled(nonce) {
-            return self.reply_with_lease(state, ctx, queued.handle, nonce);
-        }
-        queued.deadline = queued.deadline.min(ctx.now + Span::from_millis(timeout_ms.into()));
-        self.requests.lease_polls.push(ctx, nonce, queued);
-    }
-
-    /// Answers the long polls that have timed out.
-    pub(super) fn expire_lease_polls(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
-        for (nonce, queued) in self.requests.lease_polls.extract(|_, it| it.deadline <= ctx.now) {
-            self.reply_with_lease(state, ctx, queued.handle, nonce);
-        }
-    }
-
-    /// The table is the newest state, so the reply waits for the whole window.
-    fn reply_with_lease(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        handle: RequestHandle,
-        nonce: u64,
-    ) {
-        let info = self
-            .leases
-            .get(nonce)
-            .map(|record| self.leases.describe(nonce, record, ctx.ttl_time()));
-        let command = Command::FindLease { lease: LeaseId { set: state.set, nonce } };
-        let queued = QueuedRequest::new(ctx, handle, Request::new(command));
-        let outcome = UnchangedOutcome::Executed(Outcome::Lease(info));
-        self.reply_unchanged(state, ctx, queued, outcome, state.log.prepared());
-    }
+fn record_bytes(record: &LeaseRecord) -> usize {
+    LEASE_BYTES + 2 * (record.key.len() + record.value.len() + size_of_val(&record.sets[..]))
 }

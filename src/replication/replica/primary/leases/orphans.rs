@@ -9,11 +9,11 @@ use tandem_protocol::row::{Expiration, LeaseId, Row};
 use tandem_protocol::system::{IndexEntry, LEASE_INDEX_PREFIX};
 use tandem_protocol::types::{Key, KeySet};
 
+use super::Revocations;
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::primary::Primary;
-use crate::replica::primary::calls::CallPurpose;
-use crate::replica::primary::requests::PendingStoreRead;
+use crate::replica::primary::calls::{CallPurpose, OutgoingCalls};
+use crate::replica::primary::requests::{PendingStoreRead, PendingStoreReads};
 use crate::replica::state::ReplicaState;
 
 /// The progress of the search.
@@ -40,76 +40,64 @@ impl OrphanSearch {
     pub fn is_idle(&self) -> bool {
         self.step == OrphanSearchStep::Idle && !self.is_repeated
     }
-}
 
-impl Primary {
-    pub(in crate::replica::primary) fn search_orphans(
+    pub fn advance(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
+        calls: &mut OutgoingCalls,
+        reads: &mut PendingStoreReads,
     ) {
-        let search = &mut self.orphans;
-        match &search.step {
+        match &self.step {
             OrphanSearchStep::Idle
-                if search.is_repeated
-                    || self.has_format_row && search.loss_epochs != ctx.counters.loss_epochs =>
+                if self.is_repeated || self.loss_epochs != ctx.counters.loss_epochs =>
             {
-                (search.loss_epochs, search.is_repeated) = (ctx.counters.loss_epochs, false);
-                search.step = OrphanSearchStep::Next(Key::from_static(LEASE_INDEX_PREFIX));
+                self.loss_epochs = ctx.counters.loss_epochs;
+                self.is_repeated = false;
+                self.step = OrphanSearchStep::Next(Key::from_static(LEASE_INDEX_PREFIX));
             }
             OrphanSearchStep::Next(after) => {
-                let (prefix, after) = (Key::from_static(LEASE_INDEX_PREFIX), Some(after.clone()));
-                search.step = OrphanSearchStep::Reading;
-                let token = self.requests.reads.start(ctx, PendingStoreRead::OrphanSearch);
+                let prefix = Key::from_static(LEASE_INDEX_PREFIX);
+                let after = Some(after.clone());
+                self.step = OrphanSearchStep::Reading;
+                let token = reads.start(ctx, PendingStoreRead::OrphanSearch);
                 let size = PageLimits::new(1, u32::MAX);
                 ctx.effect(StoreRead::Range { set: state.set, token, prefix, after, size });
             }
-            &OrphanSearchStep::LookingUp(lease)
-                if !self.calls.is_in_flight(CallPurpose::FindLease) =>
-            {
-                self.calls.start(
-                    ctx,
-                    state.set,
-                    CallPurpose::FindLease,
-                    Command::FindLease { lease },
-                );
+            &OrphanSearchStep::LookingUp(lease) if !calls.is_in_flight(CallPurpose::FindLease) => {
+                calls.start(ctx, state.set, CallPurpose::FindLease, Command::FindLease { lease });
             }
             OrphanSearchStep::Idle | OrphanSearchStep::Reading | OrphanSearchStep::LookingUp(_) => {
             }
         }
     }
 
-    pub(in crate::replica::primary) fn on_lease_index_read(
-        &mut self,
-        rows: &[Row],
-        through: Option<Key>,
-    ) {
+    pub fn on_index_read(&mut self, rows: &[Row], through: Option<Key>) {
         let entry = rows.first().and_then(|row| IndexEntry::decode(&row.key, &row.value));
-        self.orphans.step = match entry.and_then(|it| it.expiration.lease()) {
+        self.step = match entry.and_then(|it| it.expiration.lease()) {
             Some(lease) => OrphanSearchStep::LookingUp(lease),
             None => through.map_or(OrphanSearchStep::Idle, OrphanSearchStep::Next),
         };
     }
 
-    pub(in crate::replica::primary) fn on_lease_found(
+    pub fn on_lease_found(
         &mut self,
-        state: &ReplicaState,
+        set: KeySet,
         found: Option<&LeaseInfo>,
+        revocations: &mut Revocations,
     ) {
-        let OrphanSearchStep::LookingUp(lease) = self.orphans.step else { return };
+        let OrphanSearchStep::LookingUp(lease) = self.step else { return };
         // A recovered record may have forgotten this key set. A revocation may have been confirmed
         // here before this key set was recovered with the keys.
-        self.orphans.is_repeated |= lease.set != state.set
-            && found
-                .is_some_and(|it| it.state == LeaseState::Revoked || !it.sets.contains(&state.set));
+        self.is_repeated |= lease.set != set
+            && found.is_some_and(|it| it.state == LeaseState::Revoked || !it.sets.contains(&set));
         if found.is_none() {
-            self.revocations.add(lease, state.set);
+            revocations.add(lease, set);
         }
         let next = match lease.nonce.checked_add(1) {
             Some(nonce) => LeaseId { nonce, ..lease },
             None => LeaseId { set: KeySet(lease.set.0 + 1), nonce: 0 },
         };
-        self.orphans.step =
-            OrphanSearchStep::Next(IndexEntry::prefix(Expiration::WithLease(next)).into());
+        self.step = OrphanSearchStep::Next(IndexEntry::prefix(Expiration::WithLease(next)).into());
     }
 }

@@ -11,17 +11,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::message::{Command, Refusal, SetRevision};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, LeaseId, Row};
+use tandem_protocol::row::{Expiration, LeaseId, RowChange};
 use tandem_protocol::system::{IndexEntry, ResidentKey};
 use tandem_protocol::types::{Key, KeySet};
 
+use super::LeaseTable;
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::primary::Primary;
-use crate::replica::primary::calls::CallPurpose;
-use crate::replica::primary::evaluate::Mutation;
-use crate::replica::primary::requests::{PendingStoreRead, QueuedRequest};
-use crate::replica::primary::task::{IndexPurpose, Job};
+use crate::replica::primary::calls::{CallPurpose, OutgoingCalls};
+use crate::replica::primary::requests::{PendingStoreRead, PendingStoreReads, QueuedRequest};
+use crate::replica::primary::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
 
 /// The deletions that this primary drives.
@@ -52,29 +51,26 @@ impl Revocations {
     pub(super) fn add(&mut self, lease: LeaseId, set: KeySet) {
         self.deletions.entry(set).or_default().push_back(KeyDeletion { lease, after: None });
     }
-}
 
-/// The lease's key set.
-impl Primary {
     /// Starts the revocations that have committed, and repeats the calls that have failed.
-    pub(in crate::replica::primary) fn continue_revocations(
+    pub fn advance(
         &mut self,
-        state: &mut ReplicaState,
+        state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
+        leases: &mut LeaseTable,
+        calls: &mut OutgoingCalls,
     ) {
-        while let Some(&(op, nonce)) = self.leases.newly_revoked.first()
+        while let Some(&(op, nonce)) = leases.newly_revoked.first()
             && op <= state.log.committed()
         {
-            self.leases.newly_revoked.pop_first();
-            let sets = self.leases.get(nonce).map_or(&[][..], |record| &record.sets);
-            sets.iter()
-                .for_each(|&set| self.revocations.add(LeaseId { set: state.set, nonce }, set));
-            self.revocations.unfinished.insert(nonce, sets.len());
+            leases.newly_revoked.pop_first();
+            let sets = leases.get(nonce).map_or(&[][..], |record| &record.sets);
+            sets.iter().for_each(|&set| self.add(LeaseId { set: state.set, nonce }, set));
+            self.unfinished.insert(nonce, sets.len());
         }
-        for set in Vec::from_iter(self.revocations.deletions.keys().copied()) {
-            self.call_next_deletion(state, ctx, set);
+        for set in Vec::from_iter(self.deletions.keys().copied()) {
+            self.call_next_deletion(state, ctx, set, calls);
         }
-        self.delete_lease_records(state, ctx);
     }
 
     fn call_next_deletion(
@@ -82,31 +78,30 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         set: KeySet,
+        calls: &mut OutgoingCalls,
     ) {
         let purpose = CallPurpose::DeleteLeaseKeys(set);
-        let Some(deletions) = self.revocations.deletions.get_mut(&set) else { return };
-        if !self.calls.is_in_flight(purpose) {
+        let Some(deletions) = self.deletions.get_mut(&set) else { return };
+        if !calls.is_in_flight(purpose) {
             deletions.rotate_left(1);
             let KeyDeletion { lease, after } = deletions[0].clone();
             let cause = SetRevision { set: state.set, revision: state.position().revision() };
-            self.calls.start(
-                ctx,
-                state.set,
-                purpose,
-                Command::DeleteLeaseKeys { set, lease, cause, after },
-            );
+            let command = Command::DeleteLeaseKeys { set, lease, cause, after };
+            calls.start(ctx, state.set, purpose, command);
         }
     }
 
-    pub(in crate::replica::primary) fn on_lease_keys_deleted(
+    /// A page of keys is deleted in `set`. Returns false if no deletion was waiting for that.
+    pub fn on_keys_deleted(
         &mut self,
-        state: &mut ReplicaState,
+        state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         set: KeySet,
         resume_after: Option<Key>,
-    ) {
-        let Revocations { deletions: all, unfinished, finished } = &mut self.revocations;
-        let Some(deletions) = all.get_mut(&set) else { return };
+        calls: &mut OutgoingCalls,
+    ) -> bool {
+        let Revocations { deletions: all, unfinished, finished } = self;
+        let Some(deletions) = all.get_mut(&set) else { return false };
         if resume_after.is_some() {
             deletions[0].after = resume_after;
         } else if let Some(KeyDeletion { lease, .. }) = deletions.pop_front() {
@@ -122,66 +117,38 @@ impl Primary {
                 }
             }
         }
-        self.call_next_deletion(state, ctx, set);
-        self.delete_lease_records(state, ctx);
+        self.call_next_deletion(state, ctx, set, calls);
+        true
     }
 
-    fn delete_lease_records(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        while !self.revocations.finished.is_empty() && self.can_append(state, ctx) {
-            let finished = &mut self.revocations.finished;
-            let page =
-                finished.drain(..finished.len().min(ctx.limits.index_page_rows_max as usize));
-            let changes = page.map(|nonce| ResidentKey::Lease(nonce).delete()).collect();
-            self.append(state, ctx, Mutation::of_rows(changes, None), None);
-        }
+    /// Takes the deletes of up to `rows_max` records whose leases have no keys left.
+    pub fn take_finished(&mut self, rows_max: usize) -> Vec<RowChange> {
+        let page = self.finished.drain(..self.finished.len().min(rows_max));
+        page.map(|nonce| ResidentKey::Lease(nonce).delete()).collect()
     }
 }
 
-/// A key set that has keys of the lease.
-impl Primary {
-    /// Reads the next page of the lease's index rows. Attaches that start from now on cannot
-    /// commit, so the index is complete once those in progress have ended.
-    pub(in crate::replica::primary) fn on_delete_lease_keys(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        queued: QueuedRequest,
-    ) {
-        let Command::DeleteLeaseKeys { lease, ref after, .. } = queued.request.command else {
-            return;
-        };
-        let prefix = Key::from(IndexEntry::prefix(Expiration::WithLease(lease)));
-        let mut uncommitted = state.log.window().flat_map(|entry| entry.changes());
-        if uncommitted.any(|it| it.value.is_some() && it.key.starts_with(&prefix))
-            || self.transactions.attaches_to(lease) && !planted(Mutant::RevokeMissesIntent)
-        {
-            return ctx.refuse(queued.handle, Refusal::Busy);
-        }
-        let after = after.clone();
-        let size = PageLimits::new(ctx.limits.index_page_rows_max, ctx.limits.page_bytes_max);
-        let token = self
-            .requests
-            .reads
-            .start(ctx, PendingStoreRead::RevokedKeys { queued: Box::new(queued) });
-        ctx.effect(StoreRead::Range { set: state.set, token, prefix, after, size });
+/// Reads the next page of the lease's index rows. Attaches that start from now on cannot
+/// commit, so the index is complete once those in progress have ended.
+pub fn read_revoked_keys(
+    state: &ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+    queued: QueuedRequest,
+    transactions: &TransactionTable,
+    reads: &mut PendingStoreReads,
+) {
+    let Command::DeleteLeaseKeys { lease, ref after, .. } = queued.request.command else {
+        return;
+    };
+    let prefix = Key::from(IndexEntry::prefix(Expiration::WithLease(lease)));
+    let mut uncommitted = state.log.window().flat_map(|entry| entry.changes());
+    if uncommitted.any(|it| it.value.is_some() && it.key.starts_with(&prefix))
+        || transactions.attaches_to(lease) && !planted(Mutant::RevokeMissesIntent)
+    {
+        return ctx.refuse(queued.handle, Refusal::Busy);
     }
-
-    pub(in crate::replica::primary) fn on_revoked_keys_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        queued: Box<QueuedRequest>,
-        rows: &[Row],
-        resume_after: Option<Key>,
-    ) {
-        if !self.can_append(state, ctx) {
-            return ctx.refuse(queued.handle, Refusal::Busy);
-        }
-        let entries = rows.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
-        self.submit(
-            state,
-            ctx,
-            Job::Index(entries.collect(), IndexPurpose::Revoke { queued, resume_after }),
-        );
-    }
+    let after = after.clone();
+    let size = PageLimits::new(ctx.limits.index_page_rows_max, ctx.limits.page_bytes_max);
+    let token = reads.start(ctx, PendingStoreRead::RevokedKeys { queued: Box::new(queued) });
+    ctx.effect(StoreRead::Range { set: state.set, token, prefix, after, size });
 }

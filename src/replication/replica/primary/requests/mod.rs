@@ -9,25 +9,22 @@
 //!
 //! Every request is in exactly one of these structures, so that it gets exactly one reply.
 
-mod key_polls;
 mod parked;
-mod primary_acks;
+
 mod queue;
 mod reads;
 mod uncommitted;
 
 pub use parked::ParkedRequests;
-pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind, ScanProgress};
-pub use reads::{PendingStoreRead, PointRead};
+pub use queue::{CommitWaiter, QueuedRequest, RequestQueue, RequestQueueKind, ScanProgress};
+pub use reads::{PendingStoreRead, PendingStoreReads, PointRead};
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::types::{LinkId, Op, RequestHandle};
 
-use self::key_polls::KeyPolls;
-use self::primary_acks::PendingPrimaryOnlyWrites;
-use self::queue::RequestQueue;
-use self::reads::PendingStoreReads;
 use self::uncommitted::UncommittedWrites;
+use super::key_polls::KeyPolls;
+use super::primary_ack::PendingPrimaryOnlyWrites;
 use super::task::Tasks;
 use super::turns::KeyTurns;
 use super::watch::WaitingWatches;

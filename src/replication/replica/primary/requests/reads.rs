@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use tandem_protocol::system::PageKey;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, Op, RequestHandle, Revision};
+use tandem_protocol::types::{Key, KeySet, Op, RequestHandle, Revision};
 
 use super::queue::QueuedRequest;
-use crate::effect::ReadToken;
+use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::resync::ChunkRead;
 use crate::replica::primary::task::Ticket;
@@ -69,6 +69,19 @@ impl PendingStoreReads {
         let token = ctx.counters.next_read();
         self.reads.push_back((token, read));
         token
+    }
+
+    /// Reads one key.
+    #[inline]
+    pub fn get(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        set: KeySet,
+        key: Key,
+        read: PendingStoreRead,
+    ) {
+        let token = self.start(ctx, read);
+        ctx.effect(StoreRead::Get { set, token, key });
     }
 
     /// Removes a read that the store has completed.

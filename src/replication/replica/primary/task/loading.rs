@@ -1,17 +1,11 @@
-//! Reads the rows and pages of a task from the store, and resumes its evaluation, while the task
-//! holds its latches.
+//! Reads the rows and pages of a task from the store, while the task holds its latches.
 
-use std::collections::btree_map::Entry;
-
-use tandem_protocol::message::{Command, Refusal};
 use tandem_protocol::system::PageKey;
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, KeySet};
 
-use super::{Job, Task, Tasks, Ticket};
-use crate::effect::StoreRead;
+use super::{Task, Tasks, Ticket};
 use crate::replica::ReplicaContext;
-use crate::replica::primary::Primary;
-use crate::replica::primary::requests::{PendingStoreRead, QueuedRequest};
+use crate::replica::primary::requests::{PendingStoreRead, PendingStoreReads};
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// The most store reads that one task has in flight.
@@ -35,6 +29,15 @@ pub struct LoadingTask {
     /// The task continues only at its turn in the `SliceScheduler`.
     pub(super) awaits_turn: bool,
     pub(super) turns: u32,
+}
+
+/// How far the reads of a task have come.
+pub enum LoadState {
+    /// The task waits for the store or for a slice.
+    Waiting,
+    Loaded,
+    /// The values exceed the memory of a batch. About this many rows would fit.
+    TooLarge(usize),
 }
 
 impl LoadingTask {
@@ -69,158 +72,97 @@ impl Tasks {
     }
 
     /// Removes a task that holds latches, and wakes the tasks that wait for them.
-    pub(super) fn unlatch(&mut self, ticket: Ticket) -> LoadingTask {
-        let loading = self.loading.remove(&ticket).expect("it is loading");
-        for row in loading.task.rows.as_slice() {
+    pub fn unlatch(&mut self, ticket: Ticket) -> Task {
+        let task = self.loading.remove(&ticket).expect("it is loading").task;
+        for row in task.rows.as_slice() {
             self.latches.release(&row.key);
             self.waiting.wake_key(&row.key);
         }
-        loading
+        task
     }
-}
 
-impl Primary {
-    /// Latches the keys of a task, and reads its rows from `next_row` on and its wanted pages.
-    pub(in crate::replica::primary) fn latch_and_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        task: Task,
-        next_row: usize,
-    ) {
-        let Tasks { loading, latches, .. } = &mut self.requests.tasks;
+    /// Latches the keys of a task. It must read its rows from `next_row` on and its wanted pages.
+    pub fn latch(&mut self, task: Task, next_row: usize) -> Ticket {
+        let Tasks { loading, latches, .. } = self;
         for row in task.rows.as_slice() {
             latches.acquire(&row.key, row.access.is_exclusive);
         }
         let ticket = loading.last_key_value().map_or(Ticket(0), |(last, _)| Ticket(last.0 + 1));
-        let (reads_in_flight, bytes, awaits_turn, turns) = (0, 0, false, 0);
-        let latched = LoadingTask { task, next_row, reads_in_flight, bytes, awaits_turn, turns };
-        loading.insert(ticket, latched);
-        self.continue_task(state, ctx, ticket);
-    }
-
-    /// Reads and evaluates until a task must wait for the store or for a slice, or is finished.
-    pub(super) fn continue_task(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        ticket: Ticket,
-    ) {
-        let bytes_max = ctx.policy.sizes.batch_bytes_max() as usize;
-        loop {
-            let Some(loading) = self.requests.tasks.loading.get_mut(&ticket) else { return };
-            // Other tasks have few keys.
-            let is_batch = loading.task.job.role().is_some();
-            let is_too_large = is_batch && loading.loaded_bytes() > 2 * bytes_max;
-            let must_pause =
-                |ctx: &ReplicaContext<'_>| is_batch && ctx.pending.slices.current.is_used_up();
-            while loading.reads_in_flight < READS_IN_FLIGHT_MAX
-                && !is_too_large
-                && !must_pause(ctx)
-                && let Some((key, read)) = loading.next_read(ticket)
-            {
-                loading.reads_in_flight += 1;
-                ctx.pending.slices.current.spend(if is_batch { READ_WORK } else { 0 });
-                let token = self.requests.reads.start(ctx, read);
-                ctx.effect(StoreRead::Get { set: state.set, token, key });
-            }
-            if loading.reads_in_flight > 0 {
-                return;
-            }
-            if must_pause(ctx) {
-                return loading.await_turn(ctx, state.set, ticket);
-            }
-            if loading.has_unread_keys() || !self.resume_steps(state, ctx, ticket) {
-                break;
-            }
-        }
-        let loading = self.requests.tasks.unlatch(ticket);
-        if loading.has_unread_keys() {
-            let fitting_rows = loading.next_row * bytes_max / loading.loaded_bytes().max(1);
-            if let Job::Request(queued) = loading.task.job {
-                self.shorten_read(state, ctx, queued, fitting_rows);
-            }
-        } else if loading.task.progress.is_some() {
-            self.evaluate(state, ctx, loading.task);
-        } else {
-            self.on_loaded(state, ctx, loading.task);
-        }
-        self.try_hand_over(state, ctx);
-    }
-
-    /// Continues the steps of a suspended batch. Returns true if it is suspended again.
-    fn resume_steps(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        ticket: Ticket,
-    ) -> bool {
-        let Entry::Occupied(entry) = self.requests.tasks.loading.entry(ticket) else {
-            return false;
+        let latched = LoadingTask {
+            task,
+            next_row,
+            reads_in_flight: 0,
+            bytes: 0,
+            awaits_turn: false,
+            turns: 0,
         };
-        if entry.get().task.progress.is_none() {
-            return false;
+        loading.insert(ticket, latched);
+        ticket
+    }
+
+    pub fn latched_mut(&mut self, ticket: Ticket) -> Option<&mut Task> {
+        self.loading.get_mut(&ticket).map(|loading| &mut loading.task)
+    }
+
+    /// Starts the next reads of a task, as far as its limits and the current slice allow.
+    pub fn read_next(
+        &mut self,
+        set: KeySet,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: Ticket,
+        reads: &mut PendingStoreReads,
+    ) -> LoadState {
+        let Some(loading) = self.loading.get_mut(&ticket) else { return LoadState::Waiting };
+        let bytes_max = ctx.policy.sizes.batch_bytes_max() as usize;
+        // Other tasks have few keys.
+        let is_batch = loading.task.job.role().is_some();
+        let is_too_large = is_batch && loading.loaded_bytes() > 2 * bytes_max;
+        let must_pause =
+            |ctx: &ReplicaContext<'_>| is_batch && ctx.pending.slices.current.is_used_up();
+        while loading.reads_in_flight < READS_IN_FLIGHT_MAX
+            && !is_too_large
+            && !must_pause(ctx)
+            && let Some((key, read)) = loading.next_read(ticket)
+        {
+            loading.reads_in_flight += 1;
+            ctx.pending.slices.current.spend(if is_batch { READ_WORK } else { 0 });
+            reads.get(ctx, set, key, read);
         }
-        let mut loading = entry.remove();
-        let is_suspended = self.advance_batch(state, ctx, &mut loading.task);
-        self.requests.tasks.loading.insert(ticket, loading);
-        is_suspended
+        if loading.reads_in_flight > 0 {
+            LoadState::Waiting
+        } else if must_pause(ctx) {
+            loading.await_turn(ctx, set, ticket);
+            LoadState::Waiting
+        } else if loading.has_unread_keys() {
+            LoadState::TooLarge(loading.next_row * bytes_max / loading.loaded_bytes().max(1))
+        } else {
+            LoadState::Loaded
+        }
     }
 
     /// The store has read one row of a task.
-    pub(in crate::replica::primary) fn on_row_read(
+    pub fn on_row_read(
         &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
+        state: &ReplicaState,
         ticket: Ticket,
         row: usize,
         found: ValueIfPresent,
     ) {
-        let Some(loading) = self.requests.tasks.loading.get_mut(&ticket) else { return };
+        let Some(loading) = self.loading.get_mut(&ticket) else { return };
         let row = loading.task.rows.at(row);
         row.load(found, state.expiries.of(&row.key));
         loading.bytes += row.state.as_ref().map_or(0, |it| it.value.len());
         loading.reads_in_flight -= 1;
-        self.continue_task(state, ctx, ticket);
     }
 
     /// The store has read one page of a task.
-    pub(in crate::replica::primary) fn on_page_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        ticket: Ticket,
-        key: &Key,
-        found: ValueIfPresent,
-    ) {
-        let Some(loading) = self.requests.tasks.loading.get_mut(&ticket) else { return };
+    pub fn on_page_read(&mut self, ticket: Ticket, key: &Key, found: ValueIfPresent) {
+        let Some(loading) = self.loading.get_mut(&ticket) else { return };
         if let (Some(progress), Some(key)) = (&mut loading.task.progress, PageKey::decode(key)) {
             let page = found.map(|it| it.value).unwrap_or_default();
             progress.loaded_bytes += PAGE_OVERHEAD_BYTES + page.len();
             progress.loaded.insert(key, page);
         }
         loading.reads_in_flight -= 1;
-        self.continue_task(state, ctx, ticket);
-    }
-
-    /// The values of a batch do not fit in memory. A read starts again with about `steps` steps,
-    /// and its coordinator asks for the others afterwards (rule 41).
-    fn shorten_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        mut queued: QueuedRequest,
-        steps: usize,
-    ) {
-        match &mut queued.request.command {
-            Command::Batch(it) if !it.is_write() && it.batch.steps.len() > 1 => {
-                it.batch.steps.truncate(steps.clamp(1, it.batch.steps.len() / 2));
-                self.submit(state, ctx, Job::Request(queued));
-            }
-            _ => {
-                let bytes_max = ctx.policy.sizes.batch_bytes_max();
-                ctx.refuse(queued.handle, Refusal::TransactionTooLarge { bytes_max });
-            }
-        }
     }
 }

@@ -21,19 +21,20 @@ mod versions;
 
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};
+pub use loading::LoadState;
 pub use progress::{BatchProgress, BatchStart};
 pub use rows::{TaskRow, TaskRows};
+pub use slices::SliceDecision;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Reply, TransactionNonce};
+use tandem_protocol::message::{BatchRole, Outcome, Refusal, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Key, RequestHandle};
 
 use self::key_queues::KeyQueues;
 use self::loading::LoadingTask;
 use self::progress::ReservedIds;
-use super::Primary;
 use super::requests::QueuedRequest;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -149,34 +150,31 @@ impl Tasks {
         let tasks = self.waiting.into_tasks().chain(self.loading.into_values().map(|it| it.task));
         tasks.filter_map(|task| Some(task.job.request()?.handle))
     }
-}
 
-impl Primary {
     /// Whether no task and no transaction uses `key`.
     #[inline]
-    pub(super) fn is_key_free(&self, key: &Key) -> bool {
-        !self.requests.tasks.is_using(key) && !self.transactions.locks().excludes(key, true)
+    pub fn is_free(&self, key: &Key, locks: &KeyLocks) -> bool {
+        !self.is_using(key) && !locks.excludes(key, true)
     }
 
-    /// Starts the job of an admitted request, or has it wait for its keys.
-    pub(super) fn submit(
+    /// Returns the task of a job if its keys are free. Otherwise the task waits, or is refused.
+    pub fn submit(
         &mut self,
-        state: &mut ReplicaState,
+        state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         job: Job,
-    ) {
-        if let Some(Command::Batch(command)) = job.request().map(|it| &it.request.command) {
-            self.requests.turns.on_batch(ctx.now, &command.batch);
-        }
+        locks: &KeyLocks,
+    ) -> Option<Task> {
         let task = Task::new(job);
-        match self.obstacle(&task, self.requests.tasks.waiting.next_ticket()) {
-            None => self.load(state, ctx, task),
-            Some(obstacle) => self.wait(state, ctx, task, obstacle),
-        }
+        let Some(obstacle) = self.obstacle(&task, self.waiting.next_ticket(), locks) else {
+            return Some(task);
+        };
+        self.wait(state, ctx, task, obstacle, locks);
+        None
     }
 
-    fn obstacle(&self, task: &Task, ticket: Ticket) -> Option<Obstacle> {
-        let Tasks { waiting, latches, .. } = &self.requests.tasks;
+    fn obstacle(&self, task: &Task, ticket: Ticket, locks: &KeyLocks) -> Option<Obstacle> {
+        let Tasks { waiting, latches, .. } = self;
         let ignores_locks = match task.job {
             Job::Upkeep(KeyUpkeep::Expire, _) | Job::Index(_, IndexPurpose::Expire) => {
                 planted(Mutant::ExpiryPassesLock)
@@ -188,7 +186,7 @@ impl Primary {
             }
         };
         let of_row = |TaskRow { key, access, .. }: &TaskRow| {
-            if self.transactions.locks().excludes(key, access.is_exclusive) && !ignores_locks
+            if locks.excludes(key, access.is_exclusive) && !ignores_locks
                 || waiting.has_earlier_waiter(key, access.is_exclusive, ticket)
             {
                 Some(Obstacle::Lock)
@@ -206,96 +204,81 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         task: Task,
         obstacle: Obstacle,
+        locks: &KeyLocks,
     ) {
-        let waiting = &mut self.requests.tasks.waiting;
+        let waiting = &mut self.waiting;
         if let Some(&QueuedRequest { handle, .. }) = task.job.request() {
             if obstacle == Obstacle::Lock && !task.job.may_wait() {
                 ctx.counters.transactions.lock_conflicts += 1;
-                let outcome = Outcome::LockConflict;
-                return ctx.reply(handle, Reply::Executed { position: state.position(), outcome });
+                return state.reply_executed(ctx, handle, Outcome::LockConflict);
             }
             if waiting.len() >= ctx.limits.queue_requests_max
                 || waiting.bytes() >= ctx.limits.queue_bytes_max
             {
                 return ctx.refuse(handle, Refusal::Busy);
             }
-            if obstacle == Obstacle::Lock && !self.transactions.locks().is_empty() {
+            if obstacle == Obstacle::Lock && !locks.is_empty() {
                 ctx.counters.transactions.lock_waits += 1;
             }
         }
         waiting.push(task);
     }
 
-    /// Starts the waiting tasks whose keys have become free. Every input that can release a key
-    /// ends with this.
     #[inline]
-    pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        self.pass_turns(state, ctx);
-        if !self.requests.tasks.paused.is_empty() {
-            self.resume_paused_writes(state.set, ctx);
-        }
-        if self.requests.tasks.waiting.has_woken() {
-            self.run_woken_tasks(state, ctx);
-        }
+    pub fn has_woken(&self) -> bool {
+        self.waiting.has_woken()
     }
 
-    fn run_woken_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        while self.requests.tasks.waiting.has_woken() {
-            let can_append = self.can_append(state, ctx);
-            let Some(ticket) = self.requests.tasks.waiting.pop_woken(can_append) else { break };
-            let Some(task) = self.requests.tasks.waiting.get(ticket) else { continue };
-            match self.obstacle(task, ticket) {
-                None => {}
+    /// Removes the next waiting task whose keys have become free.
+    pub fn pop_runnable(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        can_append: bool,
+        locks: &KeyLocks,
+    ) -> Option<Task> {
+        loop {
+            let ticket = self.waiting.pop_woken(can_append)?;
+            let Some(task) = self.waiting.get(ticket) else { continue };
+            match self.obstacle(task, ticket, locks) {
+                None if task.job.may_append() && !can_append => self.waiting.defer(ticket),
+                None => return self.waiting.remove(ticket),
                 // It waited for the latch of a prepare, which has become a lock.
                 Some(Obstacle::Lock) if !task.job.may_wait() => {
-                    let task = self.requests.tasks.waiting.remove(ticket).expect("it is waiting");
-                    self.wait(state, ctx, task, Obstacle::Lock);
-                    continue;
+                    let task = self.waiting.remove(ticket).expect("it is waiting");
+                    self.wait(state, ctx, task, Obstacle::Lock, locks);
                 }
-                Some(Obstacle::Lock | Obstacle::Latch) => continue,
-            }
-            if task.job.may_append() && !can_append {
-                self.requests.tasks.waiting.defer(ticket);
-            } else if let Some(task) = self.requests.tasks.waiting.remove(ticket) {
-                self.load(state, ctx, task);
+                Some(Obstacle::Lock | Obstacle::Latch) => {}
             }
         }
     }
 
-    /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them
-    /// first.
-    fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
-        if self.puts_must_read(ctx) {
-            task.rows.require_metadata();
-        }
-        if !(planted(Mutant::UncommittedIgnored) && task.job.role().is_some()) {
-            task.rows.load_uncommitted(state);
-        }
-        if task.rows.as_slice().iter().all(|row| !row.needs_read()) {
-            return self.on_loaded(state, ctx, task);
-        }
-        self.latch_and_read(state, ctx, task, 0);
-    }
-
-    /// Evaluates a task. A request that has found expired keys starts again behind their expiry, so
-    /// that it never sees them.
-    fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
+    /// Returns a loaded task if it can be evaluated. A request that has found expired keys starts
+    /// again behind their expiry, so that it never sees them.
+    pub fn on_loaded(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        task: Task,
+        locks: &KeyLocks,
+    ) -> Option<Task> {
         match &task.job {
             Job::Request(_) if !state.is_below_write_floor(ctx.limits) => {
                 let mut has_expired = false;
                 for row in task.rows.as_slice().iter().filter(|it| it.is_expired(ctx.ttl_time())) {
-                    self.requests.tasks.schedule(KeyUpkeep::Expire, &row.key);
+                    self.schedule(KeyUpkeep::Expire, &row.key);
                     has_expired = true;
                 }
                 if has_expired {
-                    return self.wait(state, ctx, Task::new(task.job), Obstacle::Lock);
+                    self.wait(state, ctx, Task::new(task.job), Obstacle::Lock, locks);
+                    return None;
                 }
             }
             Job::Upkeep(upkeep, key) => {
-                self.requests.tasks.upkeep.remove(&(*upkeep, key.clone()));
+                self.upkeep.remove(&(*upkeep, key.clone()));
             }
             Job::Request(_) | Job::Index(..) => {}
         }
-        self.evaluate(state, ctx, task);
+        Some(task)
     }
 }

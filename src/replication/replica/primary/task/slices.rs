@@ -6,10 +6,8 @@
 use tandem_protocol::message::Refusal;
 use tandem_protocol::types::KeySet;
 
-use super::Ticket;
 use super::loading::LoadingTask;
-use crate::replica::primary::Primary;
-use crate::replica::state::ReplicaState;
+use super::{Tasks, Ticket};
 use crate::replica::{ReplicaContext, SliceTurn, SuspendedWrite};
 
 /// A batch is long once it has had this many turns.
@@ -30,41 +28,55 @@ impl LoadingTask {
     }
 }
 
-impl Primary {
+/// What a batch does at its turn.
+pub enum SliceDecision {
+    Continue,
+    Refused,
+    Paused,
+}
+
+impl Tasks {
+    /// Gives a batch its turn. `None` if the batch no longer waits for one.
     pub fn on_slice_turn(
         &mut self,
-        state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        turn: SliceTurn,
-    ) {
-        let (ticket, is_handing_over) = (Ticket(turn.ticket), self.is_handing_over());
-        let tasks = &mut self.requests.tasks;
-        let Some(loading) = tasks.loading.get_mut(&ticket).filter(|it| it.awaits_turn) else {
-            return;
-        };
+        ticket: Ticket,
+        is_handing_over: bool,
+    ) -> Option<SliceDecision> {
+        let loading = self.loading.get_mut(&ticket).filter(|it| it.awaits_turn)?;
         let must_yield = loading.is_long()
             && loading.task.job.may_append()
             && (is_handing_over || is_log_over_budget(ctx));
-        if !must_yield {
-            (loading.awaits_turn, loading.turns) = (false, loading.turns.saturating_add(1));
-            self.continue_task(state, ctx, ticket);
+        Some(if !must_yield {
+            loading.awaits_turn = false;
+            loading.turns = loading.turns.saturating_add(1);
+            SliceDecision::Continue
         } else if is_handing_over || loading.is_overdue(ctx) {
-            if let Some(queued) = tasks.unlatch(ticket).task.job.request() {
+            if let Some(queued) = self.unlatch(ticket).job.request() {
                 ctx.refuse(queued.handle, Refusal::Busy);
             }
-            self.try_hand_over(state, ctx);
+            SliceDecision::Refused
         } else {
-            tasks.paused.insert(ticket);
-        }
-        self.run_tasks(state, ctx);
+            self.paused.insert(ticket);
+            SliceDecision::Paused
+        })
+    }
+
+    #[inline]
+    pub fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
     }
 
     /// Queues the paused writes that can continue, or must give up.
-    pub(super) fn resume_paused_writes(&mut self, set: KeySet, ctx: &mut ReplicaContext<'_>) {
-        let has_pause_ended = self.is_handing_over() || !is_log_over_budget(ctx);
-        let tasks = &mut self.requests.tasks;
-        tasks.paused.retain(|&ticket| {
-            let Some(loading) = tasks.loading.get_mut(&ticket).filter(|it| it.awaits_turn) else {
+    pub fn resume_paused(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        set: KeySet,
+        is_handing_over: bool,
+    ) {
+        let has_pause_ended = is_handing_over || !is_log_over_budget(ctx);
+        self.paused.retain(|&ticket| {
+            let Some(loading) = self.loading.get_mut(&ticket).filter(|it| it.awaits_turn) else {
                 return false;
             };
             let is_resumed = has_pause_ended || loading.is_overdue(ctx);
@@ -76,16 +88,11 @@ impl Primary {
     }
 
     pub fn suspended_writes(&self) -> impl Iterator<Item = SuspendedWrite> {
-        self.requests.tasks.loading.values().filter_map(|LoadingTask { task, .. }| {
+        self.loading.values().filter_map(|LoadingTask { task, .. }| {
             let (queued, clock) = (task.job.request()?, task.progress.as_ref()?.start.clock?);
             let origin = queued.request.origin?;
             Some(SuspendedWrite { handle: queued.handle, origin, clock: clock.time })
         })
-    }
-
-    /// The barrier for a learner also blocks writes, but is not a change of membership yet.
-    fn is_handing_over(&self) -> bool {
-        self.membership.blocks_writes() && !self.membership.is_idle()
     }
 }
 

@@ -11,11 +11,9 @@
 
 use tandem_protocol::message::PeerMessage;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Member, Op};
+use tandem_protocol::types::{LinkId, Op};
 
-use super::send_retention;
 use crate::replica::ReplicaContext;
-use crate::replica::primary::Primary;
 use crate::replica::primary::replicate::send_prepare;
 use crate::replica::state::{ReplicaState, WatchPage};
 
@@ -31,61 +29,27 @@ pub enum WatchBackfillProgress {
     Running { sent: Op, through: Op, sent_at: Time },
 }
 
-impl Primary {
-    /// Asks a follower to keep a history, and starts its backfill if it needs one. The follower has
-    /// just been sent the commit point.
-    pub(in crate::replica::primary) fn share_watch_history(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        member: Member,
-    ) {
-        let Some(follower) = self.followers.get_mut(member) else { return };
-        let Some(link) = follower.link else { return };
-        if follower.backfill == WatchBackfillProgress::Needed {
-            follower.backfill = state.watch.as_ref().map_or(WatchBackfillProgress::Done, |watch| {
-                WatchBackfillProgress::Running {
-                    sent: watch.start(),
-                    // A restarted follower may have any of these entries without their times.
-                    through: state.log.prepared(),
-                    sent_at: ctx.now,
-                }
-            });
-        }
-        send_retention(state, ctx, link);
-        // The follower may become primary before it has the older positions.
-        self.notify_progress(state, ctx, |_| true);
-    }
-
-    /// Sends the first pages of this epoch. The history now has the inherited entries.
-    pub(in crate::replica::primary) fn start_backfills(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
-        for member in self.followers.select(|_, it| it.is_streaming()) {
-            self.continue_backfill(state, ctx, member, ctx.now);
+impl WatchBackfillProgress {
+    /// Starts the backfill if it is needed. Only an open primary sends its pages.
+    pub(super) fn start(&mut self, state: &ReplicaState, now: Time) {
+        // A restarted follower may have any of the prepared entries without their times.
+        let through = state.log.prepared();
+        if *self == Self::Needed {
+            let running = |sent| Self::Running { sent, through, sent_at: now };
+            *self = state.watch.as_ref().map_or(Self::Done, |watch| running(watch.start()));
         }
     }
 
     /// Sends the next page if the follower has acknowledged a message that was sent at
     /// `acknowledged`, and so has the previous page.
-    pub(in crate::replica::primary) fn continue_backfill(
+    pub fn advance(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        member: Member,
+        link: LinkId,
         acknowledged: Time,
     ) {
-        if !self.is_open() {
-            return;
-        }
-        let Some(follower) = self.followers.get_mut(member) else { return };
-        let (WatchBackfillProgress::Running { sent, through, sent_at }, Some(link)) =
-            (follower.backfill, follower.link)
-        else {
-            return;
-        };
+        let WatchBackfillProgress::Running { sent, through, sent_at } = *self else { return };
         let committed = state.log.committed();
         if acknowledged < sent_at || (committed..through).contains(&sent) {
             return;
@@ -95,10 +59,10 @@ impl Primary {
         let bytes_max = ctx.limits.chunk_bytes_max as usize;
         let page = (after < through).then(|| state.watch_page(ctx, after, bytes_max, |_| true));
         let Some(WatchPage { events: changes, through: sent }) = page.flatten() else {
-            follower.backfill = WatchBackfillProgress::Done;
+            *self = WatchBackfillProgress::Done;
             return;
         };
-        follower.backfill = WatchBackfillProgress::Running { sent, through, sent_at: ctx.now };
+        *self = WatchBackfillProgress::Running { sent, through, sent_at: ctx.now };
         let set = state.set;
         ctx.send(link, set, PeerMessage::Backfill { set, after, through: sent, changes });
         send_prepare(state, ctx, link, Vec::new(), committed);

@@ -8,7 +8,7 @@
 //! An empty page is a progress notification: it only advances the client's position.
 
 mod backfill;
-mod hold;
+
 mod versions;
 mod waiting;
 
@@ -28,9 +28,11 @@ use tandem_protocol::types::{
 };
 
 use self::waiting::WatchRequest;
-use super::Primary;
-use super::requests::QueuedRequest;
+use super::progress::{FollowerProgress, Followers};
+use super::requests::{QueuedRequest, RequestQueue};
 use super::scan::changes_forgotten;
+use super::task::Tasks;
+use super::transactions::TransactionTable;
 use crate::replica::ReplicaContext;
 use crate::replica::state::{RETENTION, ReplicaState, WatchPage};
 
@@ -50,16 +52,23 @@ const NOTIFICATIONS_PER_BUDGET: u64 = 4;
 /// The limit on waiting watch requests per key set.
 const WAITING_MAX: usize = 65_536;
 
-impl Primary {
-    pub fn waiting_watches(&self) -> usize {
-        self.requests.watches.count()
-    }
+/// What a new watch request needs from the rest of its primary.
+pub struct WatchContext<'a> {
+    pub is_open: bool,
+    pub serves_reads: bool,
+    pub followers: &'a Followers,
+    pub tasks: &'a Tasks,
+    pub transactions: &'a TransactionTable,
+    pub queue: &'a mut RequestQueue,
+}
 
-    pub(super) fn on_watch(
+impl WaitingWatches {
+    pub fn on_request(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
+        primary: WatchContext<'_>,
     ) {
         let (prefix, after, bytes_max, has_system_rows) = match queued.request.command {
             Command::Watch { ref prefix, after, bytes_max, .. } => {
@@ -68,19 +77,20 @@ impl Primary {
             Command::WatchRows { after, bytes_max, .. } => (Key::new(), after, bytes_max, true),
             _ => return,
         };
+        let WatchContext { is_open, serves_reads, followers, tasks, transactions, queue } = primary;
         let handle = queued.handle;
         let is_first_watch = state.watch.is_none();
-        if is_first_watch && !self.is_open() {
+        if is_first_watch && !is_open {
             // The inherited entries may have been acknowledged at an unknown time, for example
             // before a restart. The history starts after them, so that it has no wrong ages.
             return ctx.refuse(handle, Refusal::Busy);
         }
-        if is_first_watch && state.log.window_ops() > 0 && !self.serves_reads(ctx.now, ctx.timing) {
+        if is_first_watch && state.log.window_ops() > 0 && !serves_reads {
             // A successor may have acknowledged the uncommitted entries, also at an unknown time.
             return ctx.refuse(handle, Refusal::Busy);
         }
         let committed = state.log.committed();
-        if !self.is_open() && last_unreserved(state, committed) < committed {
+        if !is_open && last_unreserved(state, committed) < committed {
             // A replica that has restarted may have recovered only a part of a commit.
             return ctx.refuse(handle, Refusal::Busy);
         }
@@ -93,23 +103,24 @@ impl Primary {
             Some(_) | None => {}
         }
         if is_first_watch {
-            self.renew_follower_retention(state, ctx);
+            renew_follower_retention(state, ctx, followers);
         }
         let Some(from) = after else {
             // A watch starts after the writes that were merged while nobody watched.
-            if !has_system_rows && self.will_omit_versions(state, &prefix) {
+            if !has_system_rows && versions::will_omit_versions(state, tasks, transactions, &prefix)
+            {
                 return ctx.refuse(handle, Refusal::Busy);
             }
             // The current position is a linearizable read: that of a deposed primary is stale.
-            return match self.serves_reads(ctx.now, ctx.timing) {
+            return match serves_reads {
                 true => reply_with_position(state, ctx, handle),
-                false => self.requests.queue.push(ctx, queued),
+                false => queue.push(ctx, queued),
             };
         };
         let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max) as usize;
         let page = watched_page(state, ctx, from.op, bytes_max, &prefix, has_system_rows)
             .filter(|_| is_in_log(state, from));
-        if page.is_none() && from.epoch > state.epoch() && !self.serves_reads(ctx.now, ctx.timing) {
+        if page.is_none() && from.epoch > state.epoch() && !serves_reads {
             // The position may be from a successor, which has the changes after it.
             return ctx.refuse(handle, Refusal::Busy);
         }
@@ -120,21 +131,16 @@ impl Primary {
         let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
             return reply_with_page(state, ctx, handle, page, has_system_rows);
         };
-        if self.requests.watches.count() >= WAITING_MAX {
+        if self.count() >= WAITING_MAX {
             return ctx.refuse(handle, Refusal::Busy);
         }
-        let request = WatchRequest {
-            handle,
-            bytes_max,
-            has_system_rows,
-            after: through,
-            deadline: ctx.now + POLL_TIMEOUT,
-        };
-        self.requests.watches.add(prefix, request);
+        let deadline = ctx.now + POLL_TIMEOUT;
+        let request = WatchRequest { handle, bytes_max, has_system_rows, after: through, deadline };
+        self.add(prefix, request);
     }
 
     /// Makes the watch requests due that match a committed entry.
-    pub(super) fn notify_watches(
+    pub fn on_committed(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
@@ -143,31 +149,27 @@ impl Primary {
         if state.watch.is_none() {
             return;
         }
-        let watches = &mut self.requests.watches;
-        if watches.count() > 0 {
+
+        if self.count() > 0 {
             let first_op = versions::first_op(entry);
             for change in entry.changes().filter(|it| !is_system(it.key)) {
-                watches.on_change(change.key, first_op);
+                self.on_change(change.key, first_op);
                 if state.records_key_events() {
-                    watches.on_change(&NotificationKind::KeyEvents.row_key(change.key), entry.op);
+                    self.on_change(&NotificationKind::KeyEvents.row_key(change.key), entry.op);
                 }
             }
             for row in entry.notifications().filter(|it| VersionKey::decode(it.key).is_none()) {
-                watches.on_change(row.key, entry.op);
+                self.on_change(row.key, entry.op);
             }
-            watches.on_entry(entry.op);
+            self.on_entry(entry.op);
         }
-        if watches.has_due() {
+        if self.has_due() {
             state.mark_dirty(ctx);
         }
     }
 
-    pub(super) fn reply_to_due_watches(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
-        for (prefix, request) in self.requests.watches.take_due() {
+    pub fn reply_to_due(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        for (prefix, request) in self.take_due() {
             let WatchRequest { handle, after, bytes_max, has_system_rows, .. } = request;
             let page = watched_page(state, ctx, after, bytes_max, &prefix, has_system_rows);
             reply_with_page(state, ctx, handle, page, has_system_rows);
@@ -175,52 +177,66 @@ impl Primary {
     }
 
     /// Schedules a progress notification for the waiting requests that match `predicate`.
-    fn notify_progress(
+    pub fn schedule_progress(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         predicate: impl Fn(&WatchRequest) -> bool,
     ) {
-        self.requests.watches.notify_progress(state.log.committed(), predicate);
-        if self.requests.watches.has_due() {
+        self.notify_progress(state.log.committed(), predicate);
+        if self.has_due() {
             state.mark_dirty(ctx);
         }
     }
 
     /// Sends the periodic progress notifications, and renews the followers' retention.
-    pub(super) fn maintain_watches(
+    pub fn maintain(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        has_history_expired: bool,
+        followers: &Followers,
     ) {
-        if has_history_expired {
-            // Requests can only be left after a pause of this process. Their watches restart.
-            return self.notify_progress(state, ctx, |_| true);
-        }
-        self.expire_hold(state, ctx);
         let Some(timers) = state.watch.as_mut().map(|watch| &mut watch.timers) else { return };
         let now = ctx.now;
         let is_renewal_due = now.since(timers.last_renewal) >= RENEWAL_INTERVAL;
         let recorded = ctx.counters.watch_bytes - timers.bytes_at_last_progress;
         if recorded > ctx.limits.watch_history_bytes_max as u64 / NOTIFICATIONS_PER_BUDGET {
             timers.bytes_at_last_progress = ctx.counters.watch_bytes;
-            self.notify_progress(state, ctx, |_| true);
+            self.schedule_progress(state, ctx, |_| true);
         } else if now.since(timers.last_sweep) >= SWEEP_INTERVAL {
             timers.last_sweep = now;
-            self.notify_progress(state, ctx, |request| request.deadline <= now + SWEEP_INTERVAL);
+            self.schedule_progress(state, ctx, |request| request.deadline <= now + SWEEP_INTERVAL);
         }
         if is_renewal_due {
-            self.renew_follower_retention(state, ctx);
+            renew_follower_retention(state, ctx, followers);
         }
     }
 
-    fn renew_follower_retention(&self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        let Some(watch) = &mut state.watch else { return };
-        watch.timers.last_renewal = ctx.now;
-        for link in self.followers.values().filter_map(|follower| follower.link) {
-            send_retention(state, ctx, link);
-        }
+    /// Asks a follower to keep a history, and starts its backfill if it needs one. The follower has
+    /// just been sent the commit point.
+    pub fn share_history(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        follower: &mut FollowerProgress,
+    ) {
+        let Some(link) = follower.link else { return };
+        follower.backfill.start(state, ctx.now);
+        send_retention(state, ctx, link);
+        // The follower may become primary before it has the older positions.
+        self.schedule_progress(state, ctx, |_| true);
+    }
+}
+
+fn renew_follower_retention(
+    state: &mut ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+    followers: &Followers,
+) {
+    let Some(watch) = &mut state.watch else { return };
+    watch.timers.last_renewal = ctx.now;
+    for link in followers.values().filter_map(|follower| follower.link) {
+        send_retention(state, ctx, link);
     }
 }
 

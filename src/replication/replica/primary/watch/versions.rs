@@ -1,4 +1,4 @@
-//! Gives the superseded versions of a merged batch their ops, and delivers them (rule 24).
+//! Delivers the superseded versions of a merged batch, which have ops of their own (rule 24).
 //!
 //! Invariant: the commit point never stops between an entry and the empty entries that it has
 //! reserved. A position among those ops therefore comes only from a watch that has delivered the
@@ -9,35 +9,21 @@ use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{EntryChange, Op, ReplicationLogEntry};
 
-use crate::replica::ReplicaContext;
-use crate::replica::primary::Primary;
-use crate::replica::primary::evaluate::Mutation;
+use crate::replica::primary::task::Tasks;
+use crate::replica::primary::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
 
-impl Primary {
-    /// Appends the empty entries that precede the entry of `change`.
-    #[inline]
-    pub(in crate::replica::primary) fn reserve_ops(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        change: &EntryChange,
-    ) {
-        for _ in 0..reserved_ops(change) {
-            self.append(state, ctx, Mutation::of_rows(Vec::new(), None), None);
-        }
-    }
-
-    /// Whether a merged write of a key with this prefix will be applied without its versions.
-    pub(super) fn will_omit_versions(&self, state: &ReplicaState, prefix: &[u8]) -> bool {
-        let omits = |entry: &ReplicationLogEntry| match &entry.change {
-            EntryChange::Rows(change) => omits_versions(&change.rows, prefix),
-            _ => false,
-        };
-        state.log.window().any(|entry| omits(entry))
-            || self.requests.tasks.omit_versions(prefix)
-            || self.transactions.intent_rows().any(|rows| omits_versions(rows, prefix))
-    }
+/// Whether a merged write of a key with this prefix will be applied without its versions.
+pub(super) fn will_omit_versions(
+    state: &ReplicaState,
+    tasks: &Tasks,
+    transactions: &TransactionTable,
+    prefix: &[u8],
+) -> bool {
+    let omits = |rows| omits_versions(rows, prefix);
+    state.log.window().any(|it| matches!(&it.change, EntryChange::Rows(it) if omits(&it.rows)))
+        || tasks.omit_versions(prefix)
+        || transactions.intent_rows().any(omits)
 }
 
 /// The first op at which a watch sees a change of `entry`.

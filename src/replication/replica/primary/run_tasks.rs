@@ -1,0 +1,143 @@
+//! Moves tasks from their keys to the store and on to their evaluation: see `task`.
+
+use tandem_protocol::message::{Command, Refusal};
+use tandem_protocol::mutants::{Mutant, planted};
+
+use super::Primary;
+use super::requests::QueuedRequest;
+use super::task::{Job, LoadState, SliceDecision, Task, Ticket};
+use crate::replica::state::ReplicaState;
+use crate::replica::{ReplicaContext, SliceTurn, SuspendedWrite};
+
+impl Primary {
+    /// Starts the job of an admitted request, or has it wait for its keys.
+    pub(super) fn submit(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        job: Job,
+    ) {
+        if let Some(Command::Batch(command)) = job.request().map(|it| &it.request.command) {
+            self.requests.turns.on_batch(ctx.now, &command.batch);
+        }
+        let locks = self.tables.transactions.locks();
+        if let Some(task) = self.requests.tasks.submit(state, ctx, job, locks) {
+            self.load(state, ctx, task);
+        }
+    }
+
+    /// Starts the waiting tasks whose keys have become free. Every input that can release a key
+    /// ends with this.
+    #[inline]
+    pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        // After each turn that has ended, the waiting writes start, up to the next reader.
+        while let Some(key) = self.requests.turns.pop_ended() {
+            while !self.requests.turns.is_taken(&key)
+                && let Some(queued) = self.requests.turns.waiters.pop(&key)
+            {
+                self.admit(state, ctx, queued);
+            }
+        }
+        if self.requests.tasks.has_paused() {
+            self.requests.tasks.resume_paused(ctx, state.set, self.membership.is_handing_over());
+        }
+        while self.requests.tasks.has_woken()
+            && let can_append = self.can_append(state, ctx)
+            && let locks = self.tables.transactions.locks()
+            && let Some(task) = self.requests.tasks.pop_runnable(state, ctx, can_append, locks)
+        {
+            self.load(state, ctx, task);
+        }
+    }
+
+    /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them
+    /// first.
+    fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
+        if self.puts_must_read(ctx) {
+            task.rows.require_metadata();
+        }
+        if !(planted(Mutant::UncommittedIgnored) && task.job.role().is_some()) {
+            task.rows.load_uncommitted(state);
+        }
+        if task.rows.as_slice().iter().all(|row| !row.needs_read()) {
+            return self.on_loaded(state, ctx, task);
+        }
+        let ticket = self.requests.tasks.latch(task, 0);
+        self.continue_task(state, ctx, ticket);
+    }
+
+    fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
+        let locks = self.tables.transactions.locks();
+        if let Some(task) = self.requests.tasks.on_loaded(state, ctx, task, locks) {
+            self.evaluate(state, ctx, task);
+        }
+    }
+
+    /// Reads and evaluates until a task must wait for the store or for a slice, or is finished.
+    pub(super) fn continue_task(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: Ticket,
+    ) {
+        let loaded = loop {
+            match self.requests.tasks.read_next(state.set, ctx, ticket, &mut self.requests.reads) {
+                LoadState::Waiting => return,
+                LoadState::Loaded if self.advance_batch(state, ctx, ticket) => {}
+                loaded => break loaded,
+            }
+        };
+        let task = self.requests.tasks.unlatch(ticket);
+        if let LoadState::TooLarge(fitting_rows) = loaded {
+            if let Job::Request(queued) = task.job {
+                self.shorten_read(state, ctx, queued, fitting_rows);
+            }
+        } else if task.progress.is_some() {
+            self.evaluate(state, ctx, task);
+        } else {
+            self.on_loaded(state, ctx, task);
+        }
+        self.try_hand_over(state, ctx);
+    }
+
+    /// The values of a batch do not fit in memory. A read starts again with about `steps` steps,
+    /// and its coordinator asks for the others afterwards (rule 41).
+    fn shorten_read(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+        steps: usize,
+    ) {
+        match &mut queued.request.command {
+            Command::Batch(it) if !it.is_write() && it.batch.steps.len() > 1 => {
+                it.batch.steps.truncate(steps.clamp(1, it.batch.steps.len() / 2));
+                self.submit(state, ctx, Job::Request(queued));
+            }
+            _ => {
+                let bytes_max = ctx.policy.sizes.batch_bytes_max();
+                ctx.refuse(queued.handle, Refusal::TransactionTooLarge { bytes_max });
+            }
+        }
+    }
+
+    pub fn on_slice_turn(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        turn: SliceTurn,
+    ) {
+        let ticket = Ticket(turn.ticket);
+        match self.requests.tasks.on_slice_turn(ctx, ticket, self.membership.is_handing_over()) {
+            None => return,
+            Some(SliceDecision::Continue) => self.continue_task(state, ctx, ticket),
+            Some(SliceDecision::Refused) => self.try_hand_over(state, ctx),
+            Some(SliceDecision::Paused) => {}
+        }
+        self.run_tasks(state, ctx);
+    }
+
+    pub fn suspended_writes(&self) -> impl Iterator<Item = SuspendedWrite> {
+        self.requests.tasks.suspended_writes()
+    }
+}
