@@ -111,7 +111,12 @@ impl Primary {
             {
                 self.start_scan(state, ctx, queued);
             }
-            RequestQueueKind::UnconfirmedReads => self.on_confirmed_read(state, ctx, queued),
+            RequestQueueKind::UnconfirmedReads => {
+                self.requests.queue.push(ctx, queued);
+                // The worker sends a beacon at the end of this batch.
+                ctx.pending.leadership_checks.insert(state.set);
+                self.start_confirmed_reads(state, ctx);
+            }
             RequestQueueKind::Reads | RequestQueueKind::Writes | RequestQueueKind::Scans => {
                 self.requests.queue.push(ctx, queued)
             }

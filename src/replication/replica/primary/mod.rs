@@ -14,7 +14,7 @@
 //! | `epoch`, `commit` | opening and resigning; counting acknowledgements and replying to clients |
 //! | `reconfigure`, `learners` | membership changes; starting and aborting resyncs |
 //! | `admission`, `validate` | whether a request starts, waits or is refused |
-//! | `read`, `scan`, `count`, `write` | the execution of each kind of request |
+//! | `read`, `scan`, `write` | the execution of each kind of request |
 //! | `run_tasks`, `evaluate` | from a task to its log entry or reply |
 //! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
 //!
@@ -33,7 +33,6 @@
 mod admission;
 mod calls;
 mod commit;
-mod count;
 mod epoch;
 mod evaluate;
 mod expiry;
@@ -272,10 +271,7 @@ impl Primary {
             && self.membership.is_idle()
             && state.log.window_ops() == 0
             && self.followers.values().all(is_caught_up)
-            && self
-                .expiry
-                .next_expiry(state, &self.tables.leases)
-                .is_none_or(|deadline| deadline > until)
+            && self.expiry.next_expiry(state, &self.tables.leases).is_none_or(|at| at > until)
             && self.tables.transactions.is_empty()
             && !self.tables.leases.has_revoked()
             && !self.tables.pages.has_garbage()

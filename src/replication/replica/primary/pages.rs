@@ -76,11 +76,8 @@ impl PageTables {
         let rows_max = ctx.limits.index_page_rows_max as usize;
         let mut changes = Vec::new();
         // Until a garbage row has committed, the store may lack the newest version of its pages.
-        let committed = self
-            .garbage
-            .iter()
-            .filter(|(_, it)| it.0 <= state.log.committed() || planted(Mutant::GarbageUncommitted));
-        for (&name, (_, subtrees)) in committed {
+        let is_committed = |op| op <= state.log.committed() || planted(Mutant::GarbageUncommitted);
+        for (&name, (_, subtrees)) in self.garbage.iter().filter(|(_, (op, _))| is_committed(*op)) {
             match subtrees.last() {
                 _ if changes.len() >= rows_max => break,
                 Some(last) if last.height > 0 && changes.is_empty() => {

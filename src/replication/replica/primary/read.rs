@@ -7,7 +7,6 @@
 //! acknowledged a message that was sent after the read arrived. None of them knew a later primary
 //! at that time, and any later primary would be one of them.
 
-use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{
     Command, LeaseAction, Outcome, ReadConsistency, Refusal, Reply, Request,
 };
@@ -17,7 +16,6 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
 use super::Primary;
-use super::count::{count_reply, start_count};
 use super::evaluate::UnchangedOutcome;
 use super::leases::LeaseTable;
 use super::requests::{
@@ -69,7 +67,7 @@ impl Primary {
                 // A task sees the writes that were admitted before it, also the uncommitted ones.
                 return self.submit(state, ctx, Job::Request(read));
             }
-            Command::Count { .. } => return start_count(&mut self.requests, state, ctx, queued),
+            Command::Count { .. } => return self.start_count(state, ctx, queued),
             Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
             _ => return self.on_lease_read(state, ctx, queued),
         };
@@ -152,12 +150,8 @@ impl Primary {
         position: Position,
         found: ValueIfPresent,
     ) -> Reply {
-        match found {
-            Some(found) => {
-                kind.reply(position, FoundKey::new(found, &self.tables.leases, ctx.ttl_time()))
-            }
-            None => Reply::Absent { position },
-        }
+        let Some(found) = found else { return Reply::Absent { position } };
+        kind.reply(position, FoundKey::new(found, &self.tables.leases, ctx.ttl_time()))
     }
 
     /// The lease check after a read from the store.
@@ -178,18 +172,6 @@ impl Primary {
         (serves && epoch == state.epoch()).then(|| state.log.committed())
     }
 
-    /// Queues a confirmed read, and has the worker send a beacon at the end of this batch.
-    pub(super) fn on_confirmed_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        queued: QueuedRequest,
-    ) {
-        self.requests.queue.push(ctx, queued);
-        ctx.pending.leadership_checks.insert(state.set);
-        self.start_confirmed_reads(state, ctx);
-    }
-
     /// Admits the reads that all required followers have confirmed, as ordinary reads.
     pub(super) fn start_confirmed_reads(
         &mut self,
@@ -206,25 +188,6 @@ impl Primary {
             queued.request.consistency = ReadConsistency::Linearizable;
             self.admit(state, ctx, queued);
         }
-    }
-
-    /// The store has read its counts, as of the start of the read.
-    pub fn on_count_done(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        token: ReadToken,
-        counts: &KeyCounts,
-    ) {
-        let Some(PendingStoreRead::Count { queued, started_at }) =
-            self.requests.reads.finish(token)
-        else {
-            return;
-        };
-        if !self.may_return_read(ctx) {
-            return self.requests.queue.push(ctx, *queued);
-        }
-        ctx.reply(queued.handle, count_reply(state, &queued.request.command, counts, started_at));
     }
 
     /// Answers a `Command::FindLease`, or starts a `LeaseAction::Await`.

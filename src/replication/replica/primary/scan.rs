@@ -1,9 +1,10 @@
-//! Range reads: pages of a scan, and pages of the keys that changed after a revision.
+//! Range reads: pages of a scan, pages of the keys that changed after a revision, and counts.
 //!
 //! Like every read, a page is returned only if the leases are valid after the store has read it
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start. At format 2,
 //! a page omits the system rows, which are one contiguous range of keys (rule 47).
 
+use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
@@ -22,6 +23,9 @@ use super::watch::reply_with_position;
 use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::{ReplicaState, remaining_ttl_ms};
+
+/// A store that has lost its counts must scan first. Further counts are refused in the meantime.
+const PENDING_COUNTS_MAX: usize = 32;
 
 impl Primary {
     /// Starts the first queued range read, when the `ScanScheduler` gives this key set its turn.
@@ -320,11 +324,58 @@ impl Primary {
             Some(_) | None => {}
         }
     }
+
+    /// Counts the keys in constant time (rule 59). A count is admitted like a point read, and waits
+    /// for write intents like a scan.
+    pub(super) fn start_count(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+    ) {
+        let started_at = state.log.committed();
+        if queued.scan == ScanProgress::New && is_blocked(state, &queued, started_at) {
+            ctx.counters.transactions.lock_waits += 1;
+            return self.requests.blocked_scans.push(ctx, started_at, queued);
+        }
+        if self.requests.reads.counts() >= PENDING_COUNTS_MAX {
+            return ctx.refuse(queued.handle, Refusal::Busy);
+        }
+        let read = PendingStoreRead::Count { queued: Box::new(queued), started_at };
+        let token = self.requests.reads.start(ctx, read);
+        ctx.effect(StoreRead::Count { set: state.set, token });
+    }
+
+    /// The store has read its counts, as of the start of the read.
+    pub fn on_count_done(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        token: ReadToken,
+        counts: &KeyCounts,
+    ) {
+        let Some(PendingStoreRead::Count { queued, started_at }) =
+            self.requests.reads.finish(token)
+        else {
+            return;
+        };
+        if !self.may_return_read(ctx) {
+            return self.requests.queue.push(ctx, *queued);
+        }
+        let mut keys = match queued.request.command {
+            Command::Count { database: Some(database), .. } => counts.get(database),
+            _ => counts.total(),
+        };
+        if planted(Mutant::CountIncludesWindow) {
+            keys += state.log.window_ops() as u64;
+        }
+        ctx.reply(queued.handle, Reply::Count { position: state.position_at(started_at), keys });
+    }
 }
 
 /// Whether a scan or a count could miss a transaction whose intent had committed at the op
 /// `arrival` (rule 37).
-pub(super) fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
+fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
     match &scan.request.command {
         Command::Scan { prefix, after, .. } => {
             state.resident.has_lock_in(prefix, after.as_deref(), arrival)

@@ -190,14 +190,8 @@ impl Primary {
         ctx: &'a ReplicaContext<'a>,
     ) -> Evaluator<'a> {
         let next_op = self.ops.next_op(state, ctx);
-        Evaluator::new(
-            state,
-            ctx,
-            &self.tables,
-            &self.requests.turns,
-            next_op,
-            self.full_server(ctx),
-        )
+        let full_server = self.full_server(ctx);
+        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, full_server)
     }
 
     /// Evaluates a task whose rows are loaded, and acts on the outcome.

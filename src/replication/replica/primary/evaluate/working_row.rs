@@ -24,13 +24,10 @@ impl WorkingKey for WorkingRow<'_> {
 
     fn metadata(&self, view: KeyView<'_>) -> KeyMetadata {
         let expiration = self.row.expiration();
+        let Evaluator { tables, steps, .. } = self.evaluator;
         KeyMetadata {
             revision: view.revision,
-            ttl_ms: self
-                .evaluator
-                .tables
-                .leases
-                .remaining_ttl_ms(expiration, self.evaluator.steps.now),
+            ttl_ms: tables.leases.remaining_ttl_ms(expiration, steps.now),
             lease: expiration.lease(),
             ..KeyMetadata::of(view.kind, view.value, view.length)
         }
