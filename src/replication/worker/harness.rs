@@ -13,11 +13,10 @@ use tandem_protocol::message::{
 use tandem_protocol::system::{LEASE_INDEX_PREFIX, RESIDENT_PREFIX};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
-    ClusterId, Configuration, EntryChange, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member,
-    Op, Origin, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, WorkerId,
-    Written,
+    ClusterId, Configuration, CopyRunId, EntryChange, Epoch, Incarnation, KeySet, LinkId,
+    LossEpoch, Member, Op, Origin, RecoveryId, ReplicationLogEntry, RequestHandle, RequestNumber,
+    Revision, ServerId, SessionId, WorkerId, Written,
 };
 use tandem_protocol::view::{SetEntry, SetState, View, ViewUpdate};
 
@@ -180,6 +179,19 @@ impl WorkerHarness {
         self.input(WorkerInput::PeerAccepted { peer: member(peer), link: LinkId(link) });
     }
 
+    /// Becomes a secondary of the primary of `configuration`, whose log is empty, on link 20.
+    pub fn join(&mut self, configuration: Configuration) {
+        self.learn(configuration.clone(), &[]);
+        self.accept(configuration.primary.server.0, 20);
+        self.peer(20, self.new_epoch(configuration, 0, 0));
+    }
+
+    pub fn add_learner(&mut self, epoch: u64, learner: u16) {
+        let sets = vec![(SET, Epoch(epoch))];
+        let copy = ToServer::Copy { recovery: RecoveryId(1), learner: member(learner), sets };
+        self.input(WorkerInput::FromMeta(copy));
+    }
+
     /// Connects to a peer of this version.
     pub fn up(&mut self, peer: u16, link: u64) {
         self.input(WorkerInput::PeerFeatures { peer: member(peer), features: FEATURES });
@@ -201,12 +213,20 @@ impl WorkerHarness {
         committed: u64,
         prepared: u64,
     ) -> PeerMessage {
-        let (committed, prepared) = (Op(committed), Op(prepared));
-        PeerMessage::NewEpoch {
+        let committed = Op(committed);
+        let prepared = Op(prepared);
+        let lease_request = self.ask();
+        PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, lease_request }
+    }
+
+    /// The first message of a resync.
+    pub fn run_start(&self, run: u64, configuration: Configuration, committed: u64) -> PeerMessage {
+        PeerMessage::RunStart {
             set: SET,
+            run: CopyRunId(run),
             configuration,
-            committed,
-            prepared,
+            committed: Op(committed),
+            dedup: Default::default(),
             lease_request: self.ask(),
         }
     }

@@ -17,8 +17,7 @@ fn events_of(harness: &mut WorkerHarness, command: Command, op: u64) -> Vec<Chan
     let waiting = harness.request(Command::WatchRows { set: SET, after, bytes_max: u32::MAX });
     harness.request(command);
     harness.settle();
-    let ack = harness.ack(1, op);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, op));
     harness.settle();
     match harness.answer(waiting) {
         Some(Reply::Events { position, events }) if position.op == Op(op) => events.clone(),

@@ -10,10 +10,7 @@ use super::*;
 /// Server 1 follows server 9 on link 20, holds ops 1 and 2, and has committed op 1.
 fn secondary() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.join(configuration(1, 9, &[1]));
     let writes = harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 1);
     harness.peer(20, writes);
     harness.settle();

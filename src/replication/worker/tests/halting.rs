@@ -37,8 +37,7 @@ fn admitted_requests_finish_and_new_ones_are_refused() {
     pass(&mut harness);
     assert_eq!(harness.answer(admitted), None);
     assert!(!has_sent(&harness, &ToMeta::Quiesced), "a write waits for its commit");
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     pass(&mut harness);
     assert!(matches!(harness.answer(admitted), Some(Reply::Written { .. })));
     assert!(has_sent(&harness, &ToMeta::Quiesced));
@@ -85,8 +84,7 @@ fn the_worker_exits_when_its_data_is_durable() {
     assert!(has_sent(&harness, &ToMeta::Halted));
     assert!(harness.effects.contains(&WorkerEffect::MayExit));
     harness.effects.clear();
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     pass(&mut harness);
     assert_eq!(
         harness.effects,

@@ -28,8 +28,7 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     let mut harness =
         WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), 2) });
     harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(configuration(1, 9, &[1]), 0, 0));
     learn(&mut harness, OTHER, configuration(1, 9, &[3]));
     let start = PeerMessage::RunStart {
         set: OTHER,

@@ -27,8 +27,7 @@ fn send_merged(harness: &mut WorkerHarness) {
 }
 
 fn acknowledge(harness: &mut WorkerHarness, op: u64) {
-    let ack = harness.ack(1, op);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, op));
     harness.settle();
 }
 

@@ -47,12 +47,8 @@ use crate::worker::harness::{
 /// A secondary that has acknowledged a write, and is promoted before the write commits.
 fn successor_with_a_write() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(1, 9, &[1, 3]), &[]);
-    harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(1, 9, &[1, 3]), 0, 0);
-    harness.peer(20, first);
-    let write = harness.prepare(1, vec![entry(1, 1)], 0);
-    harness.peer(20, write);
+    harness.join(configuration(1, 9, &[1, 3]));
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 0));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(1))));
     harness.learn(configuration(2, 1, &[3]), &[9]);
@@ -64,11 +60,9 @@ fn successor_with_a_write() -> WorkerHarness {
 #[test]
 fn a_promoted_secondary_opens_only_after_its_window_is_committed() {
     let mut harness = successor_with_a_write();
-    let ack = harness.ack(2, 0);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 0));
     assert!(!harness.is_open(), "op 1 may have been acknowledged, and is not committed here");
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     assert!(harness.is_open());
 }
 
@@ -77,20 +71,11 @@ fn a_learners_stream_continues_across_an_epoch_change() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(5, 9, &[3]), &[]);
     harness.accept(9, 20);
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(1),
-        configuration: configuration(5, 9, &[3]),
-        committed: Op(99),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
+    harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 99));
     harness.learn(configuration(6, 9, &[]), &[3]);
     let late = harness.prepare(5, vec![entry(5, 100)], 99);
     harness.peer(20, late);
-    let first = harness.new_epoch(configuration(6, 9, &[]), 99, 100);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(configuration(6, 9, &[]), 99, 100));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(6), Op(100))));
 }
@@ -194,12 +179,7 @@ fn a_beacon_of_an_older_epoch_is_answered_with_the_newer_configuration() {
 #[test]
 fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
     let mut harness = open_primary(ServerLimits::default());
-    let order = |harness: &mut WorkerHarness| {
-        let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
-        let copy = ToServer::Copy { recovery, learner: member(3), sets };
-        harness.input(WorkerInput::FromMeta(copy));
-    };
-    order(&mut harness);
+    harness.add_learner(1, 3);
     harness.up(3, 30);
     let old = harness.ack(1, 0);
     harness.now += Span::from_millis(100);
@@ -221,12 +201,9 @@ fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
 #[test]
 fn only_resync_chunks_use_the_bulk_connection() {
     let mut harness = open_primary(ServerLimits::default());
-    let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
-    let copy = ToServer::Copy { recovery, learner: member(3), sets };
-    harness.input(WorkerInput::FromMeta(copy));
+    harness.add_learner(1, 3);
     harness.up(3, 30);
-    let ack = harness.ack(1, 0);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(1, 0));
     let token = harness.effects.iter().find_map(|effect| match effect {
         WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
         _ => None,
@@ -249,15 +226,12 @@ fn messages_on_a_superseded_link_are_ignored() {
     harness.accept(2, 20);
     let late = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
     harness.accept(2, 21);
-    let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    harness.peer(21, first);
-    let write = harness.prepare(1, vec![entry(1, 1)], 0);
-    harness.peer(21, write);
+    harness.peer(21, harness.new_epoch(configuration(1, 2, &[1]), 0, 0));
+    harness.peer(21, harness.prepare(1, vec![entry(1, 1)], 0));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(1))));
     harness.peer(20, late);
-    let write = harness.prepare(1, vec![entry(1, 2)], 0);
-    harness.peer(21, write);
+    harness.peer(21, harness.prepare(1, vec![entry(1, 2)], 0));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))), "the newer link stays open");
 }
@@ -267,15 +241,7 @@ fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(5, 9, &[3]), &[]);
     harness.accept(9, 20);
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(1),
-        configuration: configuration(5, 9, &[3]),
-        committed: Op(99),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
+    harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 99));
     let (after, through, read_at, records) = (None, None, Op(99), Vec::new());
     let chunk =
         PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
@@ -288,8 +254,7 @@ fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
     harness.peer(21, greeting);
     let late = harness.prepare(5, vec![entry(5, 100)], 99);
     harness.peer(21, late);
-    let first = harness.new_epoch(configuration(6, 9, &[3]), 99, 100);
-    harness.peer(21, first);
+    harness.peer(21, harness.new_epoch(configuration(6, 9, &[3]), 99, 100));
     let next = harness.prepare(6, vec![entry(6, 101)], 100);
     harness.peer(21, next);
     harness.settle();
@@ -301,13 +266,8 @@ fn a_rejected_resync_also_ends_the_previous_one() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(5, 9, &[3]), &[]);
     harness.accept(9, 20);
-    let start = |harness: &WorkerHarness, run, committed| PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(run),
-        configuration: configuration(5, 9, &[3]),
-        committed: Op(committed),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
+    let start = |harness: &WorkerHarness, run, committed| {
+        harness.run_start(run, configuration(5, 9, &[3]), committed)
     };
     let first = start(&harness, 1, 99);
     harness.peer(20, first);
@@ -330,8 +290,7 @@ fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
         harness.hangs = true;
         harness.put("waits for two disks");
         if others_move {
-            let ack = harness.ack(1, 1);
-            harness.peer(10, ack);
+            harness.peer(10, harness.ack(1, 1));
         }
         let resigned = |harness: &WorkerHarness| {
             let notes = harness.effects.iter();

@@ -3,8 +3,6 @@
 //! Method: one worker receives `NotInTarget` in every role, for a stale epoch and the current one.
 //! A learner receives `DropCopy`, and a primary `CancelCopy`.
 
-use tandem_protocol::types::RecoveryId;
-
 use super::*;
 use crate::recovered_replica::PersistentState;
 
@@ -28,12 +26,8 @@ fn clears(harness: &WorkerHarness) -> bool {
 /// Server 1 as secondary of server 9, with one committed write.
 fn secondary() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    harness.peer(20, first);
-    let write = harness.prepare(1, vec![entry(1, 1)], 1);
-    harness.peer(20, write);
+    harness.join(configuration(1, 9, &[1]));
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 1));
     harness.settle();
     harness
 }
@@ -45,8 +39,7 @@ fn a_secondary_requests_its_removal_and_follows_until_then() {
     assert!(!departs(&harness), "a word about an older epoch");
     not_in_target(&mut harness, 1);
     assert!(departs(&harness) && !clears(&harness));
-    let write = harness.prepare(1, vec![entry(1, 2)], 1);
-    harness.peer(20, write);
+    harness.peer(20, harness.prepare(1, vec![entry(1, 2)], 1));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))));
 }
@@ -73,15 +66,7 @@ fn a_non_member_drops_its_data_once() {
     not_in_target(&mut harness, 2);
     assert!(!clears(&harness), "nothing is left");
     // The next resync is a full one.
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(1),
-        configuration: configuration(2, 9, &[3]),
-        committed: Op(5),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
+    harness.peer(20, harness.run_start(1, configuration(2, 9, &[3]), 5));
     harness.settle();
     assert!(!harness.sent().any(|it| matches!(it, PeerMessage::RunHolds { .. })));
     not_in_target(&mut harness, 2);
@@ -104,15 +89,7 @@ fn drop_copy(harness: &mut WorkerHarness, epoch: u64, last_run: u64) {
 /// Server 1 as a learner of server 9 in epoch 2, in the run 7.
 fn learner() -> WorkerHarness {
     let mut harness = secondary();
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(7),
-        configuration: configuration(2, 9, &[3]),
-        committed: Op(5),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
+    harness.peer(20, harness.run_start(7, configuration(2, 9, &[3]), 5));
     harness.settle();
     harness
 }
@@ -159,8 +136,7 @@ fn cancel(harness: &mut WorkerHarness, learner: u16) -> Option<CopyRunId> {
 #[test]
 fn a_primary_confirms_a_cancellation_only_if_it_is_final() {
     let mut harness = open_primary(ServerLimits::default());
-    let (recovery, sets) = (RecoveryId(1), vec![(SET, Epoch(1))]);
-    harness.input(WorkerInput::FromMeta(ToServer::Copy { recovery, learner: member(3), sets }));
+    harness.add_learner(1, 3);
     harness.up(3, 30);
     let started = harness.sent().find_map(|it| match it {
         PeerMessage::RunStart { run, .. } => Some(*run),

@@ -21,8 +21,7 @@ fn watched_primary(watch_history_bytes_max: usize, prefix: Bytes) -> WorkerHarne
 fn commit(harness: &mut WorkerHarness, op: u64, command: Command) {
     harness.request(command);
     harness.settle();
-    let ack = harness.ack(1, op);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, op));
     harness.settle();
 }
 

@@ -30,8 +30,7 @@ fn a_write_is_acknowledged_before_the_secondaries_have_it() {
     let Some(Reply::Found { value, revision, .. }) = read else { panic!("{read:?}") };
     assert_eq!((&value[..], revision), (&b"1"[..], position.revision()), "op 2 is not answered");
     assert_eq!(harness.worker.write_status(harness.now, SET, position), Some(WriteStatus::Pending));
-    let ack = harness.ack(1, 2);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 2));
     assert_eq!(written(&harness, usual).map(|it| it.op), Some(Op(2)));
     assert_eq!(harness.worker.write_status(harness.now, SET, position), Some(WriteStatus::Kept));
 }
@@ -52,8 +51,7 @@ fn a_primary_without_leases_acknowledges_nothing() {
     harness.now += Timing::default().lease;
     let early = harness.put_primary_only("1");
     assert_eq!(written(&harness, early), None);
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     assert!(written(&harness, early).is_some(), "all replicas have it");
 }
 
@@ -68,8 +66,7 @@ fn a_failover_loses_a_bounded_number_of_writes() {
 #[test]
 fn a_later_primary_reports_which_writes_are_lost() {
     let mut harness = successor_with_a_write();
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     let fate = |harness: &WorkerHarness, op| {
         let write = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(op) };
         harness.worker.write_status(harness.now, SET, write)
@@ -87,11 +84,9 @@ fn a_later_primary_reports_which_writes_are_lost() {
 fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
     let skipped = ServerLimits::default().primary_only_ops_max as u64;
     let mut harness = successor_with_a_write();
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     let (first, second) = (harness.put("first"), harness.put("second"));
-    let ack = harness.ack(2, skipped + 3);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, skipped + 3));
     let ops = [first, second].map(|it| written(&harness, it).map(|it| it.op.0));
     assert_eq!(ops, [Some(skipped + 2), Some(skipped + 3)]);
 }
@@ -125,8 +120,7 @@ fn a_write_behind_a_pending_one_waits_or_is_refused() {
         let (first, second) = (harness.put_primary_only("1"), harness.put_primary_only("2"));
         assert!(written(&harness, first).is_some());
         assert_eq!(harness.answer(second), answer);
-        let ack = harness.ack(1, ops);
-        harness.peer(10, ack);
+        harness.peer(10, harness.ack(1, ops));
         let third = harness.put_primary_only("3");
         assert!(harness.answer(second).is_some() && written(&harness, third).is_some());
     }

@@ -84,19 +84,16 @@ fn a_recovered_primary_opens_with_its_whole_log_after_its_promise_expires() {
     let mut harness = come_back(recovered_replica(Some(Op(0))), newest(true));
     assert_eq!(points(&harness), (Op(1), Op(3)));
     harness.up(3, 10);
-    let ack = harness.ack(2, 3);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(2, 3));
     harness.settle();
     assert_eq!(points(&harness), (Op(3), Op(3)), "all of it is committed again");
     assert!(!harness.is_open(), "it may have acknowledged server 2 just before it died");
     harness.now += Timing::default().grace;
-    let ack = harness.ack(2, 3);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(2, 3));
     harness.settle();
     assert!(harness.is_open());
     let request = harness.put("after the return");
-    let ack = harness.ack(2, 4);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(2, 4));
     let answer = harness.answer(request);
     assert!(matches!(answer, Some(Reply::Written { .. })), "{answer:?}");
 }
@@ -105,8 +102,7 @@ fn a_recovered_primary_opens_with_its_whole_log_after_its_promise_expires() {
 fn a_recovered_secondary_resumes_following() {
     let mut harness = come_back(recovered_replica(Some(Op(0))), newest(false));
     harness.accept(3, 20);
-    let first = harness.new_epoch(newest(false), 1, 3);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(newest(false), 1, 3));
     harness.settle();
     assert_eq!(points(&harness), (Op(1), Op(3)));
     assert_eq!(harness.acks(), [(Epoch(2), Op(1))], "only the ops accepted in this epoch");
@@ -116,18 +112,7 @@ fn a_recovered_secondary_resumes_following() {
 fn a_recovered_member_rejects_a_resync() {
     let mut harness = come_back(recovered_replica(Some(Op(0))), newest(false));
     harness.accept(2, 20);
-    let ask = harness.ask();
-    harness.peer(
-        20,
-        PeerMessage::RunStart {
-            set: SET,
-            run: CopyRunId(1),
-            configuration: configuration(1, 2, &[1, 3]),
-            committed: Op(0),
-            dedup: DedupSnapshot::default(),
-            lease_request: ask,
-        },
-    );
+    harness.peer(20, harness.run_start(1, configuration(1, 2, &[1, 3]), 0));
     assert_eq!(points(&harness), (Op(1), Op(3)), "nothing is wiped");
     assert!(harness.sent().any(|it| matches!(it, PeerMessage::Fenced { .. })));
 }
@@ -137,8 +122,7 @@ fn an_incomplete_copy_does_not_become_a_member() {
     for whole_from in [None, Some(Op(4))] {
         let mut harness = come_back(recovered_replica(whole_from), newest(true));
         harness.up(3, 10);
-        let ack = harness.ack(2, 3);
-        harness.peer(10, ack);
+        harness.peer(10, harness.ack(2, 3));
         harness.now += Timing::default().grace;
         harness.settle();
         assert!(!harness.is_open(), "its copy from {whole_from:?} on ends at op 3");
@@ -151,8 +135,7 @@ fn acknowledgements_wait_for_the_persistent_state() {
     harness.input(WorkerInput::MetaUp);
     harness.never_persists = true;
     harness.accept(2, 20);
-    let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(configuration(1, 2, &[1]), 0, 0));
     harness.settle();
     assert_eq!(harness.acks(), [], "the disk does not know of server 2 yet");
     let number = harness.effects.iter().rev().find_map(|effect| match effect {

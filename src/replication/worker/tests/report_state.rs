@@ -33,8 +33,7 @@ fn a_server_survives_an_outdated_metaserver() {
     harness.input(refuse(RegistrationRefusal::MetaserverOutdated));
     assert!(!deposed(&harness) && harness.is_open());
     let request = harness.put("still");
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     assert!(harness.answer(request).is_some(), "it serves");
     harness.input(refuse(RegistrationRefusal::Superseded));
     assert!(deposed(&harness));
@@ -51,8 +50,7 @@ fn a_primary_reports_its_configuration_and_its_proposal() {
     assert!(replica.is_complete && replica.proposed.is_none());
     // The replica learns a new primary's configuration, which the view does not have.
     harness.accept(2, 20);
-    let first = harness.new_epoch(configuration(4, 2, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(configuration(4, 2, &[1]), 0, 0));
     let said = state_report(&mut harness, 4).expect("it is registered");
     let known = said.sets[0].configuration.as_ref().map(|it| (it.epoch, it.primary));
     assert_eq!(known, Some((Epoch(4), member(2))));

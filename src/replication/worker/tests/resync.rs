@@ -4,7 +4,7 @@
 //! writes, or different writes at the same ops.
 
 use tandem_protocol::message::ResyncFlowState;
-use tandem_protocol::types::{LogEntryId, Record, RecoveryId, Revision};
+use tandem_protocol::types::{LogEntryId, Record, Revision};
 
 use super::*;
 use crate::effect::ResyncCapacity;
@@ -15,8 +15,7 @@ const RUN: CopyRunId = CopyRunId(1 << 32 | 1);
 fn former_member(epoch: u64) -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(epoch, 9, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.peer(20, harness.new_epoch(configuration(epoch, 9, &[1]), 0, 0));
     let writes = harness.prepare(epoch, vec![entry(epoch, 1), entry(epoch, 2)], 2);
     harness.peer(20, writes);
     harness.settle();
@@ -33,15 +32,7 @@ fn learner_messages(epoch: u64) -> Vec<PeerMessage> {
 
 fn start_run(harness: &mut WorkerHarness, run: CopyRunId, committed: u64) {
     harness.effects.clear();
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run,
-        configuration: configuration(5, 9, &[3]),
-        committed: Op(committed),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
+    harness.peer(20, harness.run_start(run.0, configuration(5, 9, &[3]), committed));
     harness.settle();
 }
 
@@ -51,11 +42,8 @@ fn is_incremental(messages: Vec<PeerMessage>) -> bool {
     harness.learn(configuration(2, 1, &[2]), &[]);
     harness.put("first");
     harness.put("second");
-    let ack = harness.ack(2, 2);
-    harness.peer(10, ack);
-    let (recovery, sets) = (RecoveryId(1), vec![(SET, Epoch(2))]);
-    let copy = ToServer::Copy { recovery, learner: member(3), sets };
-    harness.input(WorkerInput::FromMeta(copy));
+    harness.peer(10, harness.ack(2, 2));
+    harness.add_learner(2, 3);
     harness.up(3, 30);
     let started = PeerMessage::RunStart {
         set: SET,
@@ -69,8 +57,7 @@ fn is_incremental(messages: Vec<PeerMessage>) -> bool {
     for message in messages {
         harness.peer(30, message);
     }
-    let ack = harness.ack(2, 2);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 2));
     let reads = |wanted: fn(&WorkerEffect) -> bool| harness.effects.iter().any(wanted);
     let changes = reads(|it| matches!(it, WorkerEffect::Read(StoreRead::Changes { .. })));
     let everything = reads(|it| matches!(it, WorkerEffect::Read(StoreRead::Range { .. })));
@@ -175,8 +162,7 @@ fn a_store_with_limited_memory_clears_stale_records_before_a_full_resync() {
 fn commits_wait_for_a_throttling_learner_until_its_resync_ends() {
     let mut harness = open_primary(ServerLimits::default());
     harness.learn(configuration(2, 1, &[]), &[]);
-    let (recovery, sets) = (RecoveryId(1), vec![(SET, Epoch(2))]);
-    harness.input(WorkerInput::FromMeta(ToServer::Copy { recovery, learner: member(3), sets }));
+    harness.add_learner(2, 3);
     harness.up(3, 30);
     harness.peer(30, harness.ack(2, 0));
     let throttle = PeerMessage::ResyncFlow { set: SET, run: RUN, flow: ResyncFlowState::Throttled };

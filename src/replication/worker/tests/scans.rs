@@ -53,8 +53,7 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     harness.settle();
     assert_eq!(range_reads(&harness).0, [None, Some(Key::from("f"))]);
     harness.put("written meanwhile");
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     let (key, value, revision) = (Key::from("p"), Value::from("v"), Revision::default());
     let record = Record { key, value, revision };
     found(&mut harness, vec![record.clone().into()], Some("p"));

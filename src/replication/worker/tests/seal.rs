@@ -39,10 +39,8 @@ fn revision(loss_epoch: u32, op: u64) -> Revision {
 fn secondary() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.accept(2, 20);
-    let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    harness.peer(20, first);
-    let write = harness.prepare(1, vec![entry(1, 1)], 0);
-    harness.peer(20, write);
+    harness.peer(20, harness.new_epoch(configuration(1, 2, &[1]), 0, 0));
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 0));
     harness.settle();
     harness
 }
@@ -54,8 +52,7 @@ fn a_primary_finishes_its_writes_and_admits_no_more() {
     seal(&mut harness, None);
     let second = harness.put("held back");
     assert_eq!(sealed_at(&harness), None);
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     seal(&mut harness, None);
     assert_eq!(sealed_at(&harness), Some(Op(1)));
     assert!(matches!(harness.answer(first), Some(Reply::Written { .. })));
@@ -66,8 +63,7 @@ fn a_primary_finishes_its_writes_and_admits_no_more() {
         ));
     }
     harness.learn(in_loss_epoch(16, configuration(2, 1, &[2])), &[]);
-    let ack = harness.ack(2, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(2, 1));
     assert!(harness.is_open());
     assert_eq!(committed(&harness), revision(16, 1));
 }

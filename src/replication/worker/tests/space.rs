@@ -118,8 +118,7 @@ fn a_full_secondary_blocks_growth_and_is_not_suspected() {
 fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     let mut harness = open_primary(ServerLimits::default());
     harness.learn(configuration(2, 1, &[]), &[]);
-    let (recovery, sets) = (tandem_protocol::types::RecoveryId(1), vec![(SET, Epoch(2))]);
-    harness.input(WorkerInput::FromMeta(ToServer::Copy { recovery, learner: member(3), sets }));
+    harness.add_learner(2, 3);
     harness.up(3, 30);
     let run = harness.sent().find_map(|message| match message {
         PeerMessage::RunStart { run, .. } => Some(*run),
@@ -130,8 +129,7 @@ fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     harness.peer(30, level(SpaceLevel::Hard));
     harness.put("nobody waits for a learner");
     assert!(harness.answer(1).is_some_and(|it| matches!(it, Reply::Written { .. })));
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     let reads = |harness: &WorkerHarness| {
         harness
             .effects
@@ -169,8 +167,7 @@ fn the_stall_timeout_of_a_full_primary_starts_when_it_has_space_again() {
     let mut harness = open_primary(ServerLimits::default());
     harness.hangs = true;
     harness.put("waits for the primary's disk");
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     let mut resigns_within = |level, millis: u64| {
         harness.input(measured(level));
         for _ in 0..millis / 100 {
@@ -200,15 +197,11 @@ fn levels(harness: &WorkerHarness) -> Vec<SpaceLevel> {
 #[test]
 fn a_follower_reports_its_level_once_per_epoch_and_on_change() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    harness.peer(20, first);
+    harness.join(configuration(1, 9, &[1]));
     harness.settle();
     assert!(levels(&harness).is_empty(), "nothing is measured");
     harness.input(measured(SpaceLevel::Hard));
-    let write = harness.prepare(1, vec![entry(1, 1)], 0);
-    harness.peer(20, write);
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 0));
     harness.settle();
     let sent: Vec<_> = harness.sent().skip(1).collect();
     let [PeerMessage::Space { level: SpaceLevel::Hard, .. }, PeerMessage::Ack { .. }] = sent[..]

@@ -42,8 +42,7 @@ fn a_key_is_deleted_when_its_ttl_expires() {
     put_for(&mut harness, "k", 10_000);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"no expiry"));
     harness.request(Command::Put { key, value });
-    let ack = harness.ack(1, 3);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 3));
     wall_clock(&mut harness, 9_000);
     assert_eq!(deleted(&harness), Vec::<Bytes>::new());
     wall_clock(&mut harness, 12_000);
@@ -51,8 +50,7 @@ fn a_key_is_deleted_when_its_ttl_expires() {
     // The delete is in flight, and is not written twice.
     wall_clock(&mut harness, 13_000);
     assert_eq!(deleted(&harness), ["a"]);
-    let ack = harness.ack(1, 4);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 4));
     wall_clock(&mut harness, 14_000);
     assert_eq!(deleted(&harness), ["a"]);
 }
@@ -80,8 +78,7 @@ fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
     let lifeless = put_for(&mut harness, "a", 0);
     assert_eq!(harness.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
     put_for(&mut harness, "a", 10_000);
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     let second = put_for(&mut harness, "b", 10_000);
     let full = Refusal::TooManyTtls { bytes_max: 17 };
     assert_eq!(harness.answer(second), Some(&Reply::Refused(full)));
@@ -94,11 +91,8 @@ fn a_learner_receives_the_ttl_table_before_any_chunk() {
     let mut harness = open_primary(ServerLimits::default());
     wall_clock(&mut harness, 0);
     put_for(&mut harness, "a", 10_000);
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
-    let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
-    let copy = ToServer::Copy { recovery, learner: member(3), sets };
-    harness.input(WorkerInput::FromMeta(copy));
+    harness.peer(10, harness.ack(1, 1));
+    harness.add_learner(1, 3);
     harness.up(3, 30);
     let told = harness.sent().find_map(|message| match message {
         PeerMessage::RunExpiries { keys, .. } => Some(keys.clone()),
@@ -126,8 +120,7 @@ fn changing_the_wall_clock_changes_no_ttl() {
     let mut harness = open_primary(ServerLimits::default());
     wall_clock(&mut harness, 0);
     put_for(&mut harness, "lock", 3_600_000);
-    let ack = harness.ack(1, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, 1));
     harness.input(WorkerInput::WallClock { ahead_ms: WALL + 7_200_000 });
     harness.now += Span::from_millis(60);
     harness.settle();
@@ -141,8 +134,7 @@ fn the_clock_of_the_older_process_wins() {
         let mut harness = open_primary(ServerLimits::default());
         wall_clock(&mut harness, 0);
         put_for(&mut harness, "lock", 3_600_000);
-        let ack = harness.ack(1, 1);
-        harness.peer(10, ack);
+        harness.peer(10, harness.ack(1, 1));
         let now = Expiry(WALL + harness.now.0 / 1_000_000 + 7_200_000);
         harness.peer(10, PeerMessage::Clock { now, of });
         harness.now += Span::from_millis(60);
@@ -180,8 +172,7 @@ fn clock_readings_precede_all_other_messages_of_an_epoch() {
     secondary.input(WorkerInput::WallClock { ahead_ms: WALL });
     secondary.learn(configuration(1, 9, &[1]), &[]);
     secondary.accept(9, 20);
-    let first = secondary.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    secondary.peer(20, first);
+    secondary.peer(20, secondary.new_epoch(configuration(1, 9, &[1]), 0, 0));
     secondary.settle();
     assert!(clocks_first(&secondary, |it| matches!(it, PeerMessage::Ack { .. })));
 }

@@ -28,8 +28,7 @@ fn done(harness: &mut WorkerHarness, it: KeyUpdate) -> Option<Reply> {
 /// The secondary acknowledges all prepared entries.
 fn acknowledge(harness: &mut WorkerHarness) {
     let prepared = harness.worker.replica(SET).expect("it is here").log().prepared();
-    let ack = harness.ack(1, prepared.0);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, prepared.0));
 }
 
 /// The changes that the worker has applied, in order.
@@ -214,4 +213,26 @@ fn a_read_returns_the_remaining_ttl() {
         harness.answer(number),
         Some(Reply::Stat { length: 5, ttl_ms: Some(1_000), .. })
     ));
+}
+
+#[test]
+fn commands_that_are_evaluated_as_updates_keep_their_own_replies() {
+    let key = || Bytes::from_static(b"k");
+    let increment = Update { only: Only::Always, action: Action::Increment(1) };
+    let mut harness = open_primary(ServerLimits::default());
+    harness.put("+007");
+    let strict = harness.request(Command::update(key(), increment, Bytes::new()));
+    let lenient = harness.request(Command::Incr { key: key(), by: 1 });
+    let delete = harness.request(Command::Delete { key: key() });
+    let absent = harness.request(Command::Delete { key: key() });
+    let swap = harness.request(Command::Cas { key: key(), expect: Expect::Absent, value: None });
+    harness.peer(10, harness.ack(1, 4));
+    let written = |request| match harness.answer(request) {
+        Some(Reply::Written { written, .. }) => *written,
+        other => panic!("{other:?}"),
+    };
+    let expected = [Written::Counter(8), Written::Deleted, Written::Deleted];
+    assert_eq!([lenient, delete, swap].map(written), expected);
+    assert!(matches!(harness.answer(strict), Some(Reply::Rejected { .. })));
+    assert!(matches!(harness.answer(absent), Some(Reply::Absent { .. })));
 }

@@ -5,7 +5,7 @@
 use tandem_protocol::message::{ChangeEvent, Rejection, Request};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{
-    KeySet, Origin, Position, RecoveryId, ReplicationLogEntry, RequestNumber, Revision, SessionId,
+    KeySet, Origin, Position, ReplicationLogEntry, RequestNumber, Revision, SessionId,
 };
 use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
@@ -46,8 +46,7 @@ fn put(harness: &mut WorkerHarness, key: impl Into<Bytes>) {
 }
 
 fn acknowledge(harness: &mut WorkerHarness, op: u64) {
-    let ack = harness.ack(1, op);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(1, op));
     harness.settle();
 }
 
@@ -124,12 +123,10 @@ fn only_a_primary_with_its_leases_rejects_a_position_from_a_later_epoch() {
 #[test]
 fn a_watch_skips_no_op_entries() {
     let mut harness = successor_with_a_write();
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     let waiting = watch_from(&mut harness, SET, "", Some(1));
     harness.put("first");
-    let ack = harness.ack(2, 5);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 5));
     harness.settle();
     assert_eq!(delivered(&harness, waiting), Some((vec![], 5)));
 }
@@ -160,8 +157,7 @@ fn an_inherited_change_without_a_known_time_is_not_delivered_as_new() {
     harness.now += Span::from_millis(100);
     let early = watch_from(&mut harness, SET, "", Some(0));
     assert_eq!(harness.answer(early), Some(&Reply::Refused(Refusal::Busy)));
-    let ack = harness.ack(2, 1);
-    harness.peer(30, ack);
+    harness.peer(30, harness.ack(2, 1));
     let retry = watch_from(&mut harness, SET, "", Some(0));
     assert_eq!(delivered(&harness, retry), None);
 }
@@ -187,8 +183,7 @@ fn check_backfill_of_returning_primary(known_commit_point: u64) {
     // Member 2 represents the next process of member 9.
     harness.learn(configuration(2, 1, &[2]), &[9]);
     harness.up(2, 10);
-    let ack = harness.ack(2, 1);
-    harness.peer(10, ack);
+    harness.peer(10, harness.ack(2, 1));
     harness.settle();
     assert!(harness.sent().any(|it| matches!(it, PeerMessage::Backfill { through: Op(1), .. })));
 }
@@ -210,8 +205,7 @@ fn the_history_is_sent_again_by_a_new_primary_and_on_a_new_link() {
         harness.up(2, link);
         // The second acknowledgement completes the backfill.
         for _ in 0..2 {
-            let ack = harness.ack(2, 1);
-            harness.peer(link, ack);
+            harness.peer(link, harness.ack(2, 1));
             harness.settle();
         }
         assert_eq!(harness.sent().filter(is_page).count(), pages);
@@ -225,10 +219,7 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     watch_from(&mut primary, SET, "", None);
     (0..8).for_each(|_| put(&mut primary, "k"));
     primary.up(2, 10);
-    let (learner, recovery) = (member(2), RecoveryId(1));
-    primary.worker.with_replica(SET, primary.now, &mut primary.effects, |replica, ctx| {
-        replica.add_learner(ctx, Epoch(1), learner, recovery);
-    });
+    primary.add_learner(1, 2);
     let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Backfill { .. });
     for pages in 0..=8 {
         assert_eq!(primary.sent().filter(is_page).count(), pages);
@@ -240,24 +231,11 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     let mut harness = WorkerHarness::new(limits());
     harness.learn(configuration(1, 9, &[]), &[]);
     harness.accept(9, 20);
-    let (set, run, ask) = (SET, CopyRunId(1), harness.ask());
-    let (old, committed, dedup) = (configuration(1, 9, &[]), Op(8), Default::default());
-    harness.peer(
-        20,
-        PeerMessage::RunStart {
-            set,
-            run,
-            configuration: old,
-            committed,
-            dedup,
-            lease_request: ask,
-        },
-    );
-    harness.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
+    harness.peer(20, harness.run_start(1, configuration(1, 9, &[]), 8));
+    harness.peer(20, WATCHED);
     primary.sent().filter(is_page).for_each(|page| harness.peer(20, page.clone()));
-    let commit = harness.prepare(1, Vec::new(), 8);
-    harness.peer(20, commit);
-    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    harness.peer(20, harness.prepare(1, Vec::new(), 8));
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     harness.learn(configuration(2, 9, &[1]), &[]);
     harness.learn(configuration(3, 1, &[]), &[9]);
     let request = watch_from(&mut harness, SET, "", Some(0));
@@ -269,9 +247,7 @@ const WATCHED: PeerMessage = PeerMessage::Watched { set: SET, keep: Span::from_m
 /// A secondary has op 1 from member 9. Five seconds later, member 8 sends that entry again.
 fn secondary_with_a_resent_entry(was_watched: bool) -> WorkerHarness {
     let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[1, 8]), &[]);
-    harness.accept(9, 20);
-    harness.peer(20, harness.new_epoch(configuration(1, 9, &[1, 8]), 0, 0));
+    harness.join(configuration(1, 9, &[1, 8]));
     if was_watched {
         harness.peer(20, WATCHED);
     }
@@ -329,9 +305,7 @@ fn an_entry_from_before_the_history_is_dated_only_by_a_backfill() {
 #[test]
 fn a_truncated_entry_does_not_date_the_write_that_replaces_it() {
     let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[1, 8]), &[]);
-    harness.accept(9, 20);
-    harness.peer(20, harness.new_epoch(configuration(1, 9, &[1, 8]), 0, 0));
+    harness.join(configuration(1, 9, &[1, 8]));
     harness.peer(20, WATCHED);
     harness.peer(20, harness.prepare(1, (1..=200).map(|op| entry(1, op)).collect(), 0));
     harness.learn(configuration(2, 8, &[1]), &[9]);
@@ -351,16 +325,13 @@ fn a_learner_dates_a_delayed_entry_by_its_send_time() {
     let mut harness = WorkerHarness::new(limits());
     harness.learn(configuration(1, 9, &[]), &[]);
     harness.accept(9, 20);
-    let (set, run, lease_request) = (SET, CopyRunId(1), harness.ask());
-    let (old, committed, dedup) = (configuration(1, 9, &[]), Op(0), Default::default());
-    let start =
-        PeerMessage::RunStart { set, run, configuration: old, committed, dedup, lease_request };
+    let start = harness.run_start(1, configuration(1, 9, &[]), 0);
     let messages = [start, WATCHED, harness.prepare(1, Vec::new(), 0)];
     messages.into_iter().for_each(|message| harness.peer(20, message));
     let write = harness.prepare(1, vec![entry(1, 1)], 1);
     harness.now += Span::from_millis(2_000);
     harness.peer(20, write);
-    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     harness.learn(configuration(2, 9, &[1]), &[]);
     assert_eq!(ages_after_promotion(harness), Some(vec![2_000]));
 }
@@ -368,22 +339,13 @@ fn a_learner_dates_a_delayed_entry_by_its_send_time() {
 #[test]
 fn a_learner_does_not_date_an_entry_of_an_earlier_primary() {
     let mut harness = WorkerHarness::new(limits());
-    let configuration_2 = configuration(2, 9, &[]);
-    harness.learn(configuration_2.clone(), &[]);
+    harness.learn(configuration(2, 9, &[]), &[]);
     harness.accept(9, 20);
-    let run = CopyRunId(1);
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run,
-        configuration: configuration_2,
-        committed: Op(0),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
+    let start = harness.run_start(1, configuration(2, 9, &[]), 0);
     let inherited = ReplicationLogEntry { first_epoch: Epoch(1), ..(*entry(2, 1)).clone() };
     let messages = [start, WATCHED, harness.prepare(2, vec![inherited.into()], 1)];
     messages.into_iter().for_each(|message| harness.peer(20, message));
-    harness.input(WorkerInput::ChunkStored { set: SET, run, through: None });
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     harness.learn(configuration(3, 9, &[1]), &[]);
     harness.learn(configuration(4, 1, &[]), &[9]);
     harness.settle();
@@ -422,19 +384,11 @@ fn a_learner_that_knows_the_next_epoch_first_still_dates_its_primarys_entries() 
     let mut harness = WorkerHarness::new(limits());
     harness.learn(configuration(1, 9, &[3]), &[]);
     harness.accept(9, 20);
-    let run = CopyRunId(1);
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run,
-        configuration: configuration(1, 9, &[3]),
-        committed: Op(0),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
+    let start = harness.run_start(1, configuration(1, 9, &[3]), 0);
     [start, WATCHED].into_iter().for_each(|message| harness.peer(20, message));
     harness.learn(configuration(2, 9, &[]), &[3]);
     harness.peer(20, harness.prepare(1, vec![entry(1, 1)], 1));
-    harness.input(WorkerInput::ChunkStored { set: SET, run, through: None });
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     harness.learn(configuration(3, 9, &[1]), &[]);
     harness.learn(configuration(4, 1, &[]), &[9]);
     harness.settle();
@@ -448,9 +402,7 @@ fn a_learner_gets_a_backfill_for_entries_that_are_first_sent_in_a_later_epoch() 
     primary.learn(configuration(1, 1, &[]), &[]);
     watch_from(&mut primary, SET, "", None);
     primary.up(2, 10);
-    primary.worker.with_replica(SET, primary.now, &mut primary.effects, |replica, ctx| {
-        replica.add_learner(ctx, Epoch(1), member(2), RecoveryId(1));
-    });
+    primary.add_learner(1, 2);
     acknowledge(&mut primary, 0);
     // The write and the configuration are in one batch of inputs, so no flush is between them.
     let number = RequestNumber(1);
