@@ -5,7 +5,7 @@
 //! | `participant` | write intents and their locks | resolves intents, and queries their outcome |
 //! | `records` | transaction records, the abort watermark | answers queries, and deletes records |
 //!
-//! Prepares and commits are batches: see `evaluate::batch`.
+//! Prepares and commits are batches: see `evaluate::batch`. `system_writes` has the other entries.
 
 mod participant;
 mod records;
