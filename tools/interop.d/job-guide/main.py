@@ -70,7 +70,7 @@ def install(guide: page.Page, directory: Path):
         return
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    if subprocess.run(["bash", "-ec", script], cwd=directory, stdout=subprocess.DEVNULL).returncode:
+    if subprocess.call(["bash", "-ec", script], cwd=directory, stdout=subprocess.DEVNULL):
         print("skipped: a job queue cannot be installed", file=sys.stderr)
         sys.exit(3)
     stamp.write_text(script)
