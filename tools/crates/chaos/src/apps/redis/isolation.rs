@@ -2,7 +2,7 @@
 //!
 //! A bystander pipelines writes to the two lowest key sets. At the same moment, its neighbours at
 //! the same sidecar pipeline writes that also use a higher key set. Until the bystander has its
-//! replies, a witness sends lone writes to the bystander's key sets, which share no commit. If all
+//! replies, witnesses send lone writes to the bystander's key sets, which share no commit. If all
 //! of those succeed quickly, the key sets were healthy, and the bystander must not fail.
 
 use std::collections::BTreeMap;
@@ -21,8 +21,9 @@ use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
 use crate::apps::{AppContext, PREFIX};
 use crate::nodes::SIDECARS;
 
-/// One for each thread of a sidecar.
-const NEIGHBOURS: usize = 2;
+/// Each thread of a sidecar has its own connections to the servers, which can stall separately. So
+/// there is a neighbour and a witness for each.
+const THREADS: usize = 2;
 
 /// A key set is healthy if it commits every write of the witness within this time.
 const HEALTHY_LATENCY_MAX: Span = Span(sidecars::TIMEOUT.0 / 5);
@@ -42,9 +43,10 @@ pub struct Isolation {
 /// The other connections of a bystander's sidecar.
 struct Surroundings {
     neighbours: Vec<RedisConnection>,
-    witness: RedisConnection,
-    /// Names the bystander's keys. An outage of its own key sets may leave the old ones locked.
-    generation: u64,
+    witnesses: Vec<RedisConnection>,
+    /// Names the bystander's keys. Even a round that succeeded leaves its keys locked if a fault
+    /// delays the resolution of its intents, and no witness would notice that.
+    round: u64,
 }
 
 impl Isolation {
@@ -54,8 +56,9 @@ impl Isolation {
         let mut surroundings = BTreeMap::new();
         for sidecar in 1..=SIDECARS {
             let connect = || sidecars::connect(context, sidecar);
-            let neighbours = (0..NEIGHBOURS).map(|_| connect()).collect::<Result<_>>()?;
-            let own = Surroundings { neighbours, witness: connect()?, generation: 0 };
+            let neighbours = (0..THREADS).map(|_| connect()).collect::<Result<_>>()?;
+            let witnesses = (0..THREADS).map(|_| connect()).collect::<Result<_>>()?;
+            let own = Surroundings { neighbours, witnesses, round: 0 };
             surroundings.insert(sidecar, Mutex::new(own));
         }
         let key_sets = context.cluster.config.key_sets();
@@ -100,12 +103,13 @@ impl Workload for Isolation {
 
     fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
         let sidecar = client.sidecar;
-        let Surroundings { neighbours, witness: connection, generation } =
+        let Surroundings { neighbours, witnesses, round } =
             &mut *lock(&self.surroundings[&sidecar]);
+        *round += 1;
         let name = |role: &str| format!("{PREFIX}{role}-{sidecar}");
         let foreign = client.rng.between(2, u64::from(self.key_sets.max(3)) - 1) as u16;
         let own_sets = if self.couples_clients { [0, 1, foreign] } else { [0, 1, 0] };
-        let own = self.writes(&name(&format!("bystander-{generation}")), &own_sets);
+        let own = self.writes(&name(&format!("bystander-{round}")), &own_sets);
         let witnessed = self.writes(&name("witness"), &[0, 1]);
 
         for (index, neighbour) in neighbours.iter_mut().enumerate() {
@@ -113,22 +117,27 @@ impl Workload for Isolation {
         }
         let (started, is_over) = (clock::now(), AtomicBool::new(false));
         let (replies, is_healthy) = std::thread::scope(|scope| {
-            let witness = scope.spawn(|| witness(connection, &witnessed, started, &is_over));
+            let (witnessed, is_over) = (&witnessed, &is_over);
+            let threads = Vec::from_iter(witnesses.iter_mut().map(|connection| {
+                scope.spawn(move || witness(connection, witnessed, started, is_over))
+            }));
             let replies = client.own.pipeline(&own);
             is_over.store(true, Relaxed);
-            (replies, witness.join().map_err(|_| anyhow!("the witness panicked")))
+            let is_healthy = threads.into_iter().try_fold(true, |is_healthy, thread| {
+                anyhow::Ok(thread.join().map_err(|_| anyhow!("a witness panicked"))?? && is_healthy)
+            });
+            (replies, is_healthy)
         });
-        let (replies, is_healthy, mut counts) = (replies?, is_healthy??, CommandCounts::default());
-        for reply in &replies {
+        let mut counts = CommandCounts::default();
+        for reply in &replies? {
             counts.write(CommandOutcome::of(reply, ok)?);
         }
-        if is_healthy && !counts.is_success() {
+        if is_healthy? && !counts.is_success() {
             lock(&self.failures).push(format!(
                 "a client of healthy key sets failed at sidecar {sidecar}, while its neighbours \
                  used key set {foreign}: {counts:?}"
             ));
         }
-        *generation += u64::from(!is_healthy || !counts.is_success());
         for neighbour in neighbours {
             for reply in neighbour.receive(own_sets.len())? {
                 CommandOutcome::of(&reply, ok)?;
