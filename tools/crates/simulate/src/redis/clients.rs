@@ -3,7 +3,7 @@
 //! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
 //! block on the queue, and disconnect without its reply.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,6 +32,10 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// The kinds of commands in `Client::command`.
 const KINDS: usize = 12;
 
+/// Some blocking commands start an outage, which lasts this long after their client has left.
+const STALL_PPM: u64 = 50_000;
+const STALL: Duration = Duration::from_millis(1_300);
+
 const PIPE_BYTES: usize = 64 << 10;
 
 const PUSH_BOTH: &str =
@@ -45,6 +49,8 @@ pub struct Round {
     pub key_sets: u16,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
+    /// The sidecars get no replies from the cluster while this is above zero.
+    pub stalls: Rc<Cell<u32>>,
 }
 
 /// One or more lines, of which the last has the reply that counts.
@@ -70,7 +76,10 @@ enum Effect {
     },
     /// A push in a script that then exceeds a size limit.
     Oversized(Bytes),
-    Pop,
+    /// `is_direct` unless it is a script, which may share a commit and find the queue empty.
+    Pop {
+        is_direct: bool,
+    },
 }
 
 impl Round {
@@ -196,9 +205,9 @@ impl Client<'_> {
             7 => (format!("LMOVE {queue} {second} LEFT RIGHT"), Effect::Write),
             8 => (format!("EVAL {PUSH_BOTH} 2 {queue} {first} {a} {b}"), push(&[&a, &b], Queue)),
             9 => match rng.below(3) {
-                0 => (format!("RPOP {queue}"), Effect::Pop),
-                1 => (format!("MULTI\nLPOP {queue}\nEXEC"), Effect::Pop),
-                _ => (format!("EVAL {POP} 1 {queue}"), Effect::Pop),
+                0 => (format!("RPOP {queue}"), Effect::Pop { is_direct: true }),
+                1 => (format!("MULTI\nLPOP {queue}\nEXEC"), Effect::Pop { is_direct: true }),
+                _ => (format!("EVAL {POP} 1 {queue}"), Effect::Pop { is_direct: false }),
             },
             10 => match rng.below(3) {
                 0 => (format!("SET {text} {a} PX 500"), Effect::Write),
@@ -237,16 +246,22 @@ impl Client<'_> {
         let seconds = ["0", "0.2"][rng.below(2) as usize];
         let (text, effect) = match rng.below(3) {
             0 => return,
-            1 => (format!("BLPOP {queue} {seconds}"), Effect::Pop),
+            1 => (format!("BLPOP {queue} {seconds}"), Effect::Pop { is_direct: true }),
             _ => (format!("BLMOVE {queue} {second} LEFT RIGHT {seconds}"), Effect::Write),
         };
+        let has_stall = self.rng.chance(STALL_PPM);
+        self.round.stalls.update(|stalls| stalls + u32::from(has_stall));
         self.send(&mut connection, &text).await;
         let wait = Duration::from_millis(1 << self.rng.below(10));
         let reply = timeout(wait, connection.receive(&text)).await;
-        let ledger = &mut *self.round.ledger.borrow_mut();
         match reply {
-            Ok(reply) => record(ledger, effect, reply),
-            Err(_) => ledger.on_disconnect(self.id),
+            Ok(reply) => record(&mut self.round.ledger.borrow_mut(), effect, reply),
+            Err(_) => self.round.ledger.borrow_mut().on_disconnect(self.id),
+        }
+        drop(connection);
+        if has_stall {
+            sleep(STALL).await;
+            self.round.stalls.update(|stalls| stalls - 1);
         }
     }
 
@@ -291,8 +306,11 @@ fn record(ledger: &mut Ledger, effect: Effect, reply: Option<Frame>) {
                 length: None,
             });
         }
+        (Effect::Pop { is_direct: true }, Some(_)) if outcome == WriteOutcome::Unknown => {
+            ledger.on_uncertain_pop();
+        }
         // `BLPOP` names the key before the element.
-        (Effect::Pop, Some(reply)) => ledger.delivered.extend(elements_of(&reply).pop()),
+        (Effect::Pop { .. }, Some(reply)) => ledger.delivered.extend(elements_of(&reply).pop()),
         _ => {}
     }
 }

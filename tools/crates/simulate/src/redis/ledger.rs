@@ -101,6 +101,13 @@ impl Ledger {
         self.may_lose_pops = true;
     }
 
+    /// A client that is still connected gets `UNCERTAIN` for a pop.
+    pub fn on_uncertain_pop(&mut self) {
+        if !self.may_lose_pops {
+            self.report("redis-elements", "a pop gave up while its client was waiting".to_owned());
+        }
+    }
+
     /// A sidecar starts a transaction.
     pub fn on_transaction(&mut self, batch: &Batch) {
         if batch.is_read_only() {

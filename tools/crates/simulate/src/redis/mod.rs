@@ -14,7 +14,7 @@ mod ledger;
 mod sidecar;
 mod tasks;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use tandem_os::clock::VirtualClockGuard;
@@ -54,6 +54,7 @@ pub fn application(seed: u64) -> Box<dyn Application> {
         listeners: Rc::default(),
         clients: Tasks::new(),
         ledger: Rc::default(),
+        stalls: Rc::default(),
         round: None,
         rounds: 0,
         granted: 0,
@@ -75,6 +76,7 @@ struct Hosts {
     listeners: Rc<RefCell<Vec<Listener>>>,
     clients: Tasks,
     ledger: Rc<RefCell<Ledger>>,
+    stalls: Rc<Cell<u32>>,
     /// While a round runs, the loss epoch in which each key set was at its start.
     round: Option<Vec<(KeySet, LossEpoch)>>,
     rounds: u64,
@@ -85,10 +87,7 @@ struct Hosts {
 impl Application for RedisApplication {
     fn on_event(&mut self, world: &mut World) {
         let hosts = &mut self.hosts;
-        let mut has_input = false;
-        for sidecar in &mut hosts.sidecars {
-            has_input |= sidecar.take_outcomes(world, &hosts.ledger);
-        }
+        let has_input = hosts.deliver_outcomes(world);
         let elapsed = world.now().since(self.ran_at);
         let is_active = hosts.round.is_some() || hosts.granted >= FAILOVERS_PER_ROUND;
         if has_input || is_active && elapsed >= TICK {
@@ -153,8 +152,20 @@ impl Hosts {
         self.round = Some(sets.map(|set| (set, world.truth.loss_epoch(set))).collect());
         *self.ledger.borrow_mut() = Ledger::new(key_sets);
         let listeners = self.listeners.clone();
-        let round = Round { number: self.rounds, key_sets, listeners, ledger: self.ledger.clone() };
+        let round = Round {
+            number: self.rounds,
+            key_sets,
+            listeners,
+            ledger: self.ledger.clone(),
+            stalls: self.stalls.clone(),
+        };
         self.clients.spawn(round.run(Rng::new(self.rng.next_u64())));
+    }
+
+    /// Returns whether a sidecar got the outcome of an operation.
+    fn deliver_outcomes(&mut self, world: &mut World) -> bool {
+        let sidecars = self.sidecars.iter_mut().filter(|_| self.stalls.get() == 0);
+        sidecars.fold(false, |any, sidecar| sidecar.take_outcomes(world, &self.ledger) || any)
     }
 
     /// Runs all tasks until none can continue.
@@ -164,6 +175,7 @@ impl Hosts {
             for sidecar in &mut self.sidecars {
                 sidecar.run(world, &self.ledger);
             }
+            self.deliver_outcomes(world);
             // This wakes the tasks that have yielded, and those whose timers are due.
             tokio::task::yield_now().await;
             if !self.clients.is_woken() && !self.sidecars.iter().any(Sidecar::is_woken) {

@@ -113,7 +113,6 @@ impl Sidecar {
     pub fn run(&mut self, world: &mut World, ledger: &RefCell<Ledger>) {
         self.tasks.poll();
         self.event_loop.run(&mut WorldSession { world, client: self.session, ledger });
-        self.take_outcomes(world, ledger);
     }
 
     /// Ends all tasks and coordinators. Requests that were sent may still be applied.
