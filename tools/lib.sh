@@ -27,14 +27,20 @@ skip() {
     exit 3
 }
 
-# build ARGUMENT...: an optimized `cargo build` into proof/, for tools that need speed. With
-# TANDEM_PROFILE=dev, the simulator, the mutants and the model checker share one build: Cargo would
-# otherwise compile the pure crates once for each of their feature sets.
-build() {
-    if [ "${TANDEM_PROFILE:-}" = dev ] && [[ " $* " =~ \ tandem-(simulate|model)\  ]]; then
-        set -- -p tandem-simulate -p tandem-model --features tandem-simulate/planted
+# build ARGUMENT...: an optimized `cargo build` into proof/, for tools that need speed.
+build() { cargo build --locked --profile proof --quiet "$@"; }
+
+# build_simulator ARGUMENT...: builds the simulator's commands, and sets `profile` to their
+# directory. The simulator links the sidecar, so a second build takes longer than a short run. With
+# TANDEM_PROFILE=dev it shares the build of tools/test instead, and runs more slowly.
+build_simulator() {
+    if [ "${TANDEM_PROFILE:-}" = dev ]; then
+        profile=debug
+        build_lightly --quiet -p tandem-simulate --features tandem-simulate/planted
+    else
+        profile=proof
+        build -p tandem-simulate "$@"
     fi
-    cargo build --locked --profile proof --quiet "$@"
 }
 
 # build_lightly ARGUMENT...: an unoptimized `cargo build` into debug/, for all other tools. With
