@@ -30,6 +30,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/config/", "protocol"),
     ("src/net/", "protocol os"),
     ("src/pki/", "protocol os config net"),
+    ("src/certs/", "protocol os config net pki"),
     ("src/disk/", "protocol replication store os"),
     ("src/client/", "protocol session os config net"),
     ("src/redis/", "protocol session os client"),
@@ -54,11 +55,12 @@ const CONFINED: &[(&[&str], &[&str])] = &[
     (&["quinn", "quinn-proto", "socket2"], &["src/net/"]),
     (&["x509-parser"], &["src/net/", "src/pki/"]),
     (&["rcgen"], &["src/pki/"]),
-    (&["rustls"], &["src/net/", "src/pki/", "src/server/", "src/cli/"]),
+    (&["rustls"], &["src/net/", "src/pki/", "src/certs/", "src/server/", "src/cli/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
     (&["hyper", "ureq"], &["src/server/", "src/cli/"]),
-    (&["clap", "rustyline"], &["src/cli/"]),
+    (&["clap"], &["src/certs/", "src/cli/"]),
+    (&["rustyline"], &["src/cli/"]),
 ];
 
 /// The state machines, which make all decisions.
