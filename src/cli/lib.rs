@@ -16,12 +16,14 @@
 //! Results go to standard output and errors to standard error. The exit code (see `Exit`) reports
 //! the outcome, so scripts never have to parse a message.
 
+#[path = "../backup/lib.rs"]
 mod backup;
 mod command;
 mod commands;
 mod context;
 mod daemon;
 mod failure;
+#[path = "../backup/import/mod.rs"]
 mod import;
 mod input;
 mod lock;
@@ -35,6 +37,7 @@ mod signals;
 #[cfg(test)]
 mod size_limits;
 mod status;
+#[path = "../backup/transfer/mod.rs"]
 mod transfer;
 mod unreachable;
 

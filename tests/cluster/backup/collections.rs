@@ -20,7 +20,7 @@ use crate::cluster::harness::background::Background;
 use crate::cluster::harness::sidecar::Sidecar;
 use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/import/rdb/fixtures");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/import/rdb/fixtures");
 
 /// The number of keys in `paged.rdb`.
 const FIXTURE_KEYS: usize = 7;

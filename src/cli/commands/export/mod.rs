@@ -1,7 +1,9 @@
 //! `tandem export`: prints keys and values for `import`, from a cluster or from a server's disk.
 
+#[path = "../../../backup/export/collections.rs"]
 mod collections;
 mod offline;
+#[path = "../../../backup/export/printer.rs"]
 mod printer;
 
 use std::io::{self, IsTerminal};

@@ -2,8 +2,11 @@
 //!
 //! The parsers are in `crate::import`.
 
+#[path = "../../../backup/import/loader.rs"]
 mod loader;
+#[path = "../../../backup/import/rdb_passes.rs"]
 mod rdb;
+#[path = "../../../backup/import/window.rs"]
 mod window;
 
 use std::ffi::OsString;

@@ -2,7 +2,9 @@
 //!
 //! `archiver` follows a watch and schedules base backups. The format is `crate::backup::archive`.
 
+#[path = "../../../../backup/archive/archiver.rs"]
 mod archiver;
+#[path = "../../../../backup/archive/cuts.rs"]
 mod cuts;
 
 use std::path::PathBuf;

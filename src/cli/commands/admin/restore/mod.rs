@@ -8,15 +8,24 @@
 //! Nothing is written until all checks have passed. A restore never deletes an existing key, and
 //! every write is conditional (see `key` and `collection`).
 
+#[path = "../../../../backup/restore/collection.rs"]
 mod collection;
+#[path = "../../../../backup/restore/keep_alive.rs"]
 mod keep_alive;
+#[path = "../../../../backup/restore/key.rs"]
 mod key;
+#[path = "../../../../backup/restore/leases.rs"]
 mod leases;
+#[path = "../../../../backup/restore/rate_limit.rs"]
 mod rate_limit;
+#[path = "../../../../backup/restore/revisions.rs"]
 mod revisions;
+#[path = "../../../../backup/restore/selection.rs"]
 mod selection;
 mod summary;
+#[path = "../../../../backup/restore/validation.rs"]
 mod validation;
+#[path = "../../../../backup/restore/writer.rs"]
 mod writer;
 
 use std::ffi::OsString;
