@@ -23,7 +23,6 @@ use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
-use tandem_server::{Exit, print_stderr};
 use tandem_session::cut::{
     CommitPointReader, Cut, DependencyGraph, HoldPolicy, ResidentState, RoundOutcome,
 };
@@ -35,9 +34,8 @@ use super::positions::{commit_points, unexpected_reply};
 use super::row::{SavedRow, is_saved};
 use super::system::SystemRows;
 use super::take::{BackupJob, read_failure};
-use super::{THREADS_MAX, in_parallel, threads_under_load};
-use crate::failure::CommandError;
-use crate::signals;
+use super::{THREADS_MAX, in_parallel, runtime, threads_under_load};
+use crate::BackupError;
 
 /// The size of a page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
@@ -60,12 +58,12 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// Why an attempt has failed.
 enum CaptureError {
     /// Another attempt may succeed.
-    Transient(CommandError),
-    Fatal(CommandError),
+    Transient(BackupError),
+    Fatal(BackupError),
 }
 
-impl From<CommandError> for CaptureError {
-    fn from(failure: CommandError) -> CaptureError {
+impl From<BackupError> for CaptureError {
+    fn from(failure: BackupError) -> CaptureError {
         CaptureError::Fatal(failure)
     }
 }
@@ -80,11 +78,11 @@ impl CaptureError {
     }
 
     fn transient(message: String) -> CaptureError {
-        CaptureError::Transient(CommandError { exit: Exit::Unavailable, message })
+        CaptureError::Transient(BackupError::unavailable(message))
     }
 }
 
-pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, CommandError> {
+pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, BackupError> {
     let mut attempts = 1;
     loop {
         match Capture::subscribe(job).and_then(Capture::run) {
@@ -148,7 +146,7 @@ impl KeySetCapture {
         &mut self,
         changes: Vec<ChangeEvent>,
         resident: &mut ResidentState,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), BackupError> {
         let rows = changes.into_iter().filter_map(|it| {
             resident.on_change(self.set, &it.key, it.value.as_ref());
             is_saved(&it.key).then(|| SavedRow::new(it.key, it.value, it.kind, it.ttl_ms, it.lease))
@@ -156,8 +154,8 @@ impl KeySetCapture {
         self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
     }
 
-    fn unwritable(&self, error: &io::Error) -> CommandError {
-        CommandError::unwritable(self.file.path(), error)
+    fn unwritable(&self, error: &io::Error) -> BackupError {
+        BackupError::unwritable(self.file.path(), error)
     }
 }
 
@@ -184,7 +182,7 @@ impl<'a> Capture<'a> {
         for (set, log) in (0..).map(KeySet).zip(read_commit_points(job)?) {
             let path = path_of(job.directory, set);
             let file = BackupFileWriter::create(&path, set, FormatVersion::V2)
-                .map_err(|error| CommandError::unwritable(&path, &error))?;
+                .map_err(|error| BackupError::unwritable(&path, &error))?;
             let (scan, held) = (ScanState::Idle, VecDeque::new());
             sets.push(KeySetCapture { set, file, scan, log, committed: log.op, poll: None, held });
         }
@@ -236,7 +234,7 @@ impl<'a> Capture<'a> {
     /// Returns none if a server is too old for that.
     fn read_instant(&mut self) -> Result<Option<Cut>, CaptureError> {
         let BackupJob { session, key_sets, context, .. } = self.job;
-        let runtime = signals::runtime().map_err(CommandError::from)?;
+        let runtime = runtime()?;
         let reader = CommitPointReader::new(*key_sets, HoldPolicy::BACKUP);
         let mut holds = HoldDriver::new(session, reader, context.timeout);
         for round in 1..=HOLD_ROUNDS_MAX {
@@ -247,8 +245,8 @@ impl<'a> Capture<'a> {
             match runtime.block_on(finish_round(&mut holds))? {
                 Some(RoundOutcome { instant: Some(cut), .. }) => return Ok(Some(cut)),
                 Some(RoundOutcome { lacks_holds: true, .. }) if round >= UNHELD_ROUNDS_MAX => {
-                    print_stderr(
-                        "tandem: a server is too old to hold its commits, so this backup may have \
+                    context.frontend.warn(
+                        "a server is too old to hold its commits, so this backup may have \
                          a write without one that preceded it in another key set; upgrade the \
                          servers",
                     );
@@ -259,7 +257,7 @@ impl<'a> Capture<'a> {
         }
         let message = "cannot read all key sets at one instant: the servers do not answer within \
                        a second; retry from a machine closer to the servers";
-        Err(CommandError { exit: Exit::Unavailable, message: message.to_owned() }.into())
+        Err(BackupError::unavailable(message).into())
     }
 
     /// For older servers: finds a cut that splits no transaction, and that contains everything that
@@ -300,7 +298,7 @@ impl<'a> Capture<'a> {
     }
 
     /// Writes the changes of a key set that need not be held, and sends its next requests.
-    fn proceed(&mut self, set: KeySet) -> Result<(), CommandError> {
+    fn proceed(&mut self, set: KeySet) -> Result<(), BackupError> {
         let capture = &mut self.sets[usize::from(set.0)];
         if matches!(capture.scan, ScanState::Reading) {
             return Ok(());
@@ -375,18 +373,18 @@ impl<'a> Capture<'a> {
             (true, None) => return Err(CaptureError::of_read(set, unexpected_reply())),
             (false, _) => {
                 self.scans_running -= 1;
-                self.job.progress.inc(1);
+                self.job.progress.advance(1);
                 ScanState::Idle
             }
         };
         let bytes = |it: &ChangeEvent| it.key.len() + it.value.as_ref().map_or(0, |it| it.len());
         self.scanned_bytes += rows.iter().map(bytes).sum::<usize>();
-        self.job.progress.set_message(format!("{} MiB", self.scanned_bytes >> 20));
+        self.job.progress.set_status(format!("{} MiB", self.scanned_bytes >> 20));
         Ok(capture.write(rows, &mut self.resident)?)
     }
 
     /// Writes the changes up to `cut` and the committed intents, and syncs all files.
-    fn finish(self, cut: &Cut) -> Result<Vec<ManifestKeySet>, CommandError> {
+    fn finish(self, cut: &Cut) -> Result<Vec<ManifestKeySet>, BackupError> {
         let Capture { job, mut sets, mut resident, ttl_clock: (reading, received_at), .. } = self;
         for capture in &mut sets {
             let held = std::mem::take(&mut capture.held).into_iter();
@@ -401,7 +399,7 @@ impl<'a> Capture<'a> {
             written.map_err(|error| capture.unwritable(&error))?;
         }
         let stored = SystemRows { resident, ttl_clock }.store(job.directory, cut);
-        stored.map_err(|error| CommandError::unwritable(job.directory, &error))?;
+        stored.map_err(|error| BackupError::unwritable(job.directory, &error))?;
         end_files(sets, cut)
     }
 }
@@ -427,15 +425,15 @@ fn read_commit_points(job: &BackupJob<'_>) -> Result<Vec<Position>, CaptureError
 }
 
 /// Ends the files in parallel, because each needs a sync.
-fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<Vec<ManifestKeySet>, CommandError> {
+fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<Vec<ManifestKeySet>, BackupError> {
     let files = Mutex::new(Vec::new());
     in_parallel(THREADS_MAX, sets, |KeySetCapture { set, file, .. }| {
         let path = file.path().to_owned();
         let ended = file.end(cut[set], Vec::new());
-        let bytes = ended.map_err(|error| CommandError::unwritable(&path, &error))?;
+        let bytes = ended.map_err(|error| BackupError::unwritable(&path, &error))?;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
         files.push(ManifestKeySet::new(set, cut[set], bytes));
-        Ok::<(), CommandError>(())
+        Ok::<(), BackupError>(())
     })?;
     Ok(files.into_inner().unwrap_or_else(PoisonError::into_inner))
 }

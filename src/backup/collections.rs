@@ -11,10 +11,9 @@ use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Value};
 
-use super::damaged;
 use super::file::BackupBlock;
 use super::replay::BlockStream;
-use crate::failure::CommandError;
+use crate::BackupError;
 use crate::transfer::local::{CollectionDigest, CollectionView, LocalCollectionError};
 use crate::transfer::spool::PageSpool;
 
@@ -27,7 +26,7 @@ pub fn paged_id(header: &Value) -> Option<CollectionId> {
 pub fn spool_pages<'a>(
     mut source: BlockStream<'_>,
     headers: impl IntoIterator<Item = &'a Value>,
-) -> Result<PageSpool, CommandError> {
+) -> Result<PageSpool, BackupError> {
     let ids: BTreeSet<CollectionId> = headers.into_iter().filter_map(paged_id).collect();
     let mut pages = PageSpool::default();
     while !ids.is_empty()
@@ -36,7 +35,7 @@ pub fn spool_pages<'a>(
         for row in rows {
             if let Some(key) = PageKey::decode(&row.key).filter(|it| ids.contains(&it.collection)) {
                 let stored = pages.set(key.collection, key.page, row.value);
-                stored.map_err(|error| CommandError::usage(error.to_string()))?;
+                stored.map_err(|error| BackupError::local(error.to_string()))?;
             }
         }
     }
@@ -44,12 +43,12 @@ pub fn spool_pages<'a>(
 }
 
 /// Reads all entries of a collection. Fails if any are missing or invalid.
-pub fn check(key: &Key, collection: &CollectionView<'_>) -> Result<CollectionDigest, CommandError> {
+pub fn check(key: &Key, collection: &CollectionView<'_>) -> Result<CollectionDigest, BackupError> {
     collection.digest().map_err(|error| {
         let message = format!("the {} {} {error}", collection.kind, text::in_quotes(key));
         match error {
-            LocalCollectionError::Io(_) => CommandError::usage(message),
-            _ => damaged(format!("the backup is damaged: {message}")),
+            LocalCollectionError::Io(_) => BackupError::local(message),
+            _ => BackupError::damaged(format!("the backup is damaged: {message}")),
         }
     })
 }

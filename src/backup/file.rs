@@ -20,9 +20,8 @@ use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::damaged;
 use super::row::{self, SavedRow};
-use crate::failure::CommandError;
+use crate::BackupError;
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
 /// A file without TTLs is written in format 1, which version 0.1.0 can read.
@@ -192,8 +191,8 @@ pub struct BackupFileReader {
 }
 
 impl BackupFileReader {
-    pub fn open(path: PathBuf, set: KeySet) -> Result<BackupFileReader, CommandError> {
-        let unreadable = |error| damaged(format!("cannot read {}: {error}", path.display()));
+    pub fn open(path: PathBuf, set: KeySet) -> Result<BackupFileReader, BackupError> {
+        let unreadable = |error| BackupError::unreadable(&path, &error);
         let file = File::open(&path).map_err(unreadable)?;
         let mut reader =
             BackupFileReader { input: BufReader::new(file), path, set, format: 0, blocks: 0 };
@@ -218,23 +217,23 @@ impl BackupFileReader {
         Ok(BackupFileReader { format, ..reader })
     }
 
-    pub fn is_damaged(&self, message: &str) -> CommandError {
-        damaged(format!("the backup is damaged: {} {message}", self.path.display()))
+    pub fn is_damaged(&self, message: &str) -> BackupError {
+        BackupError::damaged_file(&self.path, message)
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], CommandError> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
         let mut bytes = [0; N];
         self.fill(&mut bytes)?;
         Ok(bytes)
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), CommandError> {
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         let read = self.input.read_exact(bytes);
         read.map_err(|error| self.is_damaged(&format!("is truncated ({error})")))
     }
 
     /// The next block and its length in the file.
-    pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
+    pub fn next(&mut self) -> Result<(BackupBlock, u64), BackupError> {
         let (block, bytes) = self.read()?;
         // No checksum covers the header.
         let is_of_format = match block {
@@ -250,7 +249,7 @@ impl BackupFileReader {
     }
 
     /// Like `next`, for a file with another type of blocks.
-    pub fn read<B: DeserializeOwned>(&mut self) -> Result<(B, u64), CommandError> {
+    pub fn read<B: DeserializeOwned>(&mut self) -> Result<(B, u64), BackupError> {
         let length = u32::from_le_bytes(self.take()?);
         let sum = u64::from_le_bytes(self.take()?);
         if length > BLOCK_BYTES_MAX {
@@ -274,7 +273,7 @@ impl BackupFileReader {
     }
 
     /// Checks that no data follows the last block.
-    pub fn end(mut self) -> Result<(), CommandError> {
+    pub fn end(mut self) -> Result<(), BackupError> {
         let mut byte = [0];
         match self.input.read(&mut byte) {
             Ok(0) => Ok(()),
@@ -295,7 +294,7 @@ mod tests {
 
     const SET: KeySet = KeySet(7);
 
-    fn read(path: &Path) -> Result<Vec<BackupBlock>, CommandError> {
+    fn read(path: &Path) -> Result<Vec<BackupBlock>, BackupError> {
         let mut reader = BackupFileReader::open(path.to_owned(), SET)?;
         let mut blocks = Vec::new();
         loop {

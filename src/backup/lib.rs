@@ -1,4 +1,5 @@
-//! The on-disk formats of backups and archives, and the code that writes, reads and verifies them.
+//! Moves data between a cluster and files: [`back_up`], [`verify()`], [`archive`], [`restore`],
+//! [`import`] and [`export`]. Warnings and progress go to the caller's [`Frontend`].
 //!
 //! ```text
 //!   DIR/manifest.json     the cluster ID, and the revision of each key set; written last
@@ -11,31 +12,44 @@
 
 pub mod archive;
 mod capture;
-pub mod collections;
-pub mod file;
+mod collections;
+mod context;
+mod error;
+pub mod export;
+mod file;
 mod format1;
-pub mod holds;
-pub mod manifest;
-pub mod positions;
-pub mod recovery_point;
+mod holds;
+pub mod import;
+mod manifest;
+mod positions;
+mod recovery_point;
 mod replay;
-pub mod row;
+pub mod restore;
+mod row;
 mod system;
-pub mod take;
-pub mod verify;
+mod take;
+pub mod text;
+mod transfer;
+mod verify;
 
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use indicatif::{ProgressBar, ProgressStyle};
 use tandem_client::Client;
 use tandem_os::clock;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::ClusterRequest;
-use tandem_server::Exit;
 
-use crate::failure::CommandError;
+use self::text::format_time;
+
+pub use self::collections::paged_id;
+pub use self::context::{BackupContext, Frontend, Progress, ProgressSink, SignalCheck, Stage};
+pub use self::error::{BackupError, BackupErrorKind};
+pub use self::file::BLOCK_BYTES_MAX;
+pub use self::take::back_up;
+pub use self::transfer::{local::CollectionView, spool::PageSpool};
+pub use self::verify::{Verified, verify};
 
 /// The maximum number of key sets that are read or written concurrently.
 const THREADS_MAX: usize = 8;
@@ -47,13 +61,13 @@ const BYTES_MAX: usize = 160 << 20;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of key sets to read or write concurrently.
-pub fn threads(limits: &ServerLimits) -> usize {
+fn threads(limits: &ServerLimits) -> usize {
     (BYTES_MAX / limits.write_bytes_max().max(1)).clamp(1, THREADS_MAX)
 }
 
 /// Like `threads`, for a cluster that has other clients. Those clients may run on this machine, so
 /// the number of cores is a further limit.
-pub fn threads_under_load(limits: &ServerLimits) -> usize {
+fn threads_under_load(limits: &ServerLimits) -> usize {
     threads(limits).min(cores().max(2))
 }
 
@@ -62,7 +76,7 @@ fn cores() -> usize {
 }
 
 /// Calls `work` for each item on a pool of threads, until one call fails.
-pub fn in_parallel<T, E: Send>(
+fn in_parallel<T, E: Send>(
     threads: usize,
     items: impl IntoIterator<Item = T, IntoIter: Send>,
     work: impl Fn(T) -> Result<(), E> + Sync,
@@ -86,7 +100,7 @@ pub fn in_parallel<T, E: Send>(
 }
 
 /// Reports the time of a backup to the metaserver, which exports it as a metric.
-pub async fn report_to_metaserver(client: Client, at_ms: u64) {
+async fn report_to_metaserver(client: Client, at_ms: u64) {
     let reply =
         client.request(ClusterRequest::BackedUp { at: at_ms / 1_000 }, REPORT_TIMEOUT).await;
     if let Err(error) = reply {
@@ -94,29 +108,14 @@ pub async fn report_to_metaserver(client: Client, at_ms: u64) {
     }
 }
 
-/// The failure for a backup or an archive that is corrupt or incomplete.
-pub fn damaged(message: String) -> CommandError {
-    CommandError { exit: Exit::Refused, message }
-}
-
-pub fn progress_bar(template: &str, total: u64) -> ProgressBar {
-    let bar = ProgressBar::new(total);
-    match ProgressStyle::with_template(template) {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
+/// A single-threaded runtime for timers.
+fn runtime() -> Result<tokio::runtime::Runtime, BackupError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| BackupError::local(format!("cannot start a runtime: {error}")))
 }
 
 /// The current Unix time in milliseconds.
-pub fn now_ms() -> u64 {
+fn now_ms() -> u64 {
     let since = SystemTime::from(clock::wall_clock()).duration_since(UNIX_EPOCH);
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Formats a Unix time in milliseconds as RFC 3339, in UTC.
-pub fn format_time(ms: u64) -> String {
-    /// The last millisecond of the year 9999, after which RFC 3339 has no times.
-    const MS_MAX: u64 = 253_402_300_799_999;
-    let since = Duration::from_millis(ms.min(MS_MAX));
-    humantime::format_rfc3339_millis(UNIX_EPOCH + since).to_string()
 }

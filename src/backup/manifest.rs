@@ -12,8 +12,7 @@ use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tandem_session::cut::Cut;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::damaged;
-use crate::failure::CommandError;
+use crate::BackupError;
 
 pub const NAME: &str = "manifest.json";
 const TEMPORARY: &str = "manifest.unfinished";
@@ -134,31 +133,30 @@ impl BackupManifest {
         above.parent().map_or(Ok(()), |above| File::open(above)?.sync_all())
     }
 
-    pub fn load(directory: &Path) -> Result<BackupManifest, CommandError> {
+    pub fn load(directory: &Path) -> Result<BackupManifest, BackupError> {
         let path = directory.join(NAME);
         let text = std::fs::read(&path).map_err(|error| {
             let directory = directory.display();
-            damaged(format!(
+            BackupError::damaged(format!(
                 "{directory} is not a complete backup: cannot read its {NAME}: {error}"
             ))
         })?;
-        let corrupt =
-            |why: String| damaged(format!("the backup is damaged: {} {why}", path.display()));
+        let corrupt = |why: &str| BackupError::damaged_file(&path, why);
         let sealed: ChecksummedManifest = serde_json::from_slice(&text)
-            .map_err(|error| corrupt(format!("cannot be parsed: {error}")))?;
+            .map_err(|error| corrupt(&format!("cannot be parsed: {error}")))?;
         let ChecksummedManifest { manifest, xxh3 } = sealed;
         if !(FORMAT_1..=FORMAT_2).contains(&manifest.format) {
             let format = manifest.format;
-            return Err(corrupt(format!(
+            return Err(corrupt(&format!(
                 "has format {format}, but this version reads only formats up to {FORMAT_2}"
             )));
         }
-        if manifest.seal()? != xxh3 {
-            return Err(corrupt("has a checksum mismatch".to_owned()));
+        if manifest.seal().ok() != Some(xxh3) {
+            return Err(corrupt("has a checksum mismatch"));
         }
         let complete = manifest.sets.iter().map(|it| it.set).eq(0..manifest.key_sets);
         if !complete {
-            return Err(corrupt("does not list every key set exactly once".to_owned()));
+            return Err(corrupt("does not list every key set exactly once"));
         }
         Ok(manifest)
     }

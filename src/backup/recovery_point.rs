@@ -5,19 +5,17 @@ use std::path::{Path, PathBuf};
 use tandem_client::WatchPosition;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{KeySet, Revision};
-use tandem_server::print_stderr;
 
 use super::archive::directory;
 use super::archive::segment::ArchiveSegment;
 use super::archive::survey::{self, SegmentScan};
 use super::file::BackupFileReader;
+use super::format_time;
 use super::manifest::{BackupManifest, ManifestKeySet};
-pub use super::replay::RestoreTime;
-use super::replay::{BlockStream, ReplayPlan};
+use super::replay::{BlockStream, ReplayPlan, RestoreTime};
 use super::row::LiveLeases;
 use super::system::SystemRows;
-use super::{damaged, format_time};
-use crate::failure::CommandError;
+use crate::BackupError;
 
 /// The state to restore.
 pub struct RecoveryPoint {
@@ -35,18 +33,12 @@ pub struct RecoveryPoint {
 }
 
 impl RecoveryPoint {
-    /// Opens a backup, or an archive at a point in time. Prints warnings.
-    pub fn new(directory: &Path, time: RestoreTime) -> Result<RecoveryPoint, CommandError> {
-        RecoveryPoint::with_warnings(directory, time, &mut |warning| {
-            print_stderr(format_args!("tandem: {warning}"))
-        })
-    }
-
-    pub fn with_warnings(
+    /// Opens a backup, or an archive at a point in time.
+    pub fn open(
         directory: &Path,
         RestoreTime { at, by_timestamp }: RestoreTime,
         warn: &mut dyn FnMut(String),
-    ) -> Result<RecoveryPoint, CommandError> {
+    ) -> Result<RecoveryPoint, BackupError> {
         let Some(segments) = directory::segments(directory)? else {
             let manifest = BackupManifest::load(directory)?;
             if at.is_some() || by_timestamp {
@@ -56,7 +48,7 @@ impl RecoveryPoint {
                     "{directory} is a backup, not an archive; {option} (point-in-time recovery) \
                      needs an archive"
                 );
-                return Err(CommandError::usage(message));
+                return Err(BackupError::local(message));
             }
             let leases = SystemRows::load(directory, &manifest)?.resident.live_leases();
             return Ok(RecoveryPoint::of(directory.to_owned(), manifest, leases));
@@ -90,7 +82,9 @@ impl RecoveryPoint {
             replay.select_ordered_cut(manifest.cut(), checkpoint.offsets.end, warn)?;
         }
         let system = SystemRows::load(&backup, &manifest)?;
-        let leases = replay.read_log(&manifest, system, checkpoint.offsets.end).map_err(damaged)?;
+        let leases = replay
+            .read_log(&manifest, system, checkpoint.offsets.end)
+            .map_err(BackupError::damaged)?;
         let mut point = RecoveryPoint::of(backup, manifest, leases);
         (point.replay, point._pin) = (Some(replay), pin);
         let position: WatchPosition = checkpoint.position.parse().unwrap_or_default();
@@ -124,14 +118,14 @@ impl RecoveryPoint {
     }
 
     /// The content of a key set.
-    pub fn source(&self, file: &ManifestKeySet) -> Result<BlockStream<'_>, CommandError> {
+    pub fn source(&self, file: &ManifestKeySet) -> Result<BlockStream<'_>, BackupError> {
         let base = BackupFileReader::open(file.path(&self.directory), KeySet(file.set))?;
         BlockStream::new(base, file, self.replay.as_ref(), &self.leases)
     }
 }
 
 /// The newest segment. If it is damaged, the user has to choose an earlier recovery point.
-fn newest(segments: &[ArchiveSegment]) -> Result<SegmentScan<'_>, CommandError> {
+fn newest(segments: &[ArchiveSegment]) -> Result<SegmentScan<'_>, BackupError> {
     let mut surveys = survey::all(segments).rev();
     let newest = surveys.next().ok_or_else(no_recovery_point)?;
     let Some(problem) = newest.problem().filter(|_| newest.is_damaged()) else { return Ok(newest) };
@@ -139,11 +133,11 @@ fn newest(segments: &[ArchiveSegment]) -> Result<SegmentScan<'_>, CommandError> 
         Some(range) => format!("; restore to an earlier time with --at {}", format_time(range.to)),
         None => String::new(),
     };
-    Err(damaged(format!("the archive is damaged: {problem}{remedy}")))
+    Err(BackupError::damaged(format!("the archive is damaged: {problem}{remedy}")))
 }
 
 /// The newest segment that can restore `at`.
-fn containing(segments: &[ArchiveSegment], at: u64) -> Result<SegmentScan<'_>, CommandError> {
+fn containing(segments: &[ArchiveSegment], at: u64) -> Result<SegmentScan<'_>, BackupError> {
     let candidates = segments.iter().rev().filter(|it| it.taken_ms.is_some_and(|from| from <= at));
     let contains = |it: &SegmentScan<'_>| it.range.is_some_and(|it| at <= it.to);
     if let Some(found) = candidates.map(SegmentScan::of).find(contains) {
@@ -162,9 +156,9 @@ fn containing(segments: &[ArchiveSegment], at: u64) -> Result<SegmentScan<'_>, C
         if ranges.is_empty() { "no recovery points".to_owned() } else { ranges.join(", ") };
     let message =
         format!("the archive does not cover {}; it has {ranges}{damage}", format_time(at));
-    Err(if damage.is_empty() { CommandError::usage(message) } else { damaged(message) })
+    Err(if damage.is_empty() { BackupError::local(message) } else { BackupError::damaged(message) })
 }
 
-pub fn no_recovery_point() -> CommandError {
-    damaged("the archive has no recovery point: its first base backup is incomplete".to_owned())
+pub fn no_recovery_point() -> BackupError {
+    BackupError::damaged("the archive has no recovery point: its first base backup is incomplete")
 }

@@ -15,7 +15,7 @@ use tandem_session::cut::{Cut, ResidentState};
 
 use super::file::{BackupFileReader, BackupFileWriter};
 use super::manifest::{BackupManifest, SYSTEM_FILE};
-use crate::failure::CommandError;
+use crate::BackupError;
 
 /// The key set in the header of the file. No cluster has it.
 const NO_KEY_SET: KeySet = KeySet(u16::MAX);
@@ -60,7 +60,7 @@ impl SystemRows {
     }
 
     /// Reads and verifies the file. A backup of format 1 has no system rows.
-    pub fn load(directory: &Path, manifest: &BackupManifest) -> Result<SystemRows, CommandError> {
+    pub fn load(directory: &Path, manifest: &BackupManifest) -> Result<SystemRows, BackupError> {
         let mut resident = ResidentState::default();
         if manifest.format() == FormatVersion::V1 {
             return Ok(SystemRows { resident, ttl_clock: Expiry(0) });

@@ -10,18 +10,17 @@ use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Value};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::archive::{ArchiveReport, directory};
 use super::collections::{self, paged_id, spool_pages};
 use super::file::{BackupBlock, BackupFileReader};
+use super::in_parallel;
 use super::manifest::{BackupManifest, ManifestKeySet};
 use super::replay::BlockStream;
 use super::row::{LiveLeases, SavedRow};
 use super::system::SystemRows;
-use super::{damaged, in_parallel, progress_bar};
-use crate::failure::CommandError;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
-
-const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} left";
+use crate::{BackupError, Frontend, Stage};
 
 /// A summary of the data in a backup. It does not depend on the number of key sets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,17 +40,35 @@ enum VerifiedValue {
     Paged(ValueKind, Value),
 }
 
+/// What `verify` has found.
+pub enum Verified {
+    Backup(BackupManifest, BackupContentSummary),
+    /// The report lists the damage, if there is any.
+    Archive(ArchiveReport),
+}
+
+/// Reads all files of a backup or an archive.
+pub fn verify(path: &Path, frontend: &dyn Frontend) -> Result<Verified, BackupError> {
+    if let Some(segments) = directory::segments(path)? {
+        return Ok(Verified::Archive(ArchiveReport::of(&segments, frontend)));
+    }
+    let manifest = BackupManifest::load(path)?;
+    let content = verify_backup(path, &manifest, frontend)?;
+    Ok(Verified::Backup(manifest, content))
+}
+
 /// Checks every file of the backup in `directory`.
 pub fn verify_backup(
     directory: &Path,
     manifest: &BackupManifest,
-) -> Result<BackupContentSummary, CommandError> {
+    frontend: &dyn Frontend,
+) -> Result<BackupContentSummary, BackupError> {
     let leases = SystemRows::load(directory, manifest)?.resident.live_leases();
-    let progress = progress_bar(BAR, manifest.bytes());
+    let progress = frontend.start(Stage::Verify, Some(manifest.bytes()));
     let total = Mutex::new(BackupContentSummary::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
         let checked = check_set(directory, manifest.spread(), &leases, file);
-        progress.inc(file.bytes);
+        progress.advance(file.bytes);
         let content = checked?;
         let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
         total.keys += content.keys;
@@ -59,7 +76,6 @@ pub fn verify_backup(
         total.digest = total.digest.wrapping_add(content.digest);
         Ok(())
     });
-    progress.finish_and_clear();
     result.map(|()| total.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
@@ -70,9 +86,9 @@ fn check_set(
     partitioner: Partitioner,
     leases: &LiveLeases,
     file: &ManifestKeySet,
-) -> Result<BackupContentSummary, CommandError> {
+) -> Result<BackupContentSummary, BackupError> {
     let (path, set) = (file.path(directory), KeySet(file.set));
-    let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
+    let corrupt = |why: &str| BackupError::damaged_file(&path, why);
     let mut reader = BackupFileReader::open(path.clone(), set)?;
     let mut keys: BTreeMap<Key, VerifiedValue> = BTreeMap::new();
     let no_pages = PageSpool::default();
@@ -138,7 +154,7 @@ fn summarize(
     kind: ValueKind,
     value: Value,
     pages: &PageSpool,
-) -> Result<(u64, u128), CommandError> {
+) -> Result<(u64, u128), BackupError> {
     if !kind.is_collection() {
         return Ok(((key.len() + value.len()) as u64, hash(key, &value)));
     }

@@ -4,11 +4,13 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::Value;
+use tandem_backup::BackupContext;
 use tandem_client::{Client, ClientCredentials, Session};
 use tandem_config::ResolvedClientConfig;
 use tandem_protocol::limits::ServerLimits;
 
 use crate::output::{self, OutputFormat};
+use crate::terminal::Terminal;
 
 pub struct CommandContext {
     pub client: Client,
@@ -24,6 +26,11 @@ impl CommandContext {
     /// Opens a new session with the command's timeout.
     pub fn session(&self) -> Session {
         self.client.session().with_timeout(self.timeout)
+    }
+
+    pub fn for_backup(&self) -> BackupContext {
+        let CommandContext { limits, timeout, .. } = *self;
+        BackupContext { client: self.client.clone(), limits, timeout, frontend: &Terminal }
     }
 
     /// Prints a result as JSON or as a line of text, depending on `--output`.

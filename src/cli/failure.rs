@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
+use tandem_backup::export::ExportError;
+use tandem_backup::{BackupError, BackupErrorKind};
 use tandem_client::{Error, NotDone, ValueKind};
 use tandem_server::{Exit, print_stderr};
 
@@ -54,6 +56,32 @@ impl From<io::Error> for CommandError {
             return CommandError { exit: Exit::Success, message: String::new() };
         }
         CommandError { exit: Exit::Usage, message: format!("cannot write the result: {error}") }
+    }
+}
+
+impl From<BackupError> for CommandError {
+    fn from(error: BackupError) -> CommandError {
+        CommandError { exit: exit_of_backup(error.kind), message: error.message }
+    }
+}
+
+impl From<ExportError> for CommandError {
+    fn from(error: ExportError) -> CommandError {
+        match error {
+            ExportError::Output(error) => error.into(),
+            ExportError::Source(error) => error.into(),
+        }
+    }
+}
+
+pub fn exit_of_backup(kind: BackupErrorKind) -> Exit {
+    match kind {
+        BackupErrorKind::NoMatch => Exit::NotFound,
+        BackupErrorKind::Local => Exit::Usage,
+        BackupErrorKind::Unavailable => Exit::Unavailable,
+        BackupErrorKind::Refused | BackupErrorKind::Damaged => Exit::Refused,
+        BackupErrorKind::Interrupted { exit_code } => Exit::Command(exit_code),
+        BackupErrorKind::UnknownOutcome => Exit::Unknown,
     }
 }
 

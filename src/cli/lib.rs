@@ -11,20 +11,17 @@
 //! | `parser` | Global options, argument normalization, value parsers and the help layout |
 //! | `runner`, `context` | Connects to the cluster, runs a task and reports its failure |
 //! | `repl`, `daemon`, `sidecar` | The modes that run without a command |
-//! | `backup`, `import`, `lock`, `status` | Libraries that the commands use |
+//! | `lock`, `status` | Libraries that the commands use |
+//! | `terminal` | Warnings and progress bars for `tandem-backup` |
 //!
 //! Results go to standard output and errors to standard error. The exit code (see `Exit`) reports
 //! the outcome, so scripts never have to parse a message.
 
-#[path = "../backup/lib.rs"]
-mod backup;
 mod command;
 mod commands;
 mod context;
 mod daemon;
 mod failure;
-#[path = "../backup/import/mod.rs"]
-mod import;
 mod input;
 mod lock;
 mod metaserver;
@@ -37,8 +34,7 @@ mod signals;
 #[cfg(test)]
 mod size_limits;
 mod status;
-#[path = "../backup/transfer/mod.rs"]
-mod transfer;
+mod terminal;
 mod unreachable;
 
 use std::env;
@@ -50,8 +46,6 @@ use tandem_server::process::inherited;
 use tandem_server::{finish_logs, log_panics, print_stderr};
 
 use crate::failure::CommandError;
-
-pub use import::{ImportTextFormat, records};
 
 /// The version with the commit, which only the binary knows.
 static VERSION: OnceLock<&str> = OnceLock::new();

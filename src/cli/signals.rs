@@ -16,14 +16,22 @@ pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
+/// Handles SIGINT and SIGTERM from now on. The future completes when one of them arrives.
+pub fn interruption() -> io::Result<impl Future<Output = ()>> {
+    let mut signals = ShutdownSignals::listen_to(vec![Signal::INT, Signal::TERM])?;
+    Ok(async move {
+        signals.next().await;
+    })
+}
+
 /// Runs `work` until it completes, or until SIGINT or SIGTERM arrives, which counts as success.
 pub async fn until_interrupted(
     work: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    let mut signals = ShutdownSignals::listen_to(vec![Signal::INT, Signal::TERM])?;
+    let interruption = interruption()?;
     tokio::select! {
         biased;
-        _ = signals.next() => Ok(()),
+        () = interruption => Ok(()),
         result = work => result,
     }
 }

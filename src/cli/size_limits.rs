@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use tandem_backup::BLOCK_BYTES_MAX;
 use tandem_client as client;
 use tandem_config::{ClusterConfig, loopback_example};
 use tandem_protocol::limits::{
@@ -23,8 +24,6 @@ use tandem_protocol::types::{
 use tandem_protocol::wire::{self, Kind};
 use tandem_server::data::ANSWERS_BYTES_MAX;
 use tandem_store::change_log::TRANSACTION_BYTES_MAX;
-
-use crate::backup::file::BLOCK_BYTES_MAX;
 
 /// An upper bound on the bytes of a message other than keys and values.
 const OVERHEAD: usize = 1 << 10;

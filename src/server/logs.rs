@@ -125,7 +125,7 @@ const RELEASED_TARGETS: &[(&str, &[&str])] = &[
     ("roles::client", &["tandem_cli::"]),
     ("roles::summary", &["tandem_server::summary"]),
     ("roles", &["tandem_server", "tandem_cli::"]),
-    ("cli", &["tandem_cli::"]),
+    ("cli", &["tandem_cli::", "tandem_backup"]),
     ("client", &["tandem_client"]),
     ("config", &["tandem_config"]),
     ("net", &["tandem_net"]),

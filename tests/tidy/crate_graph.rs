@@ -33,11 +33,12 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/certs/", "protocol os config net pki"),
     ("src/disk/", "protocol replication store os"),
     ("src/client/", "protocol session os config net"),
+    ("src/backup/", "protocol session os config net client"),
     ("src/redis/", "protocol session os client"),
     ("src/server/", "protocol replication metaserver store os config net disk"),
     (
         "src/cli/",
-        "protocol session replication metaserver store os config net pki disk client redis server",
+        "protocol replication metaserver store os config net pki disk client backup redis server",
     ),
     ("tools/crates/sim/", "protocol session replication metaserver store"),
     ("tests/application/", "client"),
@@ -55,12 +56,12 @@ const CONFINED: &[(&[&str], &[&str])] = &[
     (&["quinn", "quinn-proto", "socket2"], &["src/net/"]),
     (&["x509-parser"], &["src/net/", "src/pki/"]),
     (&["rcgen"], &["src/pki/"]),
-    (&["rustls"], &["src/net/", "src/pki/", "src/certs/", "src/server/", "src/cli/"]),
+    (&["rustls"], &["src/net/", "src/pki/", "src/certs/", "src/backup/", "src/server/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
     (&["hyper", "ureq"], &["src/server/", "src/cli/"]),
     (&["clap"], &["src/certs/", "src/cli/"]),
-    (&["rustyline"], &["src/cli/"]),
+    (&["indicatif", "rustyline"], &["src/cli/"]),
 ];
 
 /// The state machines, which make all decisions.

@@ -1,4 +1,4 @@
-//! The loop of `admin archive`.
+//! The loop of the archiver.
 //!
 //! A watch delivers all changes. About once a second the archiver takes a mark: the time, and then
 //! the position of every key set. When the watch has passed a mark, the log has every change that
@@ -14,12 +14,13 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Scope, scope};
 use std::time::Duration;
 
-use indicatif::ProgressBar;
 use tandem_client::{
     self as client, ErrorKind, RowEvent, Session, Watch, WatchFrom, WatchPosition,
 };
@@ -27,27 +28,22 @@ use tandem_os::clock;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
-use tandem_server::process::inherited;
-use tandem_server::{Exit, print_stderr};
 use tandem_session::cut::SignedTime;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::cuts::CutTracker;
-use crate::backup::archive::directory::ArchiveDirectory;
-use crate::backup::archive::segment::{self, ArchiveSegment, SegmentState};
-use crate::backup::archive::survey::{self, SegmentScan};
-use crate::backup::archive::timeline::ClockReadings;
-use crate::backup::archive::writer::SegmentWriter;
-use crate::backup::archive::{RetentionPolicy, retention, unwritable};
-use crate::backup::positions::is_finalized;
-use crate::backup::take::take_backup;
-use crate::backup::{format_time, now_ms, report_to_metaserver};
-use crate::context::CommandContext;
-use crate::failure::CommandError;
-use crate::signals;
+use crate::archive::directory::ArchiveDirectory;
+use crate::archive::segment::{self, ArchiveSegment, SegmentState};
+use crate::archive::survey::{self, SegmentScan};
+use crate::archive::timeline::ClockReadings;
+use crate::archive::writer::SegmentWriter;
+use crate::archive::{RetentionPolicy, retention, unwritable};
+use crate::format1::is_finalized;
+use crate::take::take_backup;
+use crate::{BackupContext, BackupError, BackupErrorKind, Progress, Stage};
+use crate::{format_time, now_ms, report_to_metaserver, runtime};
 
 /// The interval between marks. A mark costs a request to each key set, so a cluster with more than
 /// 1,000 key sets gets one millisecond for each.
@@ -86,15 +82,28 @@ pub struct ArchiverShutdownResult {
     pub incomplete: Option<&'static str>,
 }
 
-/// Archives until SIGTERM or SIGINT.
-pub fn run(
-    context: &CommandContext,
-    directory: &ArchiveDirectory,
+/// Archives into `path` until a shutdown. `listen` runs on the archiver's runtime, and returns a
+/// future that completes when the shutdown is requested.
+pub fn run<F: Future<Output = ()>>(
+    context: &BackupContext,
+    path: &Path,
     policy: RetentionPolicy,
-) -> Result<ArchiverShutdownResult, CommandError> {
-    let runtime = signals::runtime()?;
-    let view = runtime.block_on(context.client.view(context.timeout));
-    let view = view.map_err(|message| CommandError { exit: Exit::Unavailable, message })?;
+    listen: impl FnOnce() -> Result<F, BackupError>,
+) -> Result<ArchiverShutdownResult, BackupError> {
+    let frontend = context.frontend;
+    let directory = &ArchiveDirectory::lock(path)?;
+    // Retention comes before the first write, because the disk may be full.
+    let now = ClockReadings::read();
+    retention::apply(directory, policy.since_ms(now, now), &AtomicBool::new(false), frontend)?;
+    directory.mark()?;
+    for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
+        frontend.warn(&format!(
+            "{} is not marked as a segment of this archive, and is never deleted",
+            segment.path.display()
+        ));
+    }
+    let runtime = runtime()?;
+    let view = runtime.block_on(context.view())?;
     scope(|threads| {
         let (done, outcomes) = mpsc::unbounded_channel();
         let mut archiver = Archiver {
@@ -117,11 +126,10 @@ pub fn run(
             resumed_at: None,
             complete_ms: None,
             reported_ms: 0,
-            progress: ProgressBar::new_spinner(),
+            progress: frontend.start(Stage::Archive, None),
         };
-        let ended = runtime.block_on(archiver.follow());
+        let ended = runtime.block_on(async { archiver.follow(listen()?).await });
         archiver.cuts = None;
-        archiver.progress.finish_and_clear();
         let closed = archiver.close_segments();
         let incomplete = ended?;
         closed?;
@@ -138,10 +146,10 @@ enum ArchiverJob {
 }
 
 enum ArchiverJobResult {
-    CheckBase(Result<(), CommandError>),
-    Retention(Result<(), CommandError>),
+    CheckBase(Result<(), BackupError>),
+    Retention(Result<(), BackupError>),
     /// The cluster of the backup.
-    Backup(Result<String, CommandError>),
+    Backup(Result<String, BackupError>),
 }
 
 /// Every change that was committed before `time` is at or before `position`.
@@ -166,7 +174,7 @@ struct PendingShutdown {
 }
 
 struct Archiver<'scope, 'env> {
-    context: &'env CommandContext,
+    context: &'env BackupContext,
     directory: &'env ArchiveDirectory,
     policy: RetentionPolicy,
     started: ClockReadings,
@@ -192,15 +200,16 @@ struct Archiver<'scope, 'env> {
     resumed_at: Option<SignedTime>,
     complete_ms: Option<u64>,
     reported_ms: u64,
-    progress: ProgressBar,
+    progress: Progress,
 }
 
 impl Archiver<'_, '_> {
-    /// Runs until a signal. Returns the cause if the archive is not complete up to that signal.
-    async fn follow(&mut self) -> Result<Option<&'static str>, CommandError> {
-        let (mut terminated, mut interrupted) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        inherited::disable_default_termination();
+    /// Runs until `shutdown`. Returns the cause if the archive is not complete up to that time.
+    async fn follow(
+        &mut self,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<Option<&'static str>, BackupError> {
+        let mut shutdown = pin!(shutdown);
         let session = self.context.session();
         let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.key_sets.into()));
         let impatient = session.with_timeout(FORMAT_TIMEOUT);
@@ -226,8 +235,8 @@ impl Archiver<'_, '_> {
             }
             let now = clock::now();
             if warn_at.take_if(|at| *at <= now).is_some() {
-                print_stderr(
-                    "tandem: the archive is not advancing: a key set is unavailable, or changes \
+                self.context.frontend.warn(
+                    "the archive is not advancing: a key set is unavailable, or changes \
                      arrive faster than they can be written; see `tandem status`",
                 );
             }
@@ -242,8 +251,7 @@ impl Archiver<'_, '_> {
             let mut is_signalled = false;
             tokio::select! {
                 biased;
-                _ = terminated.recv(), if stop.is_none() => is_signalled = true,
-                _ = interrupted.recv(), if stop.is_none() => is_signalled = true,
+                () = &mut shutdown, if stop.is_none() => is_signalled = true,
                 Some(outcome) = self.outcomes.recv() => self.on_outcome(outcome)?,
                 mark = &mut marking, if has_begun && awaited.is_none() => {
                     let mark = awaited.insert(mark?);
@@ -307,11 +315,8 @@ impl Archiver<'_, '_> {
                 }
             }
             let pause = (time + interval).since(clock::now()).into();
-            marking.set(mark(
-                &session,
-                self.format,
-                if stop.is_some() { SHORT_PAUSE } else { pause },
-            ));
+            let pause = if stop.is_some() { SHORT_PAUSE } else { pause };
+            marking.set(mark(&session, self.format, pause));
         }
     }
 
@@ -320,13 +325,13 @@ impl Archiver<'_, '_> {
         if self.format == FormatVersion::V2 { watch.with_system_rows() } else { watch }
     }
 
-    fn failed(&self, error: &io::Error) -> CommandError {
+    fn failed(&self, error: &io::Error) -> BackupError {
         unwritable(&self.directory.path, error)
     }
 
     /// Continues the newest segment if it is intact and of this cluster. Otherwise that segment is
     /// left as it is, and a base backup stays due.
-    fn resume(&mut self) -> Result<WatchFrom, CommandError> {
+    fn resume(&mut self) -> Result<WatchFrom, BackupError> {
         let segments = self.directory.segments()?;
         let Some(newest) = survey::all(&segments).next_back() else { return Ok(WatchFrom::Now) };
         let resumable = match (&newest.checkpoint, newest.range) {
@@ -338,9 +343,8 @@ impl Archiver<'_, '_> {
             (&obstacle, resumable, &newest.checkpoint)
         else {
             let cause = obstacle.unwrap_or("the saved watch position is invalid".to_owned());
-            print_stderr(format_args!(
-                "tandem: {cause}; starting a new segment with a new base backup"
-            ));
+            let warning = format!("{cause}; starting a new segment with a new base backup");
+            self.context.frontend.warn(&warning);
             return Ok(WatchFrom::Now);
         };
         self.format = newest.manifest.as_ref().map_or(self.format, |it| it.format());
@@ -374,7 +378,7 @@ impl Archiver<'_, '_> {
         (!is_owned).then(|| format!("segment {name} is unmarked or behind a symbolic link"))
     }
 
-    fn append(&mut self, change: &RowEvent) -> Result<(), CommandError> {
+    fn append(&mut self, change: &RowEvent) -> Result<(), BackupError> {
         self.cuts.iter_mut().for_each(|it| it.on_change(change));
         let now = ClockReadings::read();
         let mut writers = self.current.iter_mut().chain(&mut self.next);
@@ -382,7 +386,7 @@ impl Archiver<'_, '_> {
         appended.map_err(|error| self.failed(&error))
     }
 
-    fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), CommandError> {
+    fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), BackupError> {
         let (now, position) = (ClockReadings::read(), position.to_string());
         let cuts = self.cuts.as_mut().map(|it| it.take_cuts(complete));
         let written = self.current.iter_mut().chain(&mut self.next).try_for_each(|writer| {
@@ -400,7 +404,7 @@ impl Archiver<'_, '_> {
         let Some(current) = &self.current else { return Ok(()) };
         let soon = clock::now() + RETRY_DELAY;
         if current.has_clock_stepped() && self.backup_due.is_some_and(|due| due > soon) {
-            print_stderr("tandem: the wall clock has stepped; starting a new segment");
+            self.context.frontend.warn("the wall clock has stepped; starting a new segment");
             self.backup_due = Some(clock::now());
         }
         self.complete_ms = current.complete_ms();
@@ -409,17 +413,16 @@ impl Archiver<'_, '_> {
             self.reported_ms = at;
             tokio::spawn(report_to_metaserver(self.context.client.clone(), at));
         }
-        self.progress.set_message(format!("complete up to {}; Ctrl-C stops", format_time(at)));
-        self.progress.tick();
+        self.progress.set_status(format!("complete up to {}; Ctrl-C stops", format_time(at)));
         Ok(())
     }
 
     /// The watch has missed changes, so no open segment can be continued.
-    fn on_gap(&mut self, cause: &str) -> Result<(), CommandError> {
+    fn on_gap(&mut self, cause: &str) -> Result<(), BackupError> {
         let since =
             self.complete_ms.map(|at| format!(" from {}", format_time(at))).unwrap_or_default();
-        print_stderr(format_args!(
-            "tandem: {cause}: the archive has a gap{since} until its next base backup is complete"
+        self.context.frontend.warn(&format!(
+            "{cause}: the archive has a gap{since} until its next base backup is complete"
         ));
         self.jobs.clear();
         (self.cuts, self.resumed_at) = (None, None);
@@ -428,7 +431,7 @@ impl Archiver<'_, '_> {
     }
 
     /// Cancels the running job, closes the current segment, and abandons the next one.
-    fn close_segments(&mut self) -> Result<(), CommandError> {
+    fn close_segments(&mut self) -> Result<(), BackupError> {
         if let Some(cancel) = &self.running {
             cancel.store(true, Ordering::Relaxed);
         }
@@ -437,7 +440,7 @@ impl Archiver<'_, '_> {
         closed.map_err(|error| self.failed(&error))
     }
 
-    fn start_job(&mut self) -> Result<(), CommandError> {
+    fn start_job(&mut self) -> Result<(), BackupError> {
         if self.running.is_some() {
             return Ok(());
         }
@@ -455,7 +458,8 @@ impl Archiver<'_, '_> {
             Some(ArchiverJob::Retention) => {
                 let since = self.policy.since_ms(self.started, ClockReadings::read());
                 self.spawn(move |cancel| {
-                    ArchiverJobResult::Retention(retention::apply(directory, since, cancel))
+                    let applied = retention::apply(directory, since, cancel, context.frontend);
+                    ArchiverJobResult::Retention(applied)
                 });
             }
             Some(ArchiverJob::Backup) => {
@@ -465,21 +469,20 @@ impl Archiver<'_, '_> {
                 let path = writer.segment().backup();
                 self.next = Some(writer);
                 self.spawn(move |cancel| {
-                    ArchiverJobResult::Backup(
-                        take_backup(context, &path, cancel).map(|it| it.cluster),
-                    )
+                    let manifest = take_backup(context, &path, cancel);
+                    ArchiverJobResult::Backup(manifest.map(|it| it.cluster))
                 });
             }
         }
         Ok(())
     }
 
-    fn on_outcome(&mut self, outcome: ArchiverJobResult) -> Result<(), CommandError> {
+    fn on_outcome(&mut self, outcome: ArchiverJobResult) -> Result<(), BackupError> {
         self.running = None;
         match outcome {
             ArchiverJobResult::CheckBase(Ok(())) => {}
             ArchiverJobResult::CheckBase(Err(failure)) => {
-                print_stderr(format_args!("tandem: {}; starting a new segment", failure.message));
+                self.context.frontend.warn(&format!("{failure}; starting a new segment"));
                 self.backup_due = Some(clock::now());
             }
             ArchiverJobResult::Retention(applied) => applied?,
@@ -491,19 +494,17 @@ impl Archiver<'_, '_> {
                      archiver to begin a new segment",
                     self.cluster
                 );
-                return Err(CommandError { exit: Exit::Refused, message });
+                return Err(BackupError::refused(message));
             }
             ArchiverJobResult::Backup(Ok(_)) => {
                 self.next.iter_mut().for_each(|it| it.end_base(ClockReadings::read()))
             }
-            ArchiverJobResult::Backup(Err(failure)) if failure.exit == Exit::Usage => {
+            // A retry cannot fix a problem of this machine, such as a full disk.
+            ArchiverJobResult::Backup(Err(failure)) if failure.kind == BackupErrorKind::Local => {
                 return Err(failure);
             }
             ArchiverJobResult::Backup(Err(failure)) => {
-                print_stderr(format_args!(
-                    "tandem: a base backup failed: {}; retrying",
-                    failure.message
-                ));
+                self.context.frontend.warn(&format!("a base backup failed: {failure}; retrying"));
                 self.next = None;
                 self.backup_due = Some(clock::now() + RETRY_DELAY);
             }
@@ -513,7 +514,7 @@ impl Archiver<'_, '_> {
 }
 
 impl<'scope> Archiver<'scope, '_> {
-    fn track_cuts(&mut self, session: &Session, start: &WatchPosition) -> io::Result<()> {
+    fn track_cuts(&mut self, session: &Session, start: &WatchPosition) -> Result<(), BackupError> {
         let reached_by = self.resumed_at.take().unwrap_or_else(|| clock::now().into());
         self.cuts = Some(CutTracker::start(self.threads, session, start, reached_by)?);
         Ok(())

@@ -3,7 +3,6 @@
 //! While changes arrive from several key sets, a thread reads the commit points under short holds.
 //! It is separate from the archiver's loop, so that a sync of the log never prolongs a hold.
 
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 use std::time::Duration;
@@ -19,9 +18,9 @@ use tandem_session::cut::{
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::backup::archive::writer::ProvenCuts;
-use crate::backup::holds::HoldDriver;
-use crate::signals;
+use crate::BackupError;
+use crate::archive::writer::ProvenCuts;
+use crate::holds::HoldDriver;
 
 /// An unavailable key set is left out of the rounds while its request is in flight.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,13 +47,14 @@ impl CutTracker {
         session: &Session,
         start: &WatchPosition,
         reached_by: SignedTime,
-    ) -> io::Result<CutTracker> {
+    ) -> Result<CutTracker, BackupError> {
         let reader = CommitPointReader::new(start.key_sets().len() as u16, HoldPolicy::ARCHIVE);
         let driver = HoldDriver::new(session, reader, REQUEST_TIMEOUT);
         let start: Cut = start.key_sets().values().map(|it| it.revision()).collect();
-        let ((demand, demanded), results) =
-            (mpsc::channel(1), Arc::new(Mutex::new(RoundResults::default())));
-        let (runtime, shared) = (signals::runtime()?, Arc::clone(&results));
+        let (demand, demanded) = mpsc::channel(1);
+        let results = Arc::new(Mutex::new(RoundResults::default()));
+        let shared = Arc::clone(&results);
+        let runtime = crate::runtime()?;
         threads.spawn(move || runtime.block_on(run_rounds(driver, demanded, &shared)));
         let finder = OrderedCutFinder::new(&start, reached_by);
         Ok(CutTracker { finder, last_changed: None, demand, results })

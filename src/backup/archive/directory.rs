@@ -11,7 +11,6 @@
 //! content and marked once, before the directory is.
 
 use std::fs::{self, DirEntry, File};
-use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -19,32 +18,27 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use tandem_os::persist;
 
-use super::super::damaged;
 use super::segment::{self, ArchiveSegment, SegmentMarker, SegmentState};
 use super::unwritable;
-use crate::failure::CommandError;
+use crate::BackupError;
 
 const MARKER: &str = "tandem-archive";
 const LOCK: &str = "lock";
 
 /// The segments in `path`, which is an archive or one of its segments. Returns none if it is
 /// neither.
-pub fn segments(path: &Path) -> Result<Option<Vec<ArchiveSegment>>, CommandError> {
+pub fn segments(path: &Path) -> Result<Option<Vec<ArchiveSegment>>, BackupError> {
     let segments = list(path)?;
     if !segments.is_empty() || is_marked(path) {
         return Ok(Some(segments));
     }
-    let single =
-        ArchiveSegment::load(path.to_owned(), 0).map_err(|error| unreadable(path, &error))?;
+    let single = ArchiveSegment::load(path.to_owned(), 0)
+        .map_err(|error| BackupError::unreadable(path, &error))?;
     Ok(single.map(|it| vec![it.standalone()]))
 }
 
-fn list(path: &Path) -> Result<Vec<ArchiveSegment>, CommandError> {
-    ArchiveSegment::list(path).map_err(|error| unreadable(path, &error))
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> CommandError {
-    damaged(format!("cannot read {}: {error}", path.display()))
+fn list(path: &Path) -> Result<Vec<ArchiveSegment>, BackupError> {
+    ArchiveSegment::list(path).map_err(|error| BackupError::unreadable(path, &error))
 }
 
 fn is_marked(path: &Path) -> bool {
@@ -59,7 +53,7 @@ pub struct ArchiveDirectory {
 
 impl ArchiveDirectory {
     /// Creates or opens an archive, and locks it. A directory that is refused is not changed.
-    pub fn lock(path: &Path) -> Result<ArchiveDirectory, CommandError> {
+    pub fn lock(path: &Path) -> Result<ArchiveDirectory, BackupError> {
         persist::create_directory(path).map_err(|error| unwritable(path, &error))?;
         let is_ours =
             |it: &ArchiveSegment| it.marker != SegmentMarker::Absent || it.taken_ms.is_some();
@@ -74,17 +68,17 @@ impl ArchiveDirectory {
         let lock = lock.open(&lock_path).map_err(|error| unwritable(&lock_path, &error))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(ArchiveDirectory { path: path.to_owned(), _lock: lock }),
-            Err(Errno::WOULDBLOCK) => Err(CommandError::usage(format!(
+            Err(Errno::WOULDBLOCK) => Err(BackupError::local(format!(
                 "another process is writing to this archive and holds the lock {}",
                 lock_path.display()
             ))),
             Err(error) => {
-                Err(CommandError::usage(format!("cannot lock {}: {error}", lock_path.display())))
+                Err(BackupError::local(format!("cannot lock {}: {error}", lock_path.display())))
             }
         }
     }
 
-    pub fn segments(&self) -> Result<Vec<ArchiveSegment>, CommandError> {
+    pub fn segments(&self) -> Result<Vec<ArchiveSegment>, BackupError> {
         list(&self.path)
     }
 
@@ -94,7 +88,7 @@ impl ArchiveDirectory {
     }
 
     /// Marks the segments of a format 1 archive, and then the directory.
-    pub fn mark(&self) -> Result<(), CommandError> {
+    pub fn mark(&self) -> Result<(), BackupError> {
         if is_marked(&self.path) {
             return Ok(());
         }
@@ -122,7 +116,7 @@ impl ArchiveDirectory {
 
 /// Fails unless the directory is empty. An archiver that was killed at startup leaves an empty lock
 /// file and empty segment directories, and those are allowed.
-fn refuse_other_files(path: &Path) -> Result<(), CommandError> {
+fn refuse_other_files(path: &Path) -> Result<(), BackupError> {
     let lock = fs::symlink_metadata(path.join(LOCK));
     let has_lock = lock.is_ok_and(|it| it.is_file() && it.len() == 0);
     let is_empty_segment = |entry: &DirEntry| {
@@ -130,12 +124,12 @@ fn refuse_other_files(path: &Path) -> Result<(), CommandError> {
             && segment::is_directory(&entry.path())
             && fs::read_dir(entry.path()).is_ok_and(|mut it| it.next().is_none())
     };
-    for entry in fs::read_dir(path).map_err(|error| unreadable(path, &error))? {
-        let entry = entry.map_err(|error| unreadable(path, &error))?;
+    for entry in fs::read_dir(path).map_err(|error| BackupError::unreadable(path, &error))? {
+        let entry = entry.map_err(|error| BackupError::unreadable(path, &error))?;
         let name = entry.file_name();
         let is_leftover = has_lock && (name == LOCK || is_empty_segment(&entry));
         if !is_leftover && name != "lost+found" {
-            return Err(CommandError::usage(format!(
+            return Err(BackupError::local(format!(
                 "{} is not an archive and is not empty (it contains {}): use a new or empty \
                  directory",
                 path.display(),

@@ -5,28 +5,35 @@
 //!   writer     appends to one segment, with times from its `timeline`
 //!   survey     finds the restorable range and the damage of a segment
 //!   unordered  finds the periods in which the order of the writes is not known
+//!   archiver   follows a watch, proves `cuts`, and schedules base backups
 //!   report     verifies all segments
 //!   retention  deletes the segments that `--keep` does not need
 //! ```
 
-pub mod directory;
-pub mod log;
-pub mod report;
-pub mod retention;
-pub mod segment;
-pub mod survey;
+mod archiver;
+mod cuts;
+pub(crate) mod directory;
+pub(crate) mod log;
+mod report;
+mod retention;
+pub(crate) mod segment;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
-pub mod timeline;
-pub mod unordered;
-pub mod writer;
+pub(crate) mod timeline;
+pub(crate) mod unordered;
+pub(crate) mod writer;
 
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use self::timeline::ClockReadings;
-use crate::failure::CommandError;
+use crate::BackupError;
+
+pub use self::archiver::{ArchiverShutdownResult, run};
+pub use self::report::{ArchiveReport, SegmentRecoveryRange};
+pub use self::survey::SegmentEnd;
 
 /// The retention settings of an archive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,16 +47,16 @@ pub struct RetentionPolicy {
 impl RetentionPolicy {
     /// The oldest recovery point that must be retained. It advances no faster than the time since
     /// the archiver `started`, so a forward step of the wall clock deletes nothing.
-    pub fn since_ms(&self, started: ClockReadings, now: ClockReadings) -> u64 {
+    fn since_ms(&self, started: ClockReadings, now: ClockReadings) -> u64 {
         let elapsed = i128::from(now.monotonic.since(started.monotonic).0);
         let now_ms = u64::try_from(now.wall.min(started.wall + elapsed) / 1_000_000).unwrap_or(0);
         now_ms.saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
-pub fn unwritable(path: &Path, error: &io::Error) -> CommandError {
+fn unwritable(path: &Path, error: &io::Error) -> BackupError {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     let is_full = matches!(error.kind(), QuotaExceeded | StorageFull);
     let remedy = if is_full { "; free some space, or restart with a shorter --keep" } else { "" };
-    CommandError::usage(format!("cannot write {}: {error}{remedy}", path.display()))
+    BackupError::local(format!("cannot write {}: {error}{remedy}", path.display()))
 }

@@ -4,7 +4,10 @@ use std::ops::Range;
 
 use super::segment::{ArchiveSegment, SegmentMarker, SegmentState};
 use super::survey::{self, SegmentEnd, SegmentRecoveryWindow, SegmentScan};
-use crate::backup::verify::verify_backup;
+use crate::manifest::BackupManifest;
+use crate::recovery_point::no_recovery_point;
+use crate::verify::verify_backup;
+use crate::{BackupError, Frontend};
 
 /// The recovery points of one segment.
 #[derive(Debug)]
@@ -24,17 +27,18 @@ pub struct SegmentRecoveryRange {
 pub struct ArchiveReport {
     pub ranges: Vec<SegmentRecoveryRange>,
     pub warnings: Vec<String>,
-    pub damage: Vec<String>,
+    pub(crate) damage: Vec<String>,
 }
 
 impl ArchiveReport {
     /// Reads every file of the segments.
-    pub fn of(segments: &[ArchiveSegment]) -> ArchiveReport {
+    pub(crate) fn of(segments: &[ArchiveSegment], frontend: &dyn Frontend) -> ArchiveReport {
         let mut report = ArchiveReport::default();
         for mut survey in survey::all(segments) {
             let segment = survey.segment;
-            let checked = survey.manifest.as_ref().map(|it| verify_backup(&segment.backup(), it));
-            if let Some(Err(failure)) = checked {
+            if let Some(manifest) = &survey.manifest
+                && let Err(failure) = verify_backup(&segment.backup(), manifest, frontend)
+            {
                 (survey.range, survey.end) = (None, SegmentEnd::Damaged(failure.message));
             }
             if survey.is_damaged() && was_deleted(segment) {
@@ -53,28 +57,22 @@ impl ArchiveReport {
         report
     }
 
+    /// Fails if the archive is damaged or has no recovery point.
+    pub fn require_restorable(&self) -> Result<(), BackupError> {
+        if !self.damage.is_empty() {
+            let damage = self.damage.join("\ntandem: ");
+            return Err(BackupError::damaged(format!("the archive is damaged: {damage}")));
+        }
+        if self.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(()) }
+    }
+
     fn add_range(&mut self, survey: SegmentScan<'_>) {
-        let SegmentScan {
-            segment,
-            manifest: Some(manifest),
-            range: Some(range),
-            end,
-            unordered,
-            ..
-        } = survey
-        else {
-            return;
-        };
-        let gap_from = self.ranges.last().map(|it| it.times.to).filter(|&to| to < range.from);
-        let (segment, cluster) = (segment.name(), manifest.cluster);
-        self.ranges.push(SegmentRecoveryRange {
-            segment,
-            cluster,
-            times: range,
-            end,
-            gap_from,
-            unordered,
-        });
+        let SegmentScan { segment, manifest, range, end, unordered, .. } = survey;
+        let Some((BackupManifest { cluster, .. }, times)) = manifest.zip(range) else { return };
+        let gap_from = self.ranges.last().map(|it| it.times.to).filter(|&to| to < times.from);
+        let segment = segment.name();
+        let range = SegmentRecoveryRange { segment, cluster, times, end, gap_from, unordered };
+        self.ranges.push(range);
     }
 }
 

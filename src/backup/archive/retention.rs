@@ -7,7 +7,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tandem_protocol::types::KeySet;
-use tandem_server::print_stderr;
 
 use super::super::file::{BackupBlock, BackupFileReader};
 use super::super::manifest::BackupManifest;
@@ -15,7 +14,7 @@ use super::super::system::SystemRows;
 use super::directory::ArchiveDirectory;
 use super::segment::ArchiveSegment;
 use super::survey::SegmentScan;
-use crate::failure::CommandError;
+use crate::{BackupError, Frontend};
 
 /// Deletes unfinished segments, and segments without a recovery point after `since_ms`. No base
 /// backup may be running.
@@ -23,7 +22,14 @@ pub fn apply(
     directory: &ArchiveDirectory,
     since_ms: u64,
     cancel: &AtomicBool,
-) -> Result<(), CommandError> {
+    frontend: &dyn Frontend,
+) -> Result<(), BackupError> {
+    // A segment that cannot be deleted is no reason to stop archiving.
+    let delete = |segment: &ArchiveSegment| {
+        if let Err(error) = segment.delete() {
+            frontend.warn(&format!("cannot delete {}: {error}", segment.path.display()));
+        }
+    };
     let (unfinished, segments): (Vec<_>, Vec<_>) =
         directory.segments()?.into_iter().partition(ArchiveSegment::is_unfinished);
     unfinished.iter().filter(|it| directory.owns(it)).for_each(delete);
@@ -50,9 +56,8 @@ pub fn apply(
             && segments[index + 1].cluster().is_some_and(|next| next != cluster)
         {
             let path = segment.path.display();
-            print_stderr(format_args!(
-                "tandem: deleting {path}, the last segment of cluster {cluster}: it is older \
-                 than --keep"
+            frontend.warn(&format!(
+                "deleting {path}, the last segment of cluster {cluster}: it is older than --keep"
             ));
         }
         delete(segment);
@@ -60,15 +65,8 @@ pub fn apply(
     Ok(())
 }
 
-/// A segment that cannot be deleted is no reason to stop archiving.
-fn delete(segment: &ArchiveSegment) {
-    if let Err(error) = segment.delete() {
-        print_stderr(format_args!("tandem: cannot delete {}: {error}", segment.path.display()));
-    }
-}
-
 /// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.
-pub fn read_base(segment: &ArchiveSegment, cancel: &AtomicBool) -> Result<(), CommandError> {
+pub fn read_base(segment: &ArchiveSegment, cancel: &AtomicBool) -> Result<(), BackupError> {
     let backup = segment.backup();
     let manifest = BackupManifest::load(&backup)?;
     SystemRows::load(&backup, &manifest)?;

@@ -11,7 +11,7 @@ use super::super::manifest::BackupManifest;
 use super::log::{self, ArchiveLogError, ArchiveRecord};
 use super::segment::{ArchiveSegment, SegmentState};
 use super::unordered::UnorderedPeriods;
-use crate::backup::format_time;
+use crate::format_time;
 
 /// How the log of a segment ends.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -27,9 +27,11 @@ use super::segment::{ArchiveSegment, SegmentState};
 use super::survey::{SegmentEnd, SegmentScan};
 use super::timeline::ClockReadings;
 use super::writer::SegmentWriter;
-use crate::backup::format_time;
-use crate::backup::recovery_point::{RecoveryPoint, RestoreTime};
-use crate::backup::row::{SavedExpiration, SavedRow};
+use crate::context::testing::Silent;
+use crate::format_time;
+use crate::recovery_point::RecoveryPoint;
+use crate::replay::RestoreTime;
+use crate::row::{SavedExpiration, SavedRow};
 
 /// All times of the tests are milliseconds after this one.
 const T0: u64 = 1_800_000_000_000;
@@ -139,7 +141,7 @@ fn lock(archive: &Path) -> ArchiveDirectory {
 /// Performs an archiver's startup steps.
 fn start(archive: &Path, since: u64) {
     let directory = lock(archive);
-    retention::apply(&directory, T0 + since, &AtomicBool::new(false)).expect("readable");
+    retention::apply(&directory, T0 + since, &AtomicBool::new(false), &Silent).expect("readable");
     directory.mark().expect("writable");
 }
 
@@ -165,7 +167,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 
 fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<String>), String> {
     let (mut keys, mut warnings) = (Keys::new(), Vec::new());
-    let point = RecoveryPoint::with_warnings(path, time(at), &mut |it| warnings.push(it));
+    let point = RecoveryPoint::open(path, time(at), &mut |it| warnings.push(it));
     let point = point.map_err(|it| it.message)?;
     let mut source = point.source(&point.manifest.sets[0]).map_err(|it| it.message)?;
     loop {
@@ -240,7 +242,7 @@ fn any_damage_gives_the_right_data_or_an_error() {
                 }
             }
             assert_eq!(
-                !ArchiveReport::of(&segments(path)).damage.is_empty(),
+                !ArchiveReport::of(&segments(path), &Silent).damage.is_empty(),
                 has_failed,
                 "{damage}"
             );
@@ -290,7 +292,7 @@ fn a_torn_tail_is_reported_and_discarded_on_resume() {
     drop(filled(path, "a", 1_000));
     edit(&path.join("000001/changes.tandem"), |log| log.extend([9, 0, 0, 0, 1, 2, 3]));
     let (_, warnings) = restore_with_warnings(path, None).expect("nothing is lost");
-    let report = ArchiveReport::of(&segments(path));
+    let report = ArchiveReport::of(&segments(path), &Silent);
     assert_eq!((&report.warnings, report.damage.len()), (&warnings, 0));
     assert!(warnings[0].contains("torn tail of 7 bytes"), "{warnings:?}");
     assert!(warnings[0].ends_with(&format_time(T0 + 1_300)), "{warnings:?}");
@@ -431,7 +433,8 @@ fn a_deleted_log_fails_the_next_checkpoint() {
 fn a_segment_is_not_deleted_during_its_restore() {
     let archive = archive(&["a", "a"]);
     let oldest = ArchiveSegment::list(archive.path()).expect("readable").remove(0);
-    let point = RecoveryPoint::new(archive.path(), time(Some(1_200))).expect("restorable");
+    let point =
+        RecoveryPoint::open(archive.path(), time(Some(1_200)), &mut drop).expect("restorable");
     assert!(oldest.delete().is_err() && oldest.log().exists());
     drop(point);
     oldest.delete().expect("no restore reads it");
@@ -465,7 +468,7 @@ fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
 #[test]
 fn gaps_and_clusters_are_reported() {
     let archive = archive(&["a", "b"]);
-    let ranges = ArchiveReport::of(&segments(archive.path())).ranges;
+    let ranges = ArchiveReport::of(&segments(archive.path()), &Silent).ranges;
     let found: Vec<_> = ranges.iter().map(|it| (it.cluster.as_str(), it.gap_from)).collect();
     assert_eq!(found, [("a", None), ("b", Some(T0 + 1_300))]);
     let (_, warnings) = restore_with_warnings(archive.path(), None).expect("restorable");
@@ -534,7 +537,7 @@ fn an_interrupted_deletion_is_completed() {
     fs::rename(segment.join("segment.json"), segment.join("tandem-segment.deleting"))
         .and_then(|()| fs::remove_file(segment.join("backup/manifest.json")))
         .expect("writable");
-    assert_eq!(ArchiveReport::of(&segments(archive.path())).damage, [""; 0]);
+    assert_eq!(ArchiveReport::of(&segments(archive.path()), &Silent).damage, [""; 0]);
     start(archive.path(), 0);
     assert!(!segment.exists());
 }

@@ -3,7 +3,7 @@
 //! A scan returns no TTLs, so they are requested for a batch of keys at a time. A key that has
 //! changed in between is read again, so that a value is never printed with the TTL of another.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Map, Value as JsonValue};
@@ -12,20 +12,17 @@ use tandem_os::clock;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::text;
-use tandem_protocol::types::{Key, Value};
-use tandem_server::{Exit, print_stderr};
+use tandem_protocol::types::{Key, Revision, Value};
 
-use super::collections::{self, CollectionFilter};
-use crate::backup::positions::unexpected_reply;
-use crate::context::CommandContext;
-use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
+use super::{CollectionFilter, ExportError, write_collection};
+use crate::positions::unexpected_reply;
+use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_in_turn};
+use crate::{BackupContext, BackupError};
 
-pub struct ExportPrinter<W> {
+pub struct ExportPrinter<'a, W> {
+    context: &'a BackupContext,
     session: Session,
-    format: OutputFormat,
-    timeout: Duration,
     out: W,
     filter: CollectionFilter,
     /// Why the export lacks TTLs. No further TTLs are requested once this is known.
@@ -34,20 +31,13 @@ pub struct ExportPrinter<W> {
     missing: u64,
 }
 
-impl<W: Write> ExportPrinter<W> {
-    pub fn new(context: &CommandContext, strings_only: bool, out: W) -> ExportPrinter<W> {
-        ExportPrinter {
-            session: context.session(),
-            format: context.format,
-            timeout: context.timeout,
-            out,
-            filter: CollectionFilter::new(context.format, strings_only),
-            ttl_warning: None,
-            missing: 0,
-        }
+impl<'a, W: Write> ExportPrinter<'a, W> {
+    pub fn new(context: &'a BackupContext, filter: CollectionFilter, out: W) -> Self {
+        let session = context.session();
+        ExportPrinter { context, session, out, filter, ttl_warning: None, missing: 0 }
     }
 
-    pub fn print(&mut self, records: Vec<ScannedKey>) -> Result<(), CommandError> {
+    pub fn print(&mut self, records: Vec<ScannedKey>) -> Result<(), ExportError> {
         let mut stats = self.stat_strings(&records)?.into_iter();
         for record in records {
             if record.kind.is_collection() {
@@ -64,26 +54,26 @@ impl<W: Write> ExportPrinter<W> {
                 }
                 Some(Reply::Absent { .. }) => {}
                 Some(_) => self.print_changed(record)?,
-                None => output::record(&mut self.out, self.format, key, Some(value), *revision)?,
+                None => self.print_line(key, value, *revision)?,
             }
         }
         Ok(())
     }
 
-    pub fn finish(mut self) -> Result<Exit, CommandError> {
+    pub fn finish(mut self) -> Result<(), ExportError> {
         self.out.flush()?;
-        self.filter.report();
+        self.filter.report(self.context.frontend);
         if let Some(warning) = self.ttl_warning {
-            print_stderr(format_args!("tandem: {warning}"));
+            self.context.frontend.warn(&warning);
         }
         if self.missing > 0 {
             let message = format!(
                 "the export lacks {}; stop the writers, or use `tandem admin backup`",
                 counted(self.missing, "collection")
             );
-            return Err(CommandError { exit: Exit::Unavailable, message });
+            return Err(BackupError::unavailable(message).into());
         }
-        Ok(Exit::Success)
+        Ok(())
     }
 
     /// The metadata of each string, or of none if the export lacks TTLs anyway.
@@ -105,7 +95,7 @@ impl<W: Write> ExportPrinter<W> {
     }
 
     /// Prints the current value of a key that was a string when it was scanned.
-    fn print_changed(&mut self, mut record: ScannedKey) -> Result<(), CommandError> {
+    fn print_changed(&mut self, mut record: ScannedKey) -> Result<(), ExportError> {
         let key = &record.key;
         match block_on(self.session.execute(Command::GetWithTtl { key: key.clone() })) {
             Ok(Reply::FoundWithTtl { revision, value, ttl_ms, lease, .. }) => {
@@ -132,8 +122,8 @@ impl<W: Write> ExportPrinter<W> {
         key: &Key,
         value: &Value,
         version: DownloadedVersion,
-    ) -> Result<(), CommandError> {
-        if self.format == OutputFormat::Json {
+    ) -> Result<(), ExportError> {
+        if self.filter.format == LineFormat::Json {
             let fields = self.json_fields(key, Some(value), version)?;
             return Ok(writeln!(self.out, "{}", JsonValue::from(fields))?);
         }
@@ -143,11 +133,15 @@ impl<W: Write> ExportPrinter<W> {
                 format!("omitted all TTLs, such as that of {key}: only -o json includes TTLs")
             });
         }
-        Ok(output::record(&mut self.out, self.format, key, Some(value), version.revision)?)
+        Ok(self.print_line(key, value, version.revision)?)
+    }
+
+    fn print_line(&mut self, key: &Key, value: &Value, revision: Revision) -> io::Result<()> {
+        record(&mut self.out, self.filter.format, key, Some(value), revision)
     }
 
     /// Prints the current value of a key that was a collection when it was last seen.
-    fn print_collection(&mut self, record: &ScannedKey) -> Result<(), CommandError> {
+    fn print_collection(&mut self, record: &ScannedKey) -> Result<(), ExportError> {
         let key = &record.key;
         if !self.filter.admits(key, record.kind)? {
             return Ok(());
@@ -155,7 +149,7 @@ impl<W: Write> ExportPrinter<W> {
         let mut downloaded = block_on(download(&self.session, key))?;
         let started = clock::now();
         while matches!(downloaded, Downloaded::Changed)
-            && Duration::from(clock::now().since(started)) < self.timeout
+            && Duration::from(clock::now().since(started)) < self.context.timeout
         {
             downloaded = block_on(download_in_turn(&self.session, key))?;
         }
@@ -163,7 +157,7 @@ impl<W: Write> ExportPrinter<W> {
             Downloaded::Collection(collection, version) => {
                 if let Some(view) = collection.view() {
                     let fields = self.json_fields(key, None, version)?;
-                    collections::print(&mut self.out, key, fields, &view)?;
+                    write_collection(&mut self.out, key, fields, &view)?;
                 }
             }
             Downloaded::String(value, version) => self.print_string(key, &value, version)?,
@@ -171,7 +165,7 @@ impl<W: Write> ExportPrinter<W> {
             Downloaded::Changed => {
                 self.missing += 1;
                 let key = text::in_quotes(key);
-                print_stderr(format_args!("tandem: omitted {key}: it changed during every read"));
+                self.context.frontend.warn(&format!("omitted {key}: it changed during every read"));
             }
         }
         Ok(())
@@ -186,7 +180,7 @@ impl<W: Write> ExportPrinter<W> {
     ) -> Result<Map<String, JsonValue>, Error> {
         let ttl = block_on(self.session.remaining_ttl(ttl_ms, lease))?;
         let ttl_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
-        let mut fields = output::record_object(key, value, revision);
+        let mut fields = record_object(key, value, revision);
         fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
         Ok(fields)
     }

@@ -7,36 +7,62 @@ mod ttls;
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_client::{Piece, block_on};
+use tandem_client::{Error, Piece, Session, block_on};
 use tandem_protocol::message::KeyTtls;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::KeySet;
 
 use super::file::{BackupBlock, BackupFileWriter};
 use super::manifest::{ManifestKeySet, path_of};
+use super::positions::commit_points;
 use super::take::{BackupJob, read_failure};
 use super::{in_parallel, threads_under_load};
-use crate::failure::CommandError;
+use crate::BackupError;
 
-pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, CommandError> {
+/// Returns none, and leaves no files, if the cluster is finalized before the files are complete.
+pub fn write_files(job: &BackupJob<'_>) -> Result<Option<Vec<ManifestKeySet>>, BackupError> {
+    if block_on(job.session.supports_format_2())? {
+        return Ok(None);
+    }
+    let files = write_key_sets(job);
+    // A transaction may have committed between the snapshots of two key sets.
+    match block_on(is_finalized(&job.session, job.key_sets)) {
+        Ok(true) => job.remove_files().map(|()| None),
+        Ok(false) => files.map(Some),
+        Err(error) => Err(files.err().unwrap_or_else(|| error.into())),
+    }
+}
+
+/// Whether any key set accepts requests of format 2. If none does, no transaction over several key
+/// sets had committed when this function was called. A cached format version cannot prove that.
+pub async fn is_finalized(session: &Session, key_sets: u16) -> Result<bool, Error> {
+    let points = commit_points(session, key_sets).await;
+    if points.iter().any(Result::is_ok) {
+        return Ok(true);
+    }
+    let mut errors = points.into_iter().filter_map(Result::err);
+    errors.find(|it| !it.needs_format_2()).map_or(Ok(false), Err)
+}
+
+fn write_key_sets(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, BackupError> {
     let sets: Vec<KeySet> = (0..job.key_sets).map(KeySet).collect();
     let files = Mutex::new(Vec::new());
     in_parallel(threads_under_load(&job.context.limits), &sets, |&set| {
         let file = write_key_set(job, set)?;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
         files.push(file);
-        job.progress.inc(1);
+        job.progress.advance(1);
         let bytes: u64 = files.iter().map(|it| it.bytes).sum();
-        job.progress.set_message(format!("{} MiB", bytes >> 20));
-        Ok::<(), CommandError>(())
+        job.progress.set_status(format!("{} MiB", bytes >> 20));
+        Ok::<(), BackupError>(())
     })?;
     Ok(files.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
-fn write_key_set(job: &BackupJob<'_>, set: KeySet) -> Result<ManifestKeySet, CommandError> {
+fn write_key_set(job: &BackupJob<'_>, set: KeySet) -> Result<ManifestKeySet, BackupError> {
     let BackupJob { context, session, directory, .. } = job;
     let path = path_of(directory, set);
-    let failed = |error: io::Error| CommandError::unwritable(&path, &error);
+    let failed = |error: io::Error| BackupError::unwritable(&path, &error);
     let mut writer = BackupFileWriter::create(&path, set, FormatVersion::V1).map_err(failed)?;
     let mut snapshot = session.snapshot(set);
     let mut ttls: Option<KeyTtls> = None;
@@ -51,7 +77,7 @@ fn write_key_set(job: &BackupJob<'_>, set: KeySet) -> Result<ManifestKeySet, Com
             Piece::End(revision) => {
                 let listed = match ttls.take().filter(|it| it.as_of == revision) {
                     Some(listed) => listed,
-                    None => ttls::list(&context.client, set, revision, context.timeout)?,
+                    None => ttls::list(context, set, revision)?,
                 };
                 if listed.as_of == revision {
                     let bytes = writer.end(revision, listed.keys).map_err(failed)?;

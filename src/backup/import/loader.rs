@@ -6,19 +6,16 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 use tandem_client::{Operation, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::Only;
 use tandem_protocol::time::Time;
-use tandem_server::process::inherited::SignalCatchGuard;
-use tandem_server::{Exit, finish_logs, print_stderr};
 
 use super::window::ImportWindow;
-use crate::failure::CommandError;
 use crate::import::item::{ImportCollection, ImportRecord};
 use crate::transfer::local::CollectionView;
-use crate::transfer::upload::CollectionUpload;
+use crate::transfer::upload::{CollectionUpload, UploadError};
+use crate::{BackupContext, BackupError, BackupErrorKind, Progress};
 
 /// The maximum total size of the keys and values in flight. A larger record is sent alone.
 const BYTES_MAX: usize = 8 << 20;
@@ -26,74 +23,35 @@ const BYTES_MAX: usize = 8 << 20;
 /// Only this many failures are printed individually.
 const REPORTED_MAX: u64 = 10;
 
-type PendingWriteReply = Pin<Box<dyn Future<Output = Result<(), CommandError>>>>;
+type PendingWriteReply = Pin<Box<dyn Future<Output = Result<(), BackupError>>>>;
 
 /// The number of keys with each outcome.
-#[derive(Debug)]
-pub(super) struct ImportCounts {
+#[derive(Debug, Default)]
+pub struct ImportCounts {
     pub done: u64,
     pub not_done: u64,
     pub unknown: u64,
     /// Omitted on request.
     pub skipped: u64,
-    /// The most severe exit code among the failures.
-    pub exit: Option<Exit>,
-    /// The time of the last successful write, or of the start.
-    last_success: Time,
+    /// The most severe kind among the failures of keys.
+    pub worst_failure: Option<BackupErrorKind>,
+    /// Why the import ended before its input.
+    pub stopped: Option<BackupError>,
 }
 
 impl ImportCounts {
-    pub fn new() -> ImportCounts {
-        ImportCounts {
-            done: 0,
-            not_done: 0,
-            unknown: 0,
-            skipped: 0,
-            exit: None,
-            last_success: clock::now(),
+    fn add_failure(&mut self, kind: BackupErrorKind) {
+        match kind {
+            BackupErrorKind::UnknownOutcome => self.unknown += 1,
+            _ => self.not_done += 1,
         }
+        self.worst_failure = self.worst_failure.max(Some(kind));
     }
 
-    fn count(&mut self, progress: &ProgressBar, result: Result<(), CommandError>) {
-        match result {
-            Ok(()) => {
-                self.done += 1;
-                self.last_success = clock::now();
-            }
-            Err(CommandError { exit, message }) => {
-                if exit == Exit::Unknown {
-                    self.unknown += 1;
-                } else {
-                    self.not_done += 1;
-                }
-                self.fail(progress, exit, &message);
-            }
-        }
-        progress.set_message(self.done.to_string());
+    /// Whether the next failure is reported individually.
+    fn reports_failure(&self) -> bool {
+        self.not_done + self.unknown < REPORTED_MAX
     }
-
-    /// Counts a record that could not be read.
-    pub fn miss(&mut self, progress: &ProgressBar, message: &str) {
-        self.not_done += 1;
-        self.fail(progress, Exit::Usage, message);
-    }
-
-    fn fail(&mut self, progress: &ProgressBar, exit: Exit, message: &str) {
-        if self.not_done + self.unknown <= REPORTED_MAX {
-            warn(progress, message);
-        }
-        // An unknown outcome is the most severe, because the user has to check the keys.
-        let weight = |exit: Exit| (exit == Exit::Unknown, exit);
-        self.exit = self.exit.into_iter().chain([exit]).max_by_key(|&exit| weight(exit));
-    }
-}
-
-/// Prints a message without garbling the progress bar.
-pub(super) fn warn(progress: &ProgressBar, message: &str) {
-    progress.suspend(|| {
-        print_stderr(format_args!("tandem: {message}"));
-        finish_logs();
-    });
 }
 
 /// When the TTL of an item starts.
@@ -127,11 +85,12 @@ struct PendingImportWrite {
 pub(super) struct ImportWriter<'a> {
     session: Session,
     window: ImportWindow,
-    /// The import stops if no write succeeds for this long.
-    stall_timeout: Duration,
+    context: &'a BackupContext,
     ttl_start: TtlStart,
-    progress: &'a ProgressBar,
-    pub tally: ImportCounts,
+    progress: Progress,
+    pub counts: ImportCounts,
+    /// The time of the last successful write, or of the start.
+    last_success: Time,
     in_flight: VecDeque<PendingImportWrite>,
     keys: HashSet<Bytes>,
     bytes: usize,
@@ -139,43 +98,58 @@ pub(super) struct ImportWriter<'a> {
 
 impl<'a> ImportWriter<'a> {
     pub fn new(
-        session: Session,
+        context: &'a BackupContext,
         outstanding_max: usize,
-        stall_timeout: Duration,
         ttl_start: TtlStart,
-        progress: &'a ProgressBar,
+        progress: Progress,
     ) -> ImportWriter<'a> {
-        let (in_flight, keys) = (VecDeque::new(), HashSet::new());
-        let tally = ImportCounts::new();
         ImportWriter {
-            session,
-            window: ImportWindow::new(outstanding_max, stall_timeout),
-            stall_timeout,
+            session: context.session(),
+            window: ImportWindow::new(outstanding_max, context.timeout),
+            context,
             ttl_start,
             progress,
-            tally,
-            in_flight,
-            keys,
+            counts: ImportCounts::default(),
+            last_success: clock::now(),
+            in_flight: VecDeque::new(),
+            keys: HashSet::new(),
             bytes: 0,
         }
     }
 
+    /// Counts the outcome of a key.
+    pub fn count(&mut self, result: Result<(), BackupError>) {
+        match result {
+            Ok(()) => {
+                self.counts.done += 1;
+                self.last_success = clock::now();
+            }
+            Err(failure) => {
+                if self.counts.reports_failure() {
+                    self.context.frontend.warn(&failure.message);
+                }
+                self.counts.add_failure(failure.kind);
+            }
+        }
+        self.progress.set_status(self.counts.done.to_string());
+    }
+
     pub fn put(&mut self, ImportRecord { key, value, ttl }: ImportRecord) {
-        let (bytes, ttl_ms) = (key.len() + value.len(), self.ttl_start.remaining_ms(ttl));
+        let bytes = key.len() + value.len();
+        let ttl_ms = self.ttl_start.remaining_ms(ttl);
         self.reserve(&key, bytes);
         let operation = match ttl_ms() {
             Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
             None => Operation::Put { key: key.clone(), value },
         };
         let reply = self.session.begin(operation);
-        let reply = async { reply.await.map(drop).map_err(CommandError::from) };
-        let (sent, reply) = (clock::now(), Box::pin(reply));
-        self.in_flight.push_back(PendingImportWrite { key, bytes, sent, reply });
+        let reply = Box::pin(async { reply.await.map(drop).map_err(BackupError::from) });
+        self.in_flight.push_back(PendingImportWrite { key, bytes, sent: clock::now(), reply });
     }
 
     /// # Errors
     /// The import must stop, because of a signal.
-    pub fn put_collection(&mut self, collection: ImportCollection) -> Result<(), CommandError> {
+    pub fn put_collection(&mut self, collection: ImportCollection) -> Result<(), BackupError> {
         let ImportCollection { key, content, ttl } = collection;
         let ttl_ms = self.ttl_start.remaining_ms(ttl);
         let Some(view) = content.view() else { return Ok(()) };
@@ -190,7 +164,7 @@ impl<'a> ImportWriter<'a> {
             let (session, key, ttl_ms) = (&session, &own_key, &ttl_ms);
             let upload =
                 CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| Ok(()) };
-            upload.run(Only::Always).await.map(drop)
+            upload.run(Only::Always).await.map(drop).map_err(UploadError::into_cause)
         });
         // The first poll sends the write.
         if let Poll::Ready(result) = reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -207,28 +181,20 @@ impl<'a> ImportWriter<'a> {
         key: &Bytes,
         collection: &CollectionView<'_>,
         ttl_ms: &dyn Fn() -> Option<u64>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), BackupError> {
         while self.complete_oldest() {}
-        let interrupts = SignalCatchGuard::catch()
-            .map_err(|error| CommandError::usage(format!("cannot handle signals: {error}")))?;
-        let proceed = || match interrupts.caught() {
-            Some(signal) => Err(CommandError {
-                exit: Exit::Command(signal.exit_code),
-                message: format!("interrupted by {}", signal.name),
-            }),
-            None => Ok(()),
-        };
+        let proceed = self.context.frontend.catch_signals()?;
         let session = &self.session;
         let upload =
             CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| proceed() };
-        let result = block_on(upload.run(Only::Always)).map(drop);
+        let result = block_on(upload.run(Only::Always)).map(drop).map_err(UploadError::into_cause);
         // The message may name an incomplete key, so it is printed even after many failures.
         if let Err(failure) = &result
-            && self.tally.not_done + self.tally.unknown >= REPORTED_MAX
+            && !self.counts.reports_failure()
         {
-            warn(self.progress, &failure.message);
+            self.context.frontend.warn(&failure.message);
         }
-        self.tally.count(self.progress, result);
+        self.count(result);
         proceed()
     }
 
@@ -253,23 +219,27 @@ impl<'a> ImportWriter<'a> {
         else {
             return false;
         };
-        self.tally.count(self.progress, block_on(reply));
+        self.count(block_on(reply));
         self.window.on_completed(clock::now().since(sent).into());
         self.keys.remove(&key);
         self.bytes -= bytes;
         true
     }
 
-    /// Whether the cluster is unavailable, and no write has succeeded within the stall timeout.
-    pub fn is_stalled(&self) -> bool {
-        let is_unavailable = matches!(self.tally.exit, Some(Exit::Unavailable | Exit::Unknown));
-        is_unavailable
-            && Duration::from(clock::now().since(self.tally.last_success)) >= self.stall_timeout
+    /// Fails if the cluster is unavailable, and no write has succeeded within the timeout.
+    pub fn check_stalled(&self) -> Result<(), BackupError> {
+        use BackupErrorKind::{Unavailable, UnknownOutcome};
+        if matches!(self.counts.worst_failure, Some(Unavailable | UnknownOutcome))
+            && Duration::from(clock::now().since(self.last_success)) >= self.context.timeout
+        {
+            return Err(BackupError::unavailable("the cluster is not accepting writes"));
+        }
+        Ok(())
     }
 
     pub fn finish(mut self) -> ImportCounts {
         while self.complete_oldest() {}
-        self.tally
+        self.counts
     }
 }
 
@@ -277,9 +247,6 @@ impl<'a> ImportWriter<'a> {
 mod tests {
     //! Goal: the most severe outcome determines the exit code, and extreme TTLs stay valid.
     //! Method: count several kinds of failure, and convert such TTLs.
-
-    use tandem_client::Refusal;
-    use tandem_client::{Error, NotDone, Unknown};
 
     use super::*;
 
@@ -293,16 +260,13 @@ mod tests {
 
     #[test]
     fn the_most_severe_outcome_determines_the_exit_code() {
-        let progress = ProgressBar::hidden();
-        let mut tally = ImportCounts::new();
-        let what = || "put \"a\"".to_owned();
-        tally.miss(&progress, "cannot read b");
-        assert_eq!(tally.exit, Some(Exit::Usage));
-        tally
-            .count(&progress, Err(Error::Unknown { what: what(), why: Unknown::Forgotten }.into()));
-        let why = NotDone::Refused(Refusal::Lost);
-        tally.count(&progress, Err(Error::NotDone { what: what(), why }.into()));
-        assert_eq!((tally.done, tally.not_done, tally.unknown), (0, 2, 1));
-        assert_eq!(tally.exit, Some(Exit::Unknown));
+        use BackupErrorKind::{Local, Refused, UnknownOutcome};
+        let mut counts = ImportCounts::default();
+        counts.add_failure(Local);
+        assert_eq!(counts.worst_failure, Some(Local));
+        counts.add_failure(UnknownOutcome);
+        counts.add_failure(Refused);
+        assert_eq!((counts.done, counts.not_done, counts.unknown), (0, 2, 1));
+        assert_eq!(counts.worst_failure, Some(UnknownOutcome));
     }
 }

@@ -1,9 +1,9 @@
-//! The parsers behind `tandem import`, which turn a file or a directory into a stream of records.
+//! Imports a file, a directory or a Redis server. The parsers turn each into a stream of items.
 //!
 //! ```text
 //!   directory --files----------------------------------+
 //!                                  +--csv--+           |
-//!   text -------decoding--scanner--+-------+--table----+--> items
+//!   text -------decoding--scanner--+-------+--table----+--> items --loader--> cluster
 //!                                  +--json-------------+
 //!   server --live--> RDB file --rdb--------------------+
 //! ```
@@ -11,20 +11,24 @@
 //! Every format is streamed: memory use depends on the longest record, not on the file.
 
 mod csv;
-pub mod decoding;
-pub mod detect;
-pub mod files;
+mod decoding;
+pub(crate) mod detect;
+mod files;
 mod header;
-pub mod item;
+mod item;
 mod json;
-pub mod live;
-pub mod rdb;
+mod live;
+mod loader;
+mod pipeline;
+mod rdb;
+mod rdb_passes;
 mod scanner;
-pub mod signature;
+mod signature;
 mod table;
 #[cfg(test)]
 mod tests;
 mod ttl;
+mod window;
 
 use std::time::Duration;
 
@@ -33,9 +37,15 @@ use bytes::Bytes;
 use self::decoding::PeekedInput;
 use self::detect::ImportReadOptions;
 use self::item::{ImportItem, ImportRecord};
+use crate::BackupError;
+
+pub use self::live::url::RedisUrl;
+pub use self::live::{LiveCopyMethod, SourceServer};
+pub use self::loader::ImportCounts;
+pub use self::pipeline::{ImportOptions, run};
 
 /// The bytes that a line may have in addition to its key and value.
-pub const LINE_OVERHEAD_BYTES: usize = 1 << 10;
+const LINE_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The format of a text input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -65,7 +75,7 @@ pub enum LeasedKeyPolicy {
 pub fn records(
     text: &[u8],
     layout: ImportTextFormat,
-) -> impl Iterator<Item = Result<(Bytes, Bytes), String>> {
+) -> impl Iterator<Item = Result<(Bytes, Bytes), BackupError>> {
     let length_max = text.len() + LINE_OVERHEAD_BYTES;
     let (leased, element_bytes_max) = (LeasedKeyPolicy::Keep, usize::MAX);
     let reading =
@@ -75,6 +85,6 @@ pub fn records(
     items.filter_map(|item| match item {
         Ok(ImportItem::Record(ImportRecord { key, value, .. })) => Some(Ok((key, value))),
         Ok(_) => None,
-        Err(message) => Some(Err(message)),
+        Err(message) => Some(Err(BackupError::local(message))),
     })
 }

@@ -9,7 +9,7 @@ use tandem_protocol::message::SetRevision;
 use tandem_protocol::types::KeySet;
 use tandem_session::cut::{Cut, DependencyGraph};
 
-use crate::backup::archive::log::ArchivedChange;
+use crate::archive::log::ArchivedChange;
 
 pub struct CutSearch {
     base: Cut,

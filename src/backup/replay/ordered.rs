@@ -7,7 +7,7 @@ use tandem_protocol::message::SetRevision;
 use tandem_protocol::types::Revision;
 use tandem_session::cut::Cut;
 
-use crate::backup::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedCut};
+use crate::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedCut};
 
 /// The ordered cut of a requested time. Times are Unix times in milliseconds.
 pub struct OrderedSelection {

@@ -17,14 +17,14 @@ use tandem_session::cut::Cut;
 
 use super::cut::CutSearch;
 use super::ordered::OrderedSelection;
-use crate::backup::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedChange, ArchivedRow};
-use crate::backup::archive::survey::SegmentRecoveryWindow;
-use crate::backup::archive::unordered::EARLIER_MAX_MS;
-use crate::backup::manifest::BackupManifest;
-use crate::backup::row::{LiveLeases, SavedRow};
-use crate::backup::system::SystemRows;
-use crate::backup::{damaged, format_time};
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::archive::log::{ArchiveLogReader, ArchiveRecord, ArchivedChange, ArchivedRow};
+use crate::archive::survey::SegmentRecoveryWindow;
+use crate::archive::unordered::EARLIER_MAX_MS;
+use crate::format_time;
+use crate::manifest::BackupManifest;
+use crate::row::{LiveLeases, SavedRow};
+use crate::system::SystemRows;
 
 /// How much earlier than requested a restore may be without a warning.
 const ACCURACY_MS: u64 = 50;
@@ -89,11 +89,11 @@ impl ReplayPlan {
         base: Cut,
         end: u64,
         warn: &mut dyn FnMut(String),
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), BackupError> {
         let requested = self.at();
-        let mut reader = ArchiveLogReader::open(&self.log).map_err(damaged)?;
+        let mut reader = ArchiveLogReader::open(&self.log).map_err(BackupError::damaged)?;
         let selection = OrderedSelection::find(&mut reader, base, requested, end);
-        let Some(selection) = selection.map_err(damaged)? else { return Ok(()) };
+        let Some(selection) = selection.map_err(BackupError::damaged)? else { return Ok(()) };
         let complete_until = |lacks_since: u64| {
             lacks_since.saturating_sub(1).max(selection.at).max(self.window.from)
         };
@@ -111,7 +111,7 @@ impl ReplayPlan {
             }
             if self.requested.is_some() && earlier + EARLIER_MAX_MS < requested {
                 let later = selection.next_at.map(|at| format!(" or --at {}", format_time(at)));
-                return Err(CommandError::usage(format!(
+                return Err(BackupError::local(format!(
                     "{unknown}, because the archiver was stopped, slow or cut off; use --at {}{}, \
                      or --by-timestamp to accept that a write may lack one that preceded it",
                     format_time(earlier),

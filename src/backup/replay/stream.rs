@@ -10,12 +10,11 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Key, Revision};
 
 use super::plan::{KeySetReplay, ReplayPlan};
-use crate::backup::archive::log::{ArchiveLogReader, ArchivedChange, ArchivedRow};
-use crate::backup::damaged;
-use crate::backup::file::{BackupBlock, BackupFileReader};
-use crate::backup::manifest::ManifestKeySet;
-use crate::backup::row::{self, LiveLeases, SavedRow};
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::archive::log::{ArchiveLogReader, ArchivedChange, ArchivedRow};
+use crate::file::{BackupBlock, BackupFileReader};
+use crate::manifest::ManifestKeySet;
+use crate::row::{self, LiveLeases, SavedRow};
 
 pub struct BlockStream<'a> {
     /// None after its last block.
@@ -42,19 +41,21 @@ impl<'a> BlockStream<'a> {
         file: &ManifestKeySet,
         plan: Option<&'a ReplayPlan>,
         leases: &'a LiveLeases,
-    ) -> Result<BlockStream<'a>, CommandError> {
-        let cursor = |plan: &'a ReplayPlan| {
+    ) -> Result<BlockStream<'a>, BackupError> {
+        let mut cursor = None;
+        if let Some(plan) = plan {
             let prefix = &plan.sets[usize::from(file.set)];
-            let (offsets, intent_rows) = (prefix.offsets.iter(), Some(&prefix.intent_rows[..]));
-            let log = ArchiveLogReader::open(&plan.log)?;
-            Ok(ReplayCursor { plan, prefix, log, offsets, intent_rows, ttls: Vec::new() })
-        };
-        let cursor = plan.map(cursor).transpose().map_err(damaged)?;
+            let offsets = prefix.offsets.iter();
+            let intent_rows = Some(&prefix.intent_rows[..]);
+            let log = ArchiveLogReader::open(&plan.log).map_err(BackupError::damaged)?;
+            cursor =
+                Some(ReplayCursor { plan, prefix, log, offsets, intent_rows, ttls: Vec::new() });
+        }
         Ok(BlockStream { base: Some(base), base_revision: file.revision(), cursor, leases })
     }
 
     /// The next block, and its length in the backup's file.
-    pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
+    pub fn next(&mut self) -> Result<(BackupBlock, u64), BackupError> {
         Ok(match self.next_unfiltered()? {
             (BackupBlock::Rows(rows), bytes) => {
                 let rows = rows.into_iter().map(|it| it.restored(self.leases));
@@ -64,7 +65,7 @@ impl<'a> BlockStream<'a> {
         })
     }
 
-    fn next_unfiltered(&mut self) -> Result<(BackupBlock, u64), CommandError> {
+    fn next_unfiltered(&mut self) -> Result<(BackupBlock, u64), BackupError> {
         if let Some(cursor) = self.cursor.as_mut().filter(|it| !it.ttls.is_empty()) {
             return Ok((BackupBlock::Ttls(std::mem::take(&mut cursor.ttls)), 0));
         }
@@ -75,7 +76,11 @@ impl<'a> BlockStream<'a> {
                 (block, None) => return Ok(block),
             }
         }
-        let rows = self.cursor.as_mut().map_or(Ok(None), ReplayCursor::next).map_err(damaged)?;
+        let rows = self
+            .cursor
+            .as_mut()
+            .map_or(Ok(None), ReplayCursor::next)
+            .map_err(BackupError::damaged)?;
         Ok((rows.map_or(BackupBlock::End { revision: self.base_revision }, BackupBlock::Rows), 0))
     }
 }

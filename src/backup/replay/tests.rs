@@ -17,17 +17,18 @@ use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
 use tandem_session::cut::{Cut, OrderedCut, ResidentState, TimeBounds};
 use tempfile::TempDir;
 
-use crate::backup::archive::segment::ArchiveSegment;
-use crate::backup::archive::survey::SegmentScan;
-use crate::backup::archive::timeline::ClockReadings;
-use crate::backup::archive::writer::{ProvenCuts, SegmentWriter};
-use crate::backup::file::{BackupBlock, BackupFileWriter};
-use crate::backup::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
-use crate::backup::recovery_point::{RecoveryPoint, RestoreTime};
-use crate::backup::row::SavedExpiration;
-use crate::backup::system::SystemRows;
-use crate::backup::{collections, format_time};
+use crate::archive::segment::ArchiveSegment;
+use crate::archive::survey::SegmentScan;
+use crate::archive::timeline::ClockReadings;
+use crate::archive::writer::{ProvenCuts, SegmentWriter};
+use crate::file::{BackupBlock, BackupFileWriter};
+use crate::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
+use crate::recovery_point::RecoveryPoint;
+use crate::replay::RestoreTime;
+use crate::row::SavedExpiration;
+use crate::system::SystemRows;
 use crate::transfer::local::CollectionView;
+use crate::{collections, format_time};
 
 /// The first recovery point. All other times are milliseconds after it.
 const T0: u64 = 1_800_000_000_000;
@@ -140,10 +141,8 @@ impl TestArchive {
 }
 
 fn open(path: &Path, at: Option<u64>) -> Result<RecoveryPoint, String> {
-    RecoveryPoint::with_warnings(path, RestoreTime { at, by_timestamp: false }, &mut |it| {
-        panic!("{it}")
-    })
-    .map_err(|it| it.message)
+    RecoveryPoint::open(path, RestoreTime { at, by_timestamp: false }, &mut |it| panic!("{it}"))
+        .map_err(|it| it.message)
 }
 
 #[test]
@@ -263,8 +262,7 @@ fn outcome(
     by_timestamp: bool,
 ) -> Result<(usize, String, usize), String> {
     let (time, mut warnings) = (RestoreTime { at: Some(T0 + ms), by_timestamp }, 0);
-    let point =
-        RecoveryPoint::with_warnings(archive.directory.path(), time, &mut |_| warnings += 1);
+    let point = RecoveryPoint::open(archive.directory.path(), time, &mut |_| warnings += 1);
     let point = point.map_err(|failure| failure.message)?;
     Ok((TestArchive::keys(&point).len(), point.at().expect("an archive has times"), warnings))
 }

@@ -6,21 +6,23 @@ use tandem_client::Session;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, LeaseKind, Only, Outcome, Reply};
 use tandem_protocol::row::LeaseId;
-use tandem_protocol::text;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
-use tandem_server::Exit;
 
 use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
-use crate::backup::positions::unexpected_reply;
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::positions::unexpected_reply;
 use crate::transfer::download::{Downloaded, DownloadedVersion, download};
 use crate::transfer::local::{CollectionMatch, CollectionView};
-use crate::transfer::upload::CollectionUpload;
+use crate::transfer::upload::{CollectionUpload, UploadError};
 
-/// The error of a write that was not sent, because of another failure or a signal.
-pub(super) const STOPPED: &str = "the restore has stopped";
+/// What to do about the key's current value.
+enum Inspection {
+    /// Replace the value if this condition still holds.
+    Write(Only),
+    Keep(RestoreOutcome),
+}
 
 pub(super) struct CollectionRestore<'a> {
     pub(super) session: &'a Session,
@@ -31,19 +33,20 @@ pub(super) struct CollectionRestore<'a> {
 }
 
 impl CollectionRestore<'_> {
-    pub(super) async fn run(&self) -> Result<RestoreOutcome, CommandError> {
+    pub(super) async fn run(&self) -> Result<RestoreOutcome, UploadError> {
         let CollectionRestore { session, shared, key, collection, ttl_ms } = *self;
         let before_write = &|bytes| self.wait_for_rate_limit(bytes);
         let ttl_ms = &move || ttl_ms;
         let upload = CollectionUpload { session, key, collection, ttl_ms, before_write };
         for attempt in 0..if shared.policy.over { ATTEMPTS_MAX } else { 1 } {
             let inspects = shared.policy.expects_keys || attempt > 0;
-            let (only, outcome) =
-                match if inspects { self.inspect().await? } else { Ok(Only::Absent) } {
-                    Ok(Only::Absent) => (Only::Absent, RestoreOutcome::Created),
-                    Ok(only) => (only, RestoreOutcome::Overwritten),
-                    Err(kept) => return Ok(kept),
-                };
+            let inspection =
+                if inspects { self.inspect().await? } else { Inspection::Write(Only::Absent) };
+            let (only, outcome) = match inspection {
+                Inspection::Write(Only::Absent) => (Only::Absent, RestoreOutcome::Created),
+                Inspection::Write(only) => (only, RestoreOutcome::Overwritten),
+                Inspection::Keep(outcome) => return Ok(outcome),
+            };
             if shared.policy.dry_run || upload.run(only).await? {
                 return Ok(outcome);
             }
@@ -51,26 +54,26 @@ impl CollectionRestore<'_> {
         Ok(RestoreOutcome::Skipped(SkipReason::Modified))
     }
 
-    /// The condition for the write, or the outcome if the key keeps its value.
-    async fn inspect(&self) -> Result<Result<Only, RestoreOutcome>, CommandError> {
+    async fn inspect(&self) -> Result<Inspection, BackupError> {
         let stat = self.session.execute(Command::Stat { key: self.key.clone() }).await?;
         let (revision, ttl_ms, lease) = match stat {
             Reply::Stat { revision, ttl_ms, lease, .. } => (revision, ttl_ms, lease),
-            Reply::Absent { .. } => return Ok(Ok(Only::Absent)),
+            Reply::Absent { .. } => return Ok(Inspection::Write(Only::Absent)),
             _ => return Err(unexpected_reply().into()),
         };
         let over_ttl = self.shared.policy.over_ttl;
+        let may_overwrite = over_ttl || ttl_ms.is_none() && lease.is_none();
         Ok(match lease {
             Some(lease) if over_ttl && self.is_lock(lease).await? => {
-                Err(RestoreOutcome::Skipped(SkipReason::Locked))
+                Inspection::Keep(RestoreOutcome::Skipped(SkipReason::Locked))
             }
-            _ if over_ttl || ttl_ms.is_none() && lease.is_none() => Ok(Only::Revision(revision)),
+            _ if may_overwrite => Inspection::Write(Only::Revision(revision)),
             _ if self.ttl_ms.is_some() => self.compare().await?,
-            _ => Err(RestoreOutcome::Skipped(SkipReason::HasTtl)),
+            _ => Inspection::Keep(RestoreOutcome::Skipped(SkipReason::HasTtl)),
         })
     }
 
-    async fn is_lock(&self, lease: LeaseId) -> Result<bool, CommandError> {
+    async fn is_lock(&self, lease: LeaseId) -> Result<bool, BackupError> {
         match self.session.execute(Command::FindLease { lease }).await? {
             Reply::Executed { outcome: Outcome::Lease(lease), .. } => {
                 Ok(lease.is_some_and(|it| it.kind == LeaseKind::Lock && it.key == self.key))
@@ -81,27 +84,23 @@ impl CollectionRestore<'_> {
 
     /// Like `inspect`, for a key that has a TTL in the cluster and in the backup. The remains of a
     /// killed restore are replaced: they are too large to be a lock.
-    async fn compare(&self) -> Result<Result<Only, RestoreOutcome>, CommandError> {
-        let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
+    async fn compare(&self) -> Result<Inspection, BackupError> {
+        let skipped = Inspection::Keep(RestoreOutcome::Skipped(SkipReason::HasTtl));
         let Downloaded::Collection(found, DownloadedVersion { revision, .. }) =
             download(self.session, self.key).await?
         else {
-            return Ok(Err(skipped));
+            return Ok(skipped);
         };
         let compared = found.view().map(|it| it.compare(self.collection)).transpose();
-        let compared = compared.map_err(|error| CommandError {
-            exit: Exit::Refused,
-            message: format!("{} {error}", text::in_quotes(self.key)),
-        })?;
-        Ok(match compared {
-            Some(CollectionMatch::Equal) => Err(RestoreOutcome::Unchanged),
-            Some(CollectionMatch::Incomplete) => Ok(Only::Revision(revision)),
-            Some(CollectionMatch::Different) | None => Err(skipped),
+        Ok(match compared.map_err(|error| error.of_key(self.key))? {
+            Some(CollectionMatch::Equal) => Inspection::Keep(RestoreOutcome::Unchanged),
+            Some(CollectionMatch::Incomplete) => Inspection::Write(Only::Revision(revision)),
+            Some(CollectionMatch::Different) | None => skipped,
         })
     }
 
     /// Blocks the thread, whose other keys would have to wait for the same limit.
-    fn wait_for_rate_limit(&self, bytes: usize) -> Result<(), CommandError> {
+    fn wait_for_rate_limit(&self, bytes: usize) -> Result<(), BackupError> {
         let deadline = clock::now() + self.shared.rate_limit.take(clock::now(), bytes);
         while self.shared.proceed().is_ok() {
             let left = deadline.since(clock::now());
@@ -110,6 +109,6 @@ impl CollectionRestore<'_> {
             }
             thread::sleep(left.min(POLL).into());
         }
-        Err(CommandError { exit: Exit::Unavailable, message: STOPPED.to_owned() })
+        Err(BackupError::unavailable("the restore has stopped"))
     }
 }

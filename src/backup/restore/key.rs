@@ -48,7 +48,7 @@ pub(super) enum RestoreOutcome {
 
 /// Why a key keeps the value that it has in the cluster.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum SkipReason {
+pub enum SkipReason {
     HasTtl,
     /// Another client wrote the key during the restore.
     Modified,

@@ -24,10 +24,10 @@ use super::keep_alive::LeaseKeepAlive;
 use super::key::{RestoreOutcome, SkipReason, TargetExpiration};
 use super::selection::RestoreSelection;
 use super::writer::{RestoreAborted, SharedRestoreState};
-use crate::backup::file::BackupBlock;
-use crate::backup::positions::unexpected_reply;
-use crate::backup::row::{SavedExpiration, SavedRow};
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::file::BackupBlock;
+use crate::positions::unexpected_reply;
+use crate::row::{SavedExpiration, SavedRow};
 
 /// The number of leases that are granted concurrently.
 const LEASES_MAX: usize = 64;
@@ -72,7 +72,7 @@ impl RestoredLeases {
     fn read(
         session: &Session,
         selection: &RestoreSelection<'_>,
-    ) -> Result<RestoredLeases, CommandError> {
+    ) -> Result<RestoredLeases, BackupError> {
         let partitioner = block_on(session.spread())?;
         let mut values = read_name_keys(selection)?;
         let leases = selection.point.leases.iter().map(|(&saved, record)| {
@@ -115,7 +115,7 @@ impl RestoredLeases {
 /// The values of the selected name keys, by the saved IDs of their leases.
 fn read_name_keys(
     selection: &RestoreSelection<'_>,
-) -> Result<BTreeMap<LeaseId, Value>, CommandError> {
+) -> Result<BTreeMap<LeaseId, Value>, BackupError> {
     let point = selection.point;
     let selected = point.leases.iter().filter(|(_, record)| selection.contains(&record.key));
     let sets: BTreeSet<u16> = selected.map(|(id, _)| id.set.0).collect();

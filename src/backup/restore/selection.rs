@@ -8,12 +8,12 @@ use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Value};
 
-use crate::backup::collections::{paged_id, spool_pages};
-use crate::backup::file::BackupBlock;
-use crate::backup::manifest::ManifestKeySet;
-use crate::backup::recovery_point::RecoveryPoint;
-use crate::backup::row::{SavedExpiration, SavedRow};
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::collections::{paged_id, spool_pages};
+use crate::file::BackupBlock;
+use crate::manifest::ManifestKeySet;
+use crate::recovery_point::RecoveryPoint;
+use crate::row::{SavedExpiration, SavedRow};
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
 
@@ -55,7 +55,7 @@ impl RestoreSelection<'_> {
     }
 
     /// Reads a key set once, without keeping its values.
-    pub(super) fn index(&self, file: &ManifestKeySet) -> Result<SelectedKeyIndex, CommandError> {
+    pub(super) fn index(&self, file: &ManifestKeySet) -> Result<SelectedKeyIndex, BackupError> {
         let mut source = self.point.source(file)?;
         let mut index = SelectedKeyIndex::new();
         for number in 0.. {
@@ -72,7 +72,7 @@ impl RestoreSelection<'_> {
         &self,
         file: &ManifestKeySet,
         index: &SelectedKeyIndex,
-    ) -> Result<PageSpool, CommandError> {
+    ) -> Result<PageSpool, BackupError> {
         spool_pages(
             self.point.source(file)?,
             index.values().filter_map(|it| it.paged_header.as_ref()),

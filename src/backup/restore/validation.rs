@@ -9,14 +9,12 @@ use tandem_protocol::database::Database;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
-use tandem_server::{Exit, print_stderr};
 
 use super::selection::{RestoreSelection, SelectedKeyIndex, describe_prefix};
-use crate::backup::{collections, in_parallel, threads_under_load};
-use crate::context::CommandContext;
-use crate::failure::CommandError;
-use crate::output::counted;
+use crate::text::counted;
 use crate::transfer::local::CollectionView;
+use crate::{BackupContext, BackupError, BackupErrorKind};
+use crate::{collections, in_parallel, threads_under_load};
 
 /// An error message shows at most this many bytes of a key.
 const KEY_SHOWN_MAX: usize = 80;
@@ -58,10 +56,10 @@ impl RestoreRequirements {
 
 /// Returns the number of keys to restore.
 pub(super) fn check(
-    context: &CommandContext,
+    context: &BackupContext,
     session: &Session,
     selection: &RestoreSelection<'_>,
-) -> Result<u64, CommandError> {
+) -> Result<u64, BackupError> {
     let demand = Mutex::new(RestoreRequirements {
         unmatched: selection.prefixes.to_vec(),
         ..RestoreRequirements::default()
@@ -83,30 +81,23 @@ pub(super) fn check(
             }
         }
         demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
-        Ok::<(), CommandError>(())
+        Ok::<(), BackupError>(())
     })?;
-    let RestoreRequirements {
-        keys,
-        unmatched,
-        longest_key,
-        largest_value,
-        needs_format_2,
-        omitted,
-    } = demand.into_inner().unwrap_or_else(PoisonError::into_inner);
-    for (database, count) in omitted {
-        print_stderr(format_args!(
-            "tandem: warning: --prefix omits {} of database {database} whose names match; to \
-             restore those, use --database {database}",
+    let demand = demand.into_inner().unwrap_or_else(PoisonError::into_inner);
+    for (database, count) in demand.omitted {
+        context.frontend.warn(&format!(
+            "warning: --prefix omits {} of database {database} whose names match; to restore \
+             those, use --database {database}",
             counted(count, "key")
         ));
     }
-    if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
+    if let Some(prefix) = demand.unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
         let range = describe_prefix(prefix);
         let message = format!("the backup has no key {range}{at}; nothing was written");
-        return Err(CommandError { exit: Exit::NotFound, message });
+        return Err(BackupError { kind: BackupErrorKind::NoMatch, message });
     }
-    if let Some(key) = needs_format_2
+    if let Some(key) = demand.needs_format_2
         && !block_on(session.supports_format_2())?
     {
         let message = format!(
@@ -114,20 +105,20 @@ pub(super) fn check(
              finalize-format`, or exclude the key with --prefix; nothing was written",
             text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)])
         );
-        return Err(CommandError { exit: Exit::Refused, message });
+        return Err(BackupError::refused(message));
     }
-    for (key, value_bytes) in [(longest_key, 0), largest_value] {
+    for (key, value_bytes) in [(demand.longest_key, 0), demand.largest_value] {
         if !key.is_empty() {
             probe(session, &key, value_bytes)?;
         }
     }
-    Ok(keys)
+    Ok(demand.keys)
 }
 
 /// Asks whether the cluster accepts a write of this size. The servers' limits may be lower than
 /// those in this client's `cluster.toml`, so it sends a compare-and-swap that cannot succeed: no
 /// key has revision 0.0.
-fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), CommandError> {
+fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupError> {
     let impossible = Expect::Revision(Revision::default());
     let value = Some(vec![0; value_bytes].into());
     let error = match block_on(session.cas(key.clone(), impossible, value)) {
@@ -140,10 +131,9 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Command
             ("the value of", value_bytes, "value_bytes_max", limit)
         }
         _ => {
-            let CommandError { exit, message } = error.into();
-            let message =
-                format!("cannot check the cluster's limits: {message}; nothing was written");
-            return Err(CommandError { exit, message });
+            return Err(BackupError::from(error).reworded(|cause| {
+                format!("cannot check the cluster's limits: {cause}; nothing was written")
+            }));
         }
     };
     let shown = text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)]);
@@ -151,5 +141,5 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Command
         "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \
          {setting} in cluster.toml, or exclude the key with --prefix; nothing was written"
     );
-    Err(CommandError { exit: Exit::Refused, message })
+    Err(BackupError::refused(message))
 }

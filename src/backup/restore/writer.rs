@@ -12,28 +12,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use indicatif::ProgressBar;
 use tandem_client::{BatchOutcome, CommandPipeline, Error, Session};
 use tandem_os::clock;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
-use tandem_server::process::inherited::SignalCatchGuard;
-use tandem_server::{Exit, print_stderr};
 
-use super::collection::{CollectionRestore, STOPPED};
+use super::collection::CollectionRestore;
 use super::key::{ConflictPolicy, KeyRequest, KeyRestore, RestoreOutcome};
 use super::leases::RestoredLeases;
 use super::rate_limit::RateLimit;
 use super::selection::RestoreSelection;
-use super::summary::RestoreSummary;
-use crate::backup::file::BackupBlock;
-use crate::backup::manifest::ManifestKeySet;
-use crate::backup::row::SavedRow;
-use crate::failure::CommandError;
+use super::summary::{IncompleteRestore, RestoreSummary};
+use crate::file::BackupBlock;
+use crate::manifest::ManifestKeySet;
+use crate::row::SavedRow;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
+use crate::transfer::upload::UploadError;
+use crate::{BackupError, BackupErrorKind, Frontend, Progress, SignalCheck};
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
 /// the byte limit.
@@ -53,9 +51,10 @@ const COLLECTION_GRACE: Span = Span::from_millis(20_000);
 pub(super) struct SharedRestoreState {
     pub(super) policy: ConflictPolicy,
     pub(super) rate_limit: RateLimit,
-    pub(super) interrupts: SignalCatchGuard,
+    pub(super) frontend: &'static dyn Frontend,
+    pub(super) signals: SignalCheck,
     /// The first failure.
-    pub(super) failure: Mutex<Option<CommandError>>,
+    pub(super) failure: Mutex<Option<BackupError>>,
     pub(super) failed: AtomicBool,
     pub(super) summary: Mutex<RestoreSummary>,
 }
@@ -64,18 +63,17 @@ pub(super) struct SharedRestoreState {
 pub(super) struct RestoreAborted;
 
 impl SharedRestoreState {
-    pub(super) fn fail(&self, failure: CommandError) -> RestoreAborted {
+    pub(super) fn fail(&self, failure: BackupError) -> RestoreAborted {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
         self.failed.store(true, Ordering::Relaxed);
         RestoreAborted
     }
 
-    /// Like `fail`, but prints a failure that is not the first, because it may name an incomplete
-    /// collection.
-    fn fail_and_report(&self, failure: CommandError) {
+    /// Like `fail`, but warns of a failure that is not the first, because it may name an
+    /// incomplete collection.
+    fn fail_and_report(&self, failure: BackupError) {
         match &mut *self.failure.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(_) if failure.message == STOPPED => {}
-            Some(_) => print_stderr(format_args!("tandem: {}", failure.message)),
+            Some(_) => self.frontend.warn(&failure.message),
             first @ None => *first = Some(failure),
         }
         self.failed.store(true, Ordering::Relaxed);
@@ -85,15 +83,13 @@ impl SharedRestoreState {
         if self.failed.load(Ordering::Relaxed) {
             return Err(RestoreAborted);
         }
-        let Some(signal) = self.interrupts.caught() else { return Ok(()) };
-        let message = format!("interrupted by {}", signal.name);
-        Err(self.fail(CommandError { exit: Exit::Command(signal.exit_code), message }))
+        (self.signals)().map_err(|interruption| self.fail(interruption))
     }
 
-    pub(super) fn finish(self) -> (RestoreSummary, Result<(), CommandError>) {
+    pub(super) fn finish(self) -> Result<RestoreSummary, IncompleteRestore> {
         let failure = self.failure.into_inner().unwrap_or_else(PoisonError::into_inner);
         let summary = self.summary.into_inner().unwrap_or_else(PoisonError::into_inner);
-        (summary, failure.map_or(Ok(()), Err))
+        failure.map(|cause| summary.incomplete(cause)).map_or(Ok(summary), Err)
     }
 }
 
@@ -104,7 +100,7 @@ struct PendingCollection<'a> {
     key: Key,
     /// The size of the key and the entries.
     bytes: usize,
-    outcome: Pin<Box<dyn Future<Output = Result<RestoreOutcome, CommandError>> + 'a>>,
+    outcome: Pin<Box<dyn Future<Output = Result<RestoreOutcome, UploadError>> + 'a>>,
 }
 
 pub(super) struct RestoreWriter<'a> {
@@ -157,7 +153,7 @@ impl<'a> RestoreWriter<'a> {
         mut self,
         selection: &RestoreSelection<'_>,
         file: &ManifestKeySet,
-        progress: &ProgressBar,
+        progress: &Progress,
     ) -> Result<(), RestoreAborted> {
         let outcome = self
             .start_all(selection, file, progress)
@@ -170,7 +166,7 @@ impl<'a> RestoreWriter<'a> {
         self.summary.unknown += unanswered.count() as u64;
         for PendingCollection { key, .. } in &self.collections {
             self.summary.unknown += 1;
-            print_stderr(format_args!("tandem: {} may be incomplete", text::in_quotes(key)));
+            self.shared.frontend.warn(&format!("{} may be incomplete", text::in_quotes(key)));
         }
         self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner).merge(self.summary);
         // The failure of the last key in flight is noticed only here.
@@ -184,7 +180,7 @@ impl<'a> RestoreWriter<'a> {
         &mut self,
         selection: &RestoreSelection<'_>,
         file: &ManifestKeySet,
-        progress: &ProgressBar,
+        progress: &Progress,
     ) -> Result<(), RestoreAborted> {
         let shared = self.shared;
         let fail = |failure| shared.fail(failure);
@@ -207,20 +203,15 @@ impl<'a> RestoreWriter<'a> {
                 };
                 index.remove(&key);
                 if kind.is_collection() {
-                    self.start_collection(
-                        key,
-                        kind,
-                        value,
-                        self.leases.ttl_ms(saved),
-                        pages.clone(),
-                    )?;
+                    let ttl_ms = self.leases.ttl_ms(saved);
+                    self.start_collection(key, kind, value, ttl_ms, pages.clone())?;
                 } else if let Some(expiration) = self.leases.expiration(&key, saved) {
                     self.start(KeyRestore::new(key, value, expiration, shared.policy))?;
                 }
             }
             // Sends the started requests before the next block is read.
             self.poll(Span::ZERO);
-            progress.inc(bytes);
+            progress.advance(bytes);
         }
         Ok(())
     }
@@ -264,14 +255,17 @@ impl<'a> RestoreWriter<'a> {
 
     /// Advances the collections, and returns whether any has ended.
     fn poll_collections(&mut self) -> bool {
-        let (mut context, before) =
-            (task::Context::from_waker(&self.waker), self.collections.len());
+        let mut context = task::Context::from_waker(&self.waker);
+        let before = self.collections.len();
         self.collections.retain_mut(|PendingCollection { key, bytes, outcome }| {
             match outcome.as_mut().poll(&mut context) {
                 Poll::Pending => return true,
                 Poll::Ready(Ok(outcome)) => self.summary.count(key, *bytes, outcome),
-                Poll::Ready(Err(failure)) => {
-                    self.summary.unknown += u64::from(failure.exit == Exit::Unknown);
+                // The restore has already failed, and the key is unchanged.
+                Poll::Ready(Err(UploadError::Cancelled(_))) => {}
+                Poll::Ready(Err(UploadError::Failed(failure))) => {
+                    self.summary.unknown +=
+                        u64::from(failure.kind == BackupErrorKind::UnknownOutcome);
                     self.shared.fail_and_report(failure);
                 }
             }

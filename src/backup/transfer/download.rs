@@ -12,14 +12,12 @@ use tandem_protocol::message::{
     Batch, Command, Condition, KeyMetadata, Only, Step, StepAction, StepResult,
 };
 use tandem_protocol::row::LeaseId;
-use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
-use tandem_server::Exit;
 
 use super::local::{LocalCollection, LocalCollectionError};
 use super::spool::PageSpool;
-use crate::backup::positions::unexpected_reply;
-use crate::failure::CommandError;
+use crate::BackupError;
+use crate::positions::unexpected_reply;
 
 /// The size of a collection that one read returns. Its last entry may exceed it.
 const WHOLE_BYTES_MAX: u32 = 2 << 20;
@@ -53,7 +51,7 @@ impl DownloadedVersion {
 }
 
 /// Reads a key without delaying its writers.
-pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
+pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     match read_whole(session, key).await? {
         Some(downloaded) => Ok(downloaded),
         None => read_by_pages(session, key).await,
@@ -61,7 +59,7 @@ pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, Comman
 }
 
 /// Reads a key while its writers wait. They wait for at most 3 s, so it can still change.
-pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
+pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     // The turn also starts if the reply is that the key is not a string.
     if let Err(error) = session.execute(Command::GetForUpdate { key: key.clone() }).await
         && error.kind() != ErrorKind::WrongType
@@ -75,7 +73,7 @@ pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded
 }
 
 /// Returns `None` for a string, and for a collection that needs several reads.
-async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, CommandError> {
+async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, BackupError> {
     let whole = RawOperation::Read { from: RawCursor::default(), bytes_max: WHOLE_BYTES_MAX };
     let action = StepAction::Collection(Operation::Raw(whole).encode());
     let results = match read(session, key, None, vec![StepAction::Stat, action]).await {
@@ -88,7 +86,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
         }
         Some([_, StepResult::Collection(_, None)]) => return Ok(Some(Downloaded::Absent)),
         Some([_, StepResult::WrongKind(_)]) => return Ok(None),
-        Some([.., StepResult::Corrupt]) => return Err(failed(key, &LocalCollectionError::Invalid)),
+        Some([.., StepResult::Corrupt]) => return Err(LocalCollectionError::Invalid.of_key(key)),
         _ => return Err(unexpected_reply().into()),
     };
     let Some(OperationReply::Raw(RawReply::Chunk { chunk, next })) = reply else {
@@ -103,11 +101,11 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
             Ok(Some(Downloaded::Collection(collection, version)))
         }
         Ok(_) => Err(unexpected_reply().into()),
-        Err(error) => Err(failed(key, &error)),
+        Err(error) => Err(error.of_key(key)),
     }
 }
 
-async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
+async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     // A batch with a condition and a read of pages prolongs a turn.
     let actions = vec![StepAction::Fetch, StepAction::Pages(Vec::new())];
     let results = read(session, key, Some(Only::Always), actions).await?;
@@ -122,7 +120,7 @@ async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, Comma
         return Ok(Downloaded::String(value, version));
     }
     let summary = CollectionSummary::of(&value);
-    let summary = summary.ok_or_else(|| failed(key, &LocalCollectionError::Invalid))?;
+    let summary = summary.ok_or_else(|| LocalCollectionError::Invalid.of_key(key))?;
     let Some(pages) = read_pages(session, key, version.revision, &summary).await? else {
         return Ok(Downloaded::Changed);
     };
@@ -135,7 +133,7 @@ async fn read_pages(
     key: &Key,
     revision: Revision,
     summary: &CollectionSummary,
-) -> Result<Option<PageSpool>, CommandError> {
+) -> Result<Option<PageSpool>, BackupError> {
     // A large element has its own page.
     let element_bytes = (summary.bytes / summary.len.max(1)).max(1);
     let count = (READ_BYTES / element_bytes).clamp(1, READ_PAGES_MAX) as usize;
@@ -169,7 +167,7 @@ async fn read_pages(
                 children.extend(below.filter(|it| it.height < subtree.height));
             }
             let stored = spool.set(summary.id.unwrap_or_default(), subtree.page, Some(page));
-            stored.map_err(|error| failed(key, &LocalCollectionError::Io(error)))?;
+            stored.map_err(|error| LocalCollectionError::Io(error).of_key(key))?;
         }
         wanted.extend(children.chunks(count).map(<[Subtree]>::to_vec));
     }
@@ -191,8 +189,4 @@ fn read(
             BatchOutcome::ConditionFailed { .. } => None,
         })
     }
-}
-
-fn failed(key: &Key, cause: &LocalCollectionError) -> CommandError {
-    CommandError { exit: Exit::Refused, message: format!("{} {cause}", text::in_quotes(key)) }
 }

@@ -17,7 +17,7 @@ use tandem_protocol::collections::stream::StreamId;
 use super::element::Element;
 use super::list::{ListingError, list_elements};
 use super::local::CollectionView;
-use crate::output;
+use crate::text::hex;
 
 /// A line ends before its elements exceed this size. A single element may be larger.
 const LINE_BYTES: usize = 64 << 10;
@@ -97,7 +97,7 @@ fn encode_bytes(bytes: &Bytes) -> Value {
     let is_plain = |byte: &u8| *byte >= b' ' || b"\t\n\r".contains(byte);
     match str::from_utf8(bytes) {
         Ok(text) if bytes.iter().all(is_plain) => text.into(),
-        _ => json!({ "hex": output::hex(bytes) }),
+        _ => json!({ "hex": hex(bytes) }),
     }
 }
 

@@ -9,9 +9,11 @@ use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, Executed, ExecutionContext, Operation,
     OperationReply, Stop, ValueKind, execute,
 };
+use tandem_protocol::text;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::spool::PageSpool;
+use crate::BackupError;
 
 /// The size of the entries in one write. The last entry may exceed it.
 const CHUNK_BYTES: u32 = 256 << 10;
@@ -25,6 +27,12 @@ pub enum LocalCollectionError {
     Invalid,
     Stream(StreamFailure),
     Io(io::Error),
+}
+
+impl LocalCollectionError {
+    pub(crate) fn of_key(&self, key: &[u8]) -> BackupError {
+        BackupError::refused(format!("{} {self}", text::in_quotes(key)))
+    }
 }
 
 impl fmt::Display for LocalCollectionError {

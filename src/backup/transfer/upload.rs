@@ -17,15 +17,35 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
-use tandem_server::Exit;
 
 use super::local::CollectionView;
-use crate::failure::CommandError;
+use crate::{BackupError, BackupErrorKind};
 
 /// How much earlier than this machine a primary may see a TTL end.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 const MAY_BE_INCOMPLETE: &str = "may be incomplete";
+
+/// Why a collection was not written.
+pub enum UploadError {
+    /// `before_write` ended the upload before its first write, with this error.
+    Cancelled(BackupError),
+    /// The message says whether an incomplete collection may remain.
+    Failed(BackupError),
+}
+
+impl From<BackupError> for UploadError {
+    fn from(error: BackupError) -> UploadError {
+        UploadError::Failed(error)
+    }
+}
+
+impl UploadError {
+    pub fn into_cause(self) -> BackupError {
+        let (UploadError::Cancelled(cause) | UploadError::Failed(cause)) = self;
+        cause
+    }
+}
 
 pub struct CollectionUpload<'a> {
     pub session: &'a Session,
@@ -34,29 +54,30 @@ pub struct CollectionUpload<'a> {
     /// Returns the TTL. It is called when the first write is sent.
     pub ttl_ms: &'a dyn Fn() -> Option<u64>,
     /// Called with the size of each write before it is sent. It may wait, or end the upload.
-    pub before_write: &'a dyn Fn(usize) -> Result<(), CommandError>,
+    pub before_write: &'a dyn Fn(usize) -> Result<(), BackupError>,
 }
 
 impl CollectionUpload<'_> {
     /// Returns false, and writes nothing, if `only` does not hold.
-    pub async fn run(&self, only: Only) -> Result<bool, CommandError> {
+    pub async fn run(&self, only: Only) -> Result<bool, UploadError> {
         let (chunk, next) = self.chunk(RawCursor::default())?;
         if next.is_some() {
             self.check_elements().await?;
         }
         let delete = (only != Only::Absent).then(|| self.update(Action::Delete, Value::new()));
-        let append = self.append_step(chunk)?;
-        let (ttl_ms, sent_at) = ((self.ttl_ms)(), clock::now());
+        let append = self.append_step(chunk).map_err(UploadError::Cancelled)?;
+        let ttl_ms = (self.ttl_ms)();
+        let sent_at = clock::now();
         let expire = ttl_ms.map(|it| Action::Expire(Ttl::Milliseconds(it.max(1)), When::Always));
         let expire = expire.map(|action| self.update(action, Value::new()));
         let steps = delete.into_iter().chain([append]).chain(expire).collect();
         let mut revision = match self.write(only, steps).await {
             Ok(Some(revision)) => revision,
             Ok(None) => return Ok(false),
-            Err(failure) if next.is_some() && failure.exit == Exit::Unknown => {
+            Err(failure) if next.is_some() && failure.kind == BackupErrorKind::UnknownOutcome => {
                 return Err(self.with_state(failure, MAY_BE_INCOMPLETE));
             }
-            Err(failure) => return Err(failure),
+            Err(failure) => return Err(failure.into()),
         };
         let failure = match self.append(next, &mut revision).await {
             Ok(true) => return Ok(true),
@@ -83,14 +104,17 @@ impl CollectionUpload<'_> {
     /// Checks that all elements are readable, and that the servers accept the longest one. Their
     /// limit may be lower than this client's, so it sends a write that cannot succeed: no key has
     /// revision 0.0.
-    async fn check_elements(&self) -> Result<(), CommandError> {
+    async fn check_elements(&self) -> Result<(), BackupError> {
         let digest = self.collection.digest().map_err(|it| self.refused(&format!("it {it}")))?;
         let put = self.update(Action::Put(Ttl::Endless), vec![0; digest.value_bytes()].into());
         let probe = self.batch(Only::Revision(Revision::default()), vec![put]);
         let Err(error) = self.session.execute_batch(probe).await else { return Ok(()) };
-        let CommandError { exit, message } = error.into();
-        let exit = if exit == Exit::Unknown { Exit::Unavailable } else { exit };
-        Err(CommandError { exit, message: format!("{message}; the key is unchanged") })
+        let message = format!("{error}; the key is unchanged");
+        Err(match BackupError::from(error).kind {
+            // The probe has no effect, whatever its outcome.
+            BackupErrorKind::UnknownOutcome => BackupError::unavailable(message),
+            kind => BackupError { kind, message },
+        })
     }
 
     /// Writes the chunks from `cursor` on. `revision` is that of the last acknowledged write.
@@ -99,7 +123,7 @@ impl CollectionUpload<'_> {
         &self,
         mut cursor: Option<RawCursor>,
         revision: &mut Revision,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<bool, BackupError> {
         while let Some(from) = cursor {
             let (chunk, next) = self.chunk(from)?;
             let steps = vec![self.append_step(chunk)?];
@@ -112,14 +136,14 @@ impl CollectionUpload<'_> {
     }
 
     /// Waits until `chunk` may be sent.
-    fn append_step(&self, chunk: RawChunk) -> Result<Step, CommandError> {
+    fn append_step(&self, chunk: RawChunk) -> Result<Step, BackupError> {
         (self.before_write)(chunk.entries.iter().map(|it| it.1.bytes() as usize).sum())?;
         Ok(Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk))))
     }
 
     /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
     /// hold.
-    async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, CommandError> {
+    async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, BackupError> {
         let outcome = self.session.execute_batch(self.batch(only, steps)).await?;
         let BatchOutcome::Committed { results, position } = outcome else { return Ok(None) };
         let appended = Some(OperationReply::Raw(RawReply::Appended));
@@ -138,7 +162,7 @@ impl CollectionUpload<'_> {
         matches!(stat, Ok(Reply::Absent { .. }))
     }
 
-    fn chunk(&self, from: RawCursor) -> Result<(RawChunk, Option<RawCursor>), CommandError> {
+    fn chunk(&self, from: RawCursor) -> Result<(RawChunk, Option<RawCursor>), BackupError> {
         self.collection.chunk(from).map_err(|error| self.refused(&format!("it {error}")))
     }
 
@@ -155,13 +179,11 @@ impl CollectionUpload<'_> {
         format!("the {} {}", self.collection.kind, text::in_quotes(self.key))
     }
 
-    fn with_state(&self, failure: CommandError, state: &str) -> CommandError {
-        let CommandError { exit, message } = failure;
-        CommandError { exit, message: format!("{message}; {} {state}", self.name()) }
+    fn with_state(&self, failure: BackupError, state: &str) -> UploadError {
+        failure.reworded(|cause| format!("{cause}; {} {state}", self.name())).into()
     }
 
-    fn refused(&self, cause: &str) -> CommandError {
-        let message = format!("cannot write {}: {cause}", self.name());
-        CommandError { exit: Exit::Refused, message }
+    fn refused(&self, cause: &str) -> BackupError {
+        BackupError::refused(format!("cannot write {}: {cause}", self.name()))
     }
 }

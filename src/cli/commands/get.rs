@@ -186,7 +186,13 @@ impl ClientTask for GetManyTask {
             let reads = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
             for (key, answer) in keys.iter().zip(block_on(session.batch(reads))) {
                 if let Answer::Found { value, revision, .. } = answer? {
-                    output::record(&mut out, context.format, key, Some(&value), revision)?;
+                    output::record(
+                        &mut out,
+                        context.format.of_lines(),
+                        key,
+                        Some(&value),
+                        revision,
+                    )?;
                 } else {
                     exit = Exit::NotFound;
                     print_stderr(format_args!("tandem: key {} not found", text::in_quotes(key)));

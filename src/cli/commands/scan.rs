@@ -84,7 +84,13 @@ impl ClientTask for ScanTask {
                 output::collection(&mut out, context.format, &record)?;
             } else {
                 let value = (!keys_only).then_some(&record.value);
-                output::record(&mut out, context.format, &record.key, value, record.revision)?;
+                output::record(
+                    &mut out,
+                    context.format.of_lines(),
+                    &record.key,
+                    value,
+                    record.revision,
+                )?;
             }
         }
         out.flush()?;

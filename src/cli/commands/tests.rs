@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_backup::import::{ImportOptions, ImportTextFormat, LeasedKeyPolicy};
 use tandem_client::{ReadFrom, WriteTo};
 use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision, ServerId};
@@ -15,13 +16,11 @@ use tandem_server::process_config::ConfigOverrides;
 use super::cas::CasTask;
 use super::delete::DeleteTask;
 use super::get::GetTask;
-use super::import::ImportTask;
 use super::incr::IncrTask;
 use super::put::PutTask;
 use super::scan::ScanTask;
 use crate::command::ValidatedTask;
 use crate::daemon;
-use crate::import::{ImportTextFormat, LeasedKeyPolicy};
 use crate::input::ValueSource;
 use crate::output::OutputFormat;
 use crate::parser::globals::{GlobalOptions, ProcessRole};
@@ -55,7 +54,7 @@ fn scan(prefix: impl Into<Bytes>, limit: Option<u64>) -> String {
 }
 
 fn import(path: &str, prefix: impl Into<Bytes>) -> String {
-    client(ImportTask {
+    client(ImportOptions {
         path: path.into(),
         prefix: prefix.into(),
         outstanding: 1024,

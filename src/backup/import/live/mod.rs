@@ -16,13 +16,13 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use indicatif::ProgressBar;
-
 use self::connection::SourceConnection;
 use self::info::{SourceInfo, SourceReplication};
 use self::url::RedisUrl;
 use super::rdb::slots::HashSlots;
 use super::rdb::{MARK_BYTES, RdbFile};
+use crate::Progress;
+use crate::context::Metered;
 use crate::transfer::spool::temporary_file_error;
 
 const REPLICA_WARNING: &str =
@@ -48,11 +48,7 @@ pub struct LiveCopy {
 }
 
 /// Copies a server, or all shards of the cluster that it belongs to.
-pub fn copy(
-    source: &SourceServer,
-    timeout: Duration,
-    progress: &ProgressBar,
-) -> io::Result<LiveCopy> {
+pub fn copy(source: &SourceServer, timeout: Duration, progress: &Progress) -> io::Result<LiveCopy> {
     let open = |url: &RedisUrl| SourceConnection::open(url, source.ca_file.as_deref(), timeout);
     let mut server = open(&source.url)?;
     let info = SourceInfo::read(&mut server)?;
@@ -86,10 +82,10 @@ fn copy_server(
     mut server: SourceConnection,
     info: &SourceInfo,
     slots: Option<&HashSlots>,
-    progress: &ProgressBar,
+    progress: &Progress,
 ) -> io::Result<RdbFile> {
     let file = tempfile::tempfile().map_err(|error| temporary_file_error(&error))?;
-    let mut out = BufWriter::new(progress.wrap_write(&file));
+    let mut out = BufWriter::new(Metered(&file, progress.clone()));
     match source.method {
         LiveCopyMethod::Replication => {
             // A replica that hides the state of its link still refuses `SYNC` without a primary.

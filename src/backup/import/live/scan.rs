@@ -5,11 +5,11 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use super::connection::{SourceConnection, closed, unexpected_reply};
-use crate::backup::now_ms;
 use crate::import::rdb::slots::HashSlots;
 use crate::import::rdb::{
     AUX_UNKNOWN_TYPE, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, is_known_type,
 };
+use crate::now_ms;
 
 /// The RDB version and a checksum.
 const FOOTER_BYTES: usize = 10;

@@ -5,6 +5,8 @@ use std::fmt;
 use percent_encoding::percent_decode_str;
 use tandem_protocol::database::Database;
 
+use crate::BackupError;
+
 const PORT: u16 = 6379;
 
 const INVALID: &str = "invalid URL: expected redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], \
@@ -25,7 +27,7 @@ pub struct RedisUrl {
 
 impl RedisUrl {
     /// Returns `None` if `text` has no Redis scheme. An error does not contain the password.
-    pub fn parse(text: &str) -> Result<Option<RedisUrl>, String> {
+    pub fn parse(text: &str) -> Result<Option<RedisUrl>, BackupError> {
         let Some((scheme, rest)) = text.split_once("://") else { return Ok(None) };
         let url = match scheme.to_ascii_lowercase().as_str() {
             "redis" | "valkey" => RedisUrl::of(rest, false),
@@ -34,12 +36,12 @@ impl RedisUrl {
             other if other.starts_with("redis") || other.starts_with("valkey") => None,
             _ => return Ok(None),
         };
-        let url = url.ok_or(INVALID)?;
+        let url = url.ok_or_else(|| BackupError::local(INVALID))?;
         match url.database {
-            Some(number) if Database::new(number).is_none() => Err(format!(
+            Some(number) if Database::new(number).is_none() => Err(BackupError::local(format!(
                 "cannot import database {number}: Tandem has the databases 0 to {}",
                 Database::COUNT - 1
-            )),
+            ))),
             _ => Ok(Some(url)),
         }
     }

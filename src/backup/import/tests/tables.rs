@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_protocol::types::{LossEpoch, Op, Revision};
 
 use super::{ImportTextFormat, assert_items, check, read, reading};
-use crate::output::{self, OutputFormat};
+use crate::text::{LineFormat, record};
 
 #[test]
 fn tab_separated_lines() {
@@ -242,10 +242,10 @@ fn every_exported_line_is_imported_unchanged() {
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     for key in message.into_iter().filter(|key| !key.is_empty()) {
         for (value, format) in
-            message.iter().flat_map(|it| [(it, OutputFormat::Table), (it, OutputFormat::Json)])
+            message.iter().flat_map(|it| [(it, LineFormat::Tsv), (it, LineFormat::Json)])
         {
             let (mut line, value) = (Vec::new(), Bytes::from_static(value.as_bytes()));
-            output::record(&mut line, format, key.as_bytes(), Some(&value), revision)
+            record(&mut line, format, key.as_bytes(), Some(&value), revision)
                 .expect("a vector grows");
             let records: Vec<_> = super::super::records(&line, ImportTextFormat::Detect).collect();
             assert_eq!(records, [Ok((key.into(), value))], "{}", line.escape_ascii());

@@ -1,14 +1,11 @@
 //! `tandem admin backup`: takes an online backup of all key sets.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 
 use serde_json::json;
-use tandem_client::block_on;
 use tandem_server::Exit;
+use tandem_server::process::inherited;
 
-use crate::backup::take::take_backup;
-use crate::backup::{now_ms, report_to_metaserver};
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -45,9 +42,8 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let directory = &self.directory;
-        let started = now_ms();
-        let manifest = take_backup(context, directory, &AtomicBool::new(false))?;
-        block_on(report_to_metaserver(context.client.clone(), started));
+        inherited::restrict_umask();
+        let manifest = tandem_backup::back_up(&context.for_backup(), directory)?;
         let (bytes, key_sets) = (manifest.bytes(), manifest.key_sets);
         match context.format {
             OutputFormat::Json => output::json(&json!({ "key_sets": key_sets, "bytes": bytes }))?,

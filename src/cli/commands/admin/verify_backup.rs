@@ -3,19 +3,16 @@
 use std::path::PathBuf;
 
 use serde_json::json;
+use tandem_backup::Verified;
+use tandem_backup::archive::{ArchiveReport, SegmentEnd, SegmentRecoveryRange};
+use tandem_backup::text::format_time;
 use tandem_server::{Exit, print_stderr};
 
-use crate::backup::archive::directory;
-use crate::backup::archive::report::{ArchiveReport, SegmentRecoveryRange};
-use crate::backup::archive::survey::SegmentEnd;
-use crate::backup::manifest::BackupManifest;
-use crate::backup::recovery_point::no_recovery_point;
-use crate::backup::verify::verify_backup;
-use crate::backup::{damaged, format_time};
 use crate::command::{CliCommand, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
+use crate::terminal::Terminal;
 
 /// Verify a backup or an archive and summarize its contents.
 ///
@@ -35,12 +32,11 @@ impl CliCommand for Args {
 
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let (path, format) = (&self.directory, globals.format);
-        if let Some(segments) = directory::segments(path)? {
-            return print_archive(&ArchiveReport::of(&segments), format);
-        }
-        let manifest = BackupManifest::load(path)?;
-        let content = verify_backup(path, &manifest)?;
+        let format = globals.format;
+        let (manifest, content) = match tandem_backup::verify(&self.directory, &Terminal)? {
+            Verified::Backup(manifest, content) => (manifest, content),
+            Verified::Archive(report) => return print_archive(&report, format),
+        };
         let digest = format!("{:032x}", content.digest);
         match format {
             OutputFormat::Json => {
@@ -71,11 +67,8 @@ impl LocalTask for Args {
 fn print_archive(report: &ArchiveReport, format: OutputFormat) -> Result<Exit, CommandError> {
     report.ranges.iter().try_for_each(|range| print_range(range, format))?;
     report.warnings.iter().for_each(|warning| print_stderr(format_args!("tandem: {warning}")));
-    if !report.damage.is_empty() {
-        let damage = report.damage.join("\ntandem: ");
-        return Err(damaged(format!("the archive is damaged: {damage}")));
-    }
-    if report.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(Exit::Success) }
+    report.require_restorable()?;
+    Ok(Exit::Success)
 }
 
 fn print_range(range: &SegmentRecoveryRange, format: OutputFormat) -> Result<(), CommandError> {

@@ -1,22 +1,16 @@
 //! `tandem export`: prints keys and values for `import`, from a cluster or from a server's disk.
 
-#[path = "../../../backup/export/collections.rs"]
-mod collections;
 mod offline;
-#[path = "../../../backup/export/printer.rs"]
-mod printer;
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
-use tandem_client::{ScanOptions, block_on};
+use tandem_backup::export::{self, CollectionFilter};
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use self::offline::OfflineExportTask;
-use self::printer::ExportPrinter;
 use crate::command::{
     CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, TaskWorkload, ValidatedTask,
 };
@@ -24,10 +18,6 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::options::KeyPrefixArgs;
-
-/// The limits on the keys whose TTLs are requested together.
-const BATCH_KEYS_MAX: usize = 1_024;
-const BATCH_BYTES_MAX: usize = 4 << 20;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
@@ -103,40 +93,9 @@ impl ClientTask for ExportTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let is_terminal = io::stdout().is_terminal();
-        let progress = if is_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-        if let Ok(style) =
-            ProgressStyle::with_template("{spinner} {pos} keys, {per_sec}, {elapsed}")
-        {
-            progress.set_style(style);
-        }
-        let printed = self.print(context, &progress);
-        progress.finish_and_clear();
-        printed
-    }
-}
-
-impl ExportTask {
-    fn print(
-        &self,
-        context: &CommandContext,
-        progress: &ProgressBar,
-    ) -> Result<Exit, CommandError> {
-        let session = context.session();
-        let mut scan = session.scan(self.prefix.clone(), ScanOptions::default());
         let out = io::BufWriter::new(io::stdout().lock());
-        let mut printer = ExportPrinter::new(context, self.strings_only, out);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(record) = block_on(scan.next_key())? {
-            bytes += record.key.len() + record.value.len();
-            batch.push(record);
-            if batch.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
-                printer.print(std::mem::take(&mut batch))?;
-                bytes = 0;
-            }
-            progress.inc(1);
-        }
-        printer.print(batch)?;
-        printer.finish()
+        let filter = CollectionFilter::new(context.format.of_lines(), self.strings_only);
+        export::run(&context.for_backup(), self.prefix.clone(), filter, out)?;
+        Ok(Exit::Success)
     }
 }

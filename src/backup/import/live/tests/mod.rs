@@ -9,14 +9,15 @@ use std::net::{Shutdown, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use indicatif::ProgressBar;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use tandem_net::crypto_provider;
 
 use super::url::RedisUrl;
 use super::{LiveCopyMethod, SourceServer, copy};
+use crate::context::testing::Silent;
 use crate::import::rdb::OPCODE_EXPIRY_MS;
+use crate::{Frontend, Stage};
 
 /// The replies to AUTH, PING and INFO.
 const GREETING: &str = "+OK\r\n+PONG\r\n$15\r\n# Keyspace\ndb0:\r\n";
@@ -36,7 +37,7 @@ fn listen(start: &str, method: LiveCopyMethod) -> (TcpListener, SourceServer) {
 }
 
 fn content(source: &SourceServer) -> Result<Vec<u8>, String> {
-    let copied = copy(source, Duration::from_secs(60), &ProgressBar::hidden());
+    let copied = copy(source, Duration::from_secs(60), &Silent.start(Stage::CopyRedis, None));
     let mut file = copied.map_err(|it| it.to_string())?.files.remove(0).file;
     let mut bytes = Vec::new();
     file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("the file is readable");
@@ -87,7 +88,10 @@ fn urls_are_parsed_and_printed_without_credentials() {
         "redis://secret?more@a",
         "redis+sentinel://:secret@a",
     ] {
-        assert!(RedisUrl::parse(invalid).is_err_and(|it| !it.contains("secret")), "{invalid}");
+        assert!(
+            RedisUrl::parse(invalid).is_err_and(|it| !it.message.contains("secret")),
+            "{invalid}"
+        );
     }
 }
 

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 use tandem_protocol::message::SizeLimits;
 
 use super::super::{LiveCopyMethod, SourceServer, copy};
 use super::url;
+use crate::context::testing::Silent;
 use crate::import::rdb::plan::{self, RdbImportOptions};
 use crate::import::tests::shown;
+use crate::{Frontend, Stage};
 
 const METHODS: [LiveCopyMethod; 2] = [LiveCopyMethod::Replication, LiveCopyMethod::Scan];
 
@@ -120,7 +121,7 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
                 }
             });
         }
-        let copied = copy(&source, Duration::from_secs(60), &ProgressBar::hidden());
+        let copied = copy(&source, Duration::from_secs(60), &Silent.start(Stage::CopyRedis, None));
         is_over.store(true, Ordering::SeqCst);
         for address in &addresses {
             TcpStream::connect(address).expect("the listener is open");

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use tandem_backup::CollectionView;
+use tandem_backup::export::{CollectionFilter, write_collection};
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
@@ -29,12 +31,11 @@ use tandem_server::{Exit, print_stderr};
 
 use self::rows::ReplicaRows;
 use self::system_rows::SystemRows;
-use super::collections::{self, CollectionFilter};
 use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
-use crate::transfer::local::CollectionView;
+use crate::terminal::Terminal;
 
 /// The block cache, and the maximum number of open tables.
 const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 128 << 20, files: 64 };
@@ -99,14 +100,16 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     // The TTL clock starts from the wall clock after all servers have stopped (rule 30).
     let now = Expiry(clock::now().0 / 1_000_000 + clock::wall_ahead_ms());
     let (mut keys, mut without_ttl) = (0_u64, 0_u64);
-    let (mut filter, mut exit) = (CollectionFilter::new(format, task.strings_only), Exit::Success);
+    let mut filter = CollectionFilter::new(format.of_lines(), task.strings_only);
+    let mut exit = Exit::Success;
     let skipped = for_each_replica(&workers, |set, mut rows| {
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
         rows.for_each(&task.prefix, |row| {
-            let mut admits = || filter.admits(&row.key, row.kind).map_err(|it| anyhow!(it.message));
-            if is_system(&row.key) || row.kind.is_collection() && !admits()? {
+            if is_system(&row.key)
+                || row.kind.is_collection() && !filter.admits(&row.key, row.kind)?
+            {
                 return Ok(());
             }
             let deadline = system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
@@ -127,8 +130,8 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
             }
             let mut fields = output::record_object(&row.key, None, row.revision);
             fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
-            collections::print(&mut out, &row.key, fields, &collection)
-                .map_err(|it| anyhow!(it.message))
+            write_collection(&mut out, &row.key, fields, &collection)
+                .map_err(|error| anyhow!(CommandError::from(error).message))
         })
     })?;
     out.flush()?;
@@ -153,7 +156,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
         };
         print_stderr(format_args!("tandem: omitted the TTLs of {without_ttl} keys: {cause}"));
     }
-    filter.report();
+    filter.report(&Terminal);
     print_stderr(format_args!("tandem: exported {keys} keys"));
     Ok(exit)
 }
@@ -205,7 +208,7 @@ fn print(
     ttl_ms: Option<u64>,
 ) -> io::Result<()> {
     let Some(ttl_ms) = ttl_ms else {
-        return output::record(out, format, &row.key, Some(&row.value), row.revision);
+        return output::record(out, format.of_lines(), &row.key, Some(&row.value), row.revision);
     };
     let mut object = output::record_object(&row.key, Some(&row.value), row.revision);
     object.insert("ttl_ms".to_owned(), ttl_ms.into());

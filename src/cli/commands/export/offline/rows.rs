@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use tandem_backup::{PageSpool, paged_id};
 use tandem_disk::durable::RecoveredEngine;
 use tandem_protocol::row::{Expiration, Row, RowChange, StoredValue};
 use tandem_protocol::system::{PAGE_PREFIX, PageKey};
@@ -10,9 +11,6 @@ use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use tandem_replication::effect::PageLimits;
 use tandem_replication::expiries::ExpiryIndex;
 use tandem_replication::recovered_replica::RecoveredReplica;
-
-use crate::backup::collections::paged_id;
-use crate::transfer::spool::PageSpool;
 
 /// The size of each read.
 const PAGE: PageLimits = PageLimits::new(1_024, 1 << 20);

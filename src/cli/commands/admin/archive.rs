@@ -1,31 +1,21 @@
 //! `tandem admin archive`: continuously archives all changes for point-in-time recovery.
-//!
-//! `archiver` follows a watch and schedules base backups. The format is `crate::backup::archive`.
-
-#[path = "../../../../backup/archive/archiver.rs"]
-mod archiver;
-#[path = "../../../../backup/archive/cuts.rs"]
-mod cuts;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde_json::json;
+use tandem_backup::archive::{self, ArchiverShutdownResult, RetentionPolicy};
+use tandem_backup::text::format_time;
+use tandem_server::Exit;
 use tandem_server::process::inherited;
-use tandem_server::{Exit, print_stderr};
 
-use self::archiver::ArchiverShutdownResult;
-use crate::backup::archive::directory::ArchiveDirectory;
-use crate::backup::archive::timeline::ClockReadings;
-use crate::backup::archive::{RetentionPolicy, retention};
-use crate::backup::format_time;
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
+use crate::{signals, terminal};
 
 /// Archive all changes continuously for point-in-time recovery.
 ///
@@ -75,19 +65,9 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let policy = RetentionPolicy { keep: self.keep, full_every: self.full_every };
         inherited::restrict_umask();
-        let directory = ArchiveDirectory::lock(&self.directory)?;
-        // Retention comes before the first write, because the disk may be full.
-        let now = ClockReadings::read();
-        retention::apply(&directory, policy.since_ms(now, now), &AtomicBool::new(false))?;
-        directory.mark()?;
-        for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
-            print_stderr(format_args!(
-                "tandem: {} is not marked as a segment of this archive, and is never deleted",
-                segment.path.display()
-            ));
-        }
+        let listen = || signals::interruption().map_err(terminal::signal_error);
         let ArchiverShutdownResult { complete_ms, incomplete } =
-            archiver::run(context, &directory, policy)?;
+            archive::run(&context.for_backup(), &self.directory, policy, listen)?;
         let complete = complete_ms.map(format_time);
         match (context.format, &complete) {
             (OutputFormat::Json, _) => output::json(&json!({ "complete": complete }))?,

@@ -1,0 +1,88 @@
+//! The failure of an operation: a kind for the code that decides, and a message for the user.
+
+use std::path::Path;
+use std::{fmt, io};
+
+use tandem_client::{Error, NotDone};
+
+/// The cause of a failure, from the least to the most severe.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum BackupErrorKind {
+    /// A prefix to restore matches no key.
+    NoMatch,
+    /// An option, an input or a file on this machine is unusable.
+    Local,
+    /// The cluster did not respond in time. The request had no effect.
+    Unavailable,
+    /// The cluster's state or limits do not allow the operation.
+    Refused,
+    /// A backup or an archive is corrupt or incomplete.
+    Damaged,
+    /// A signal has arrived. Shells report `exit_code` for it.
+    Interrupted { exit_code: u8 },
+    /// A write may have been applied, so the user has to check its key.
+    UnknownOutcome,
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub struct BackupError {
+    pub kind: BackupErrorKind,
+    pub message: String,
+}
+
+impl BackupError {
+    pub fn local(message: impl Into<String>) -> BackupError {
+        BackupError { kind: BackupErrorKind::Local, message: message.into() }
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>) -> BackupError {
+        BackupError { kind: BackupErrorKind::Unavailable, message: message.into() }
+    }
+
+    pub(crate) fn refused(message: impl Into<String>) -> BackupError {
+        BackupError { kind: BackupErrorKind::Refused, message: message.into() }
+    }
+
+    pub(crate) fn damaged(message: impl Into<String>) -> BackupError {
+        BackupError { kind: BackupErrorKind::Damaged, message: message.into() }
+    }
+
+    pub(crate) fn damaged_file(path: &Path, cause: &str) -> BackupError {
+        BackupError::damaged(format!("the backup is damaged: {} {cause}", path.display()))
+    }
+
+    /// For a file of a backup or an archive.
+    pub(crate) fn unreadable(path: &Path, error: &io::Error) -> BackupError {
+        BackupError::damaged(format!("cannot read {}: {error}", path.display()))
+    }
+
+    pub(crate) fn unwritable(path: &Path, error: &io::Error) -> BackupError {
+        BackupError::local(format!("cannot write {}: {error}", path.display()))
+    }
+
+    /// Adds context to the message, and keeps the kind.
+    pub(crate) fn reworded(self, message: impl FnOnce(&str) -> String) -> BackupError {
+        BackupError { kind: self.kind, message: message(&self.message) }
+    }
+}
+
+impl From<Error> for BackupError {
+    fn from(error: Error) -> BackupError {
+        let kind = match &error {
+            Error::NotDone { why: NotDone::Refused(_), .. } | Error::Rejected { .. } => {
+                BackupErrorKind::Refused
+            }
+            _ if error.is_surely_not_done() => BackupErrorKind::Unavailable,
+            _ => BackupErrorKind::UnknownOutcome,
+        };
+        BackupError { kind, message: error.to_string() }
+    }
+}
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for BackupError {}

@@ -1,0 +1,63 @@
+//! Writes the keys of a cluster as lines that an import reads.
+
+mod collections;
+mod printer;
+
+use std::io::{self, Write};
+
+use tandem_client::{ScanOptions, block_on};
+use tandem_protocol::types::Key;
+
+use self::printer::ExportPrinter;
+use crate::{BackupContext, BackupError, Stage};
+
+pub use self::collections::{CollectionFilter, write_collection};
+
+/// The limits on the keys whose TTLs are requested together.
+const BATCH_KEYS_MAX: usize = 1_024;
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// Why an export is incomplete.
+#[derive(Debug)]
+pub enum ExportError {
+    /// The lines cannot be written. Their reader may have closed its pipe on purpose.
+    Output(io::Error),
+    Source(BackupError),
+}
+
+impl From<io::Error> for ExportError {
+    fn from(error: io::Error) -> ExportError {
+        ExportError::Output(error)
+    }
+}
+
+impl<E: Into<BackupError>> From<E> for ExportError {
+    fn from(error: E) -> ExportError {
+        ExportError::Source(error.into())
+    }
+}
+
+/// Writes the keys with `prefix` to `out`, in the format of `filter`.
+pub fn run(
+    context: &BackupContext,
+    prefix: Key,
+    filter: CollectionFilter,
+    out: impl Write,
+) -> Result<(), ExportError> {
+    let progress = context.frontend.start(Stage::Export, None);
+    let mut scan = context.session().scan(prefix, ScanOptions::default());
+    let mut printer = ExportPrinter::new(context, filter, out);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while let Some(record) = block_on(scan.next_key())? {
+        bytes += record.key.len() + record.value.len();
+        batch.push(record);
+        if batch.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
+            printer.print(std::mem::take(&mut batch))?;
+            bytes = 0;
+        }
+        progress.advance(1);
+    }
+    printer.print(batch)?;
+    printer.finish()
+}

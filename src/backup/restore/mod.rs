@@ -1,0 +1,179 @@
+//! Writes the keys of a backup into a cluster of any size.
+//!
+//! ```text
+//!   verify the backup -> check prefixes, limits and the target -> grant the leases
+//!                     -> write each key once -> summary
+//! ```
+//!
+//! Nothing is written until all checks have passed. A restore never deletes an existing key, and
+//! every write is conditional (see `key` and `collection`).
+
+mod collection;
+mod keep_alive;
+mod key;
+mod leases;
+mod rate_limit;
+mod revisions;
+mod selection;
+mod summary;
+mod validation;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
+use tandem_protocol::types::Key;
+
+use self::keep_alive::with_keep_alive;
+use self::key::ConflictPolicy;
+use self::leases::RestoredLeases;
+use self::rate_limit::RateLimit;
+use self::selection::{RestoreSelection, describe_prefix};
+use self::writer::{RestoreWriter, SharedRestoreState};
+use crate::recovery_point::RecoveryPoint;
+use crate::verify::verify_backup;
+use crate::{BackupContext, BackupError, Stage, in_parallel, threads, threads_under_load};
+
+pub use self::key::SkipReason;
+pub use self::summary::{IncompleteRestore, KeyAndByteCount, RestoreSummary};
+pub use crate::replay::RestoreTime;
+
+/// The default rate, in bytes per second, for a cluster that holds keys and so has other clients.
+const RATE_UNDER_LOAD: u64 = 8 << 20;
+
+#[derive(Debug)]
+pub struct RestoreOptions {
+    pub directory: PathBuf,
+    /// Only keys with one of these prefixes are restored; all keys if there is none.
+    pub prefixes: Vec<Key>,
+    /// Existing keys without a TTL are overwritten.
+    pub over: bool,
+    /// Existing keys with a TTL are overwritten too.
+    pub over_ttl: bool,
+    pub dry_run: bool,
+    pub time: RestoreTime,
+    /// Bytes per second. Zero is unlimited, and none selects the default.
+    pub rate: Option<u64>,
+}
+
+/// A restore that has passed all checks, and has not written anything.
+pub struct Restore<'a> {
+    context: &'a BackupContext,
+    options: &'a RestoreOptions,
+    point: RecoveryPoint,
+    target: TargetClusterState,
+    /// The number of keys to restore.
+    pub keys: u64,
+}
+
+impl<'a> Restore<'a> {
+    pub fn check(
+        context: &'a BackupContext,
+        options: &'a RestoreOptions,
+    ) -> Result<Restore<'a>, BackupError> {
+        let frontend = context.frontend;
+        let point =
+            RecoveryPoint::open(&options.directory, options.time, &mut |it| frontend.warn(&it))?;
+        verify_backup(&point.directory, &point.manifest, frontend)?;
+        let session = context.session();
+        let target = TargetClusterState::inspect(&session, &options.prefixes)?;
+        let mut restore = Restore { context, options, point, target, keys: 0 };
+        if let Some(refusal) = restore.refusal().filter(|_| !options.dry_run) {
+            return Err(refusal);
+        }
+        restore.keys = validation::check(context, &session, &restore.selection())?;
+        Ok(restore)
+    }
+
+    /// Why the cluster's keys forbid this restore. A dry run continues, to show what overwriting
+    /// them would do.
+    pub fn refusal(&self) -> Option<BackupError> {
+        self.target.occupied.as_ref().filter(|_| !self.options.over).map(occupied)
+    }
+
+    /// The point in time as RFC 3339; none for a backup.
+    pub fn at(&self) -> Option<String> {
+        self.point.at()
+    }
+
+    /// Restores all key sets, or only counts in a dry run.
+    pub fn write(&self) -> Result<RestoreSummary, IncompleteRestore> {
+        let Restore { context, options, point, target, .. } = self;
+        let signals = context.frontend.catch_signals();
+        let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+        let rate = options.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
+        let limits = &context.limits;
+        let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
+        let RestoreOptions { over, over_ttl, dry_run, .. } = **options;
+        let expects_keys = target.occupied.is_some();
+        let shared = SharedRestoreState {
+            policy: ConflictPolicy { expects_keys, over, over_ttl, dry_run },
+            rate_limit: RateLimit::new(rate),
+            frontend: context.frontend,
+            signals,
+            failure: Mutex::default(),
+            failed: AtomicBool::new(false),
+            summary: Mutex::default(),
+        };
+        let selection = &self.selection();
+        let progress = &context.frontend.start(Stage::Restore, Some(point.manifest.bytes()));
+        // Writers record their failures in `shared`, at once, so that the others stop too.
+        let _ = with_keep_alive(&context.session(), |keep_alive| {
+            let leases = RestoredLeases::grant(&context.session(), selection, &shared, keep_alive)?;
+            in_parallel(threads, &point.manifest.sets, |file| {
+                let session = context.session();
+                RestoreWriter::new(&session, &leases, &shared).restore(selection, file, progress)
+            })
+        });
+        shared.finish()
+    }
+
+    fn selection(&self) -> RestoreSelection<'_> {
+        RestoreSelection { point: &self.point, prefixes: &self.options.prefixes }
+    }
+}
+
+/// The state of the cluster before the restore.
+struct TargetClusterState {
+    holds_keys: bool,
+    /// A restored prefix under which the cluster has keys; the empty prefix in a full restore.
+    occupied: Option<Key>,
+}
+
+impl TargetClusterState {
+    fn inspect(session: &Session, prefixes: &[Key]) -> Result<TargetClusterState, BackupError> {
+        let has_keys = |prefix: &Key| {
+            let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
+            block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
+        };
+        for prefix in prefixes {
+            if has_keys(prefix)? {
+                return Ok(TargetClusterState { holds_keys: true, occupied: Some(prefix.clone()) });
+            }
+        }
+        let holds_keys = match has_keys(&Key::new()) {
+            // A client that is restricted to its prefixes shares the cluster with others.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && !prefixes.is_empty() => {
+                true
+            }
+            found => found?,
+        };
+        Ok(TargetClusterState {
+            holds_keys,
+            occupied: (holds_keys && prefixes.is_empty()).then(Key::new),
+        })
+    }
+}
+
+fn occupied(prefix: &Key) -> BackupError {
+    let found = match prefix.is_empty() {
+        true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
+        false => format!("the cluster already has keys {}:", describe_prefix(prefix)),
+    };
+    let message = format!(
+        "{found} add --over, which overwrites the keys that are in the backup and keeps all others"
+    );
+    BackupError::refused(message)
+}
