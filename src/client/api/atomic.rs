@@ -8,12 +8,13 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Position, Value};
+use tandem_protocol::wire::compat::ExceededLimit;
 use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_session::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tokio::sync::oneshot;
 
 use super::answers::{ErrorContext, Item};
-use super::error::{Error, OVERSIZED_TRANSACTION, Result};
+use super::error::{Error, Result};
 use super::handle::Session;
 use super::removals::{REMOVAL_TIMEOUT, Recipient, takes_data, until_all_left};
 use crate::runtime::mailbox::EventLoopMessage;
@@ -224,18 +225,15 @@ fn batch_result(
         Some(TransactionOutcome::ConditionFailed { index }) => {
             Ok(BatchOutcome::ConditionFailed { index })
         }
-        Some(TransactionOutcome::NotDone(why)) => {
-            let what = match why {
-                NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }) => {
-                    format!("{OVERSIZED_TRANSACTION} {bytes_max} bytes")
-                }
-                NotDoneReason::Refused(Refusal::TooManySteps { steps_max }) => {
-                    format!("{OVERSIZED_TRANSACTION} {steps_max} operations")
-                }
-                _ => subject.what(),
-            };
-            Err(Error::NotDone { what, why: why.into() })
-        }
+        Some(TransactionOutcome::NotDone(why)) => Err(match why {
+            NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }) => {
+                Error::oversized_transaction(ExceededLimit::Bytes(bytes_max))
+            }
+            NotDoneReason::Refused(Refusal::TooManySteps { steps_max }) => {
+                Error::oversized_transaction(ExceededLimit::Operations(steps_max))
+            }
+            _ => Error::NotDone { what: subject.what(), why: why.into() },
+        }),
         Some(TransactionOutcome::Unknown(why)) => {
             Err(Error::Unknown { what: subject.what(), why: why.into() })
         }

@@ -154,9 +154,9 @@ impl Error {
     #[must_use]
     pub fn size_limit(&self) -> Option<u32> {
         match self.refusal()? {
-            Refusal::KeyTooLarge { bytes_max } | Refusal::ValueTooLarge { bytes_max } => {
-                Some(bytes_max)
-            }
+            Refusal::KeyTooLarge { bytes_max }
+            | Refusal::ValueTooLarge { bytes_max }
+            | Refusal::TransactionTooLarge { bytes_max } => Some(bytes_max),
             _ => None,
         }
     }
@@ -174,14 +174,6 @@ impl Error {
     pub fn needs_format_2(&self) -> bool {
         self.is_surely_not_done()
             && matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
-    }
-
-    /// For an oversized transaction, the limit that it exceeds, with its unit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn transaction_limit(&self) -> Option<&str> {
-        let Error::NotDone { what, .. } = self else { return None };
-        what.strip_prefix(OVERSIZED_TRANSACTION).map(str::trim_start)
     }
 
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
@@ -234,18 +226,12 @@ impl Error {
 
 impl std::error::Error for Error {}
 
-/// The start of the description of a transaction that exceeds the limits.
-pub(crate) const OVERSIZED_TRANSACTION: &str = "a transaction of more than";
-
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::NotDone { what, why } => {
                 write!(f, "{what} failed with no effect: ")?;
-                // The released `Refusal` has one variant for oversized values and transactions.
-                if self.kind() == ErrorKind::ValueTooLarge
-                    && what.starts_with(OVERSIZED_TRANSACTION)
-                {
+                if self.transaction_limit().is_some() {
                     return f.write_str("the transaction is too large; split it");
                 }
                 not_done(f, why)

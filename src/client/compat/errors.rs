@@ -1,12 +1,13 @@
 //! The released causes of an `Error`, and their conversion from and to the session's types.
 
-use tandem_protocol::limits::ServerLimits;
+use std::fmt;
+
 use tandem_protocol::message;
-use tandem_protocol::row::ValueKind;
-use tandem_protocol::wire::compat::{self, downgrade_reply};
+use tandem_protocol::wire::compat::{ExceededLimit, downgrade_reply, pack_refusal, unpack_refusal};
 use tandem_session::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 
 use super::{Answer, Refusal};
+use crate::Error;
 
 /// The reason that an operation failed with no effect. See also
 /// [`Error::kind`](crate::Error::kind).
@@ -23,7 +24,7 @@ pub enum NotDone {
 }
 
 /// The reason that the outcome of a write is unknown. See also [`Error::kind`](crate::Error::kind).
-#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+#[derive(Clone, Eq, PartialEq, Hash)]
 pub enum Unknown {
     /// The write timed out, and at least one attempt got no response.
     Deadline { waiting: Waiting },
@@ -38,43 +39,19 @@ pub enum Unknown {
     Misfit,
 }
 
-// The released `Refusal` cannot gain variants. Inside an `Error`, a newer refusal is a permanent
-// refusal with a limit that no cluster has. These values are never sent.
-const FORMAT_NOT_FINALIZED: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX };
-const TOO_MANY_LEASES: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX - 1 };
-const RESERVED_KEY: Refusal = Refusal::KeyTooLarge { bytes_max: u32::MAX };
-const TOO_MANY_STEPS: Refusal = Refusal::ValueTooLarge { bytes_max: u32::MAX };
-
-fn wrong_kind(kind: ValueKind) -> Refusal {
-    Refusal::TooManyExpire { bytes_max: u32::MAX - 256 + kind as u32 }
-}
-
-fn downgrade_refusal(refusal: message::Refusal) -> Refusal {
-    match refusal {
-        message::Refusal::FormatNotFinalized => FORMAT_NOT_FINALIZED,
-        message::Refusal::TooManyLeases { .. } => TOO_MANY_LEASES,
-        message::Refusal::ReservedKey => RESERVED_KEY,
-        message::Refusal::TooManySteps { .. } => TOO_MANY_STEPS,
-        message::Refusal::WrongKind { kind } => wrong_kind(kind),
-        refusal => compat::downgrade_refusal(refusal),
-    }
-}
-
-/// The inverse of `downgrade_refusal`. The limits of one key set are constants.
-fn upgrade_refusal(refusal: Refusal) -> message::Refusal {
-    match refusal {
-        FORMAT_NOT_FINALIZED => message::Refusal::FormatNotFinalized,
-        TOO_MANY_LEASES => {
-            message::Refusal::TooManyLeases { bytes_max: ServerLimits::default().leases_bytes_max }
+/// Shows the response of `Earlier` only if `Answer` represents it faithfully.
+impl fmt::Debug for Unknown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unknown::Deadline { waiting } => write!(f, "Deadline {{ waiting: {waiting:?} }}"),
+            Unknown::Forgotten => f.write_str("Forgotten"),
+            Unknown::Refused(refusal) => f.debug_tuple("Refused").field(refusal).finish(),
+            Unknown::Earlier(answer @ (Answer::Mismatch { .. } | Answer::Rejected { .. })) => {
+                f.debug_tuple("Earlier").field(answer).finish()
+            }
+            Unknown::Earlier(_) => f.write_str("Earlier(..)"),
+            Unknown::Misfit => f.write_str("Misfit"),
         }
-        RESERVED_KEY => message::Refusal::ReservedKey,
-        TOO_MANY_STEPS => {
-            message::Refusal::TooManySteps { steps_max: message::BATCH_STEPS_MAX as u32 }
-        }
-        refusal => match ValueKind::ALL.into_iter().find(|&it| wrong_kind(it) == refusal) {
-            Some(kind) => message::Refusal::WrongKind { kind },
-            None => compat::upgrade_refusal(refusal),
-        },
     }
 }
 
@@ -82,9 +59,9 @@ fn upgrade_refusal(refusal: Refusal) -> message::Refusal {
 impl From<NotDoneReason> for NotDone {
     fn from(failure: NotDoneReason) -> NotDone {
         match failure {
-            NotDoneReason::Refused(refusal) => NotDone::Refused(downgrade_refusal(refusal)),
+            NotDoneReason::Refused(refusal) => NotDone::Refused(pack_refusal(refusal)),
             NotDoneReason::Deadline { waiting, refusal } => {
-                NotDone::Deadline { waiting, refusal: refusal.map(downgrade_refusal) }
+                NotDone::Deadline { waiting, refusal: refusal.map(pack_refusal) }
             }
             NotDoneReason::TooMany { outstanding_max } => NotDone::TooMany { outstanding_max },
             NotDoneReason::UnexpectedReply => NotDone::Misfit,
@@ -98,10 +75,25 @@ impl From<UnknownOutcomeReason> for Unknown {
         match ambiguity {
             UnknownOutcomeReason::Deadline { waiting } => Unknown::Deadline { waiting },
             UnknownOutcomeReason::Forgotten => Unknown::Forgotten,
-            UnknownOutcomeReason::Refused(refusal) => Unknown::Refused(downgrade_refusal(refusal)),
+            UnknownOutcomeReason::Refused(refusal) => Unknown::Refused(pack_refusal(refusal)),
             UnknownOutcomeReason::Earlier(reply) => Unknown::Earlier(downgrade_reply(reply)),
             UnknownOutcomeReason::UnexpectedReply => Unknown::Misfit,
         }
+    }
+}
+
+impl Error {
+    pub(crate) fn oversized_transaction(limit: ExceededLimit) -> Error {
+        let what = format!("a transaction of more than {limit}");
+        Error::NotDone { what, why: NotDone::Refused(limit.pack()) }
+    }
+
+    /// For an oversized transaction, the limit that it exceeds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction_limit(&self) -> Option<ExceededLimit> {
+        let Error::NotDone { why: NotDone::Refused(refusal), .. } = self else { return None };
+        ExceededLimit::unpack(refusal)
     }
 }
 
@@ -109,8 +101,8 @@ impl NotDone {
     /// Returns the refusal that ended the operation, or the last one before its timeout.
     pub(crate) fn refusal(&self) -> Option<message::Refusal> {
         match self {
-            NotDone::Refused(refusal) => Some(upgrade_refusal(refusal.clone())),
-            NotDone::Deadline { refusal, .. } => refusal.clone().map(upgrade_refusal),
+            NotDone::Refused(refusal) => Some(unpack_refusal(refusal)),
+            NotDone::Deadline { refusal, .. } => refusal.as_ref().map(unpack_refusal),
             NotDone::TooMany { .. } | NotDone::Misfit => None,
         }
     }
@@ -120,32 +112,73 @@ impl Unknown {
     /// Returns the refusal of the last retry.
     pub(crate) fn refusal(&self) -> Option<message::Refusal> {
         let Unknown::Refused(refusal) = self else { return None };
-        Some(upgrade_refusal(refusal.clone()))
+        Some(unpack_refusal(refusal))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: each refusal that is newer than the released type keeps its kind and its message.
-    //! Method: an `Error` is built from each.
+    //! Goal: a refusal that is newer than the released type keeps its kind, its message and its
+    //! limit, and no debug output shows the released variant that carries it.
+    //! Method: every type that can hold a refusal is built from each.
+
+    use tandem_protocol::row::ValueKind;
 
     use super::*;
-    use crate::{Error, ErrorKind};
+    use crate::ErrorKind;
+    use message::Refusal as Typed;
 
     #[test]
-    fn newer_refusals_survive_the_released_error() {
-        use message::Refusal::{FormatNotFinalized, ReservedKey, TooManyLeases, TooManySteps};
-        for (refusal, kind, phrase) in [
-            (FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
-            (ReservedKey, ErrorKind::ReservedKey, "are reserved"),
-            (TooManySteps { steps_max: 1 }, ErrorKind::ValueTooLarge, "operations"),
-            (message::Refusal::WrongKind { kind: ValueKind::List }, ErrorKind::WrongType, "a list"),
-            (TooManyLeases { bytes_max: 1 }, ErrorKind::TooManyLeases, "too many leases"),
-        ] {
-            let why = NotDoneReason::Refused(refusal).into();
+    fn newer_refusals_survive_the_released_types() {
+        let leases = Typed::TooManyLeases { bytes_max: 4_096 };
+        let wrong_types =
+            ValueKind::ALL.map(|kind| (Typed::WrongKind { kind }, ErrorKind::WrongType, "holds a"));
+        for (typed, kind, phrase) in wrong_types.into_iter().chain([
+            (Typed::FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
+            (Typed::ReservedKey, ErrorKind::ReservedKey, "are reserved"),
+            (Typed::TooManySteps { steps_max: 9 }, ErrorKind::ValueTooLarge, "split it"),
+            (leases, ErrorKind::TooManyLeases, "limited to 4096"),
+            (Typed::PermissionDenied, ErrorKind::PermissionDenied, "permission denied"),
+            (Typed::QuotaExceeded, ErrorKind::QuotaExceeded, "quota"),
+            (Typed::PreviousWriteUnreplicated, ErrorKind::PreviousWriteUnreplicated, "previous"),
+        ]) {
+            let why = NotDoneReason::Refused(typed.clone()).into();
             let error = Error::NotDone { what: "put".to_owned(), why };
             assert_eq!((error.kind(), error.size_limit()), (kind, None));
             assert!(error.to_string().contains(phrase), "{error}");
+            let unknown = Unknown::from(UnknownOutcomeReason::Refused(typed.clone()));
+            let answer = Answer::Refused(pack_refusal(typed.clone()));
+            let printed = format!("{error:?} {unknown:?} {answer:?}");
+            assert_eq!(printed.matches(&format!("Refused({typed:?})")).count(), 3, "{printed}");
         }
+    }
+
+    #[test]
+    fn an_earlier_reply_is_not_shown_as_a_refusal() {
+        let outcome = message::Outcome::Lease(None);
+        let reply = message::Reply::Executed { position: crate::Position::default(), outcome };
+        let unknown = Unknown::from(UnknownOutcomeReason::Earlier(reply));
+        assert_eq!(format!("{unknown:?}"), "Earlier(..)");
+    }
+
+    #[test]
+    fn the_limit_of_a_transaction_does_not_depend_on_its_description() {
+        for (limit, text, bytes) in [
+            (ExceededLimit::Bytes(4 << 20), "4194304 bytes", Some(4 << 20)),
+            (ExceededLimit::Operations(4_096), "4096 operations", None),
+            (ExceededLimit::KeysOrBytes(64), "1024 keys or 64 bytes", Some(64)),
+        ] {
+            let mut error = Error::oversized_transaction(limit);
+            if let Error::NotDone { what, .. } = &mut error {
+                what.clear();
+            }
+            assert_eq!(error.transaction_limit().map(|it| it.to_string()).as_deref(), Some(text));
+            assert_eq!((error.kind(), error.size_limit()), (ErrorKind::ValueTooLarge, bytes));
+            assert!(!format!("{error:?}").contains("ValueTooLarge"), "{error:?}");
+        }
+        let why = NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 64 << 20 });
+        let error = Error::NotDone { what: "a transaction of more than 1".to_owned(), why };
+        assert_eq!(error.transaction_limit(), None);
+        assert!(format!("{error:?}").contains("ValueTooLarge { bytes_max: 67108864 }"));
     }
 }

@@ -17,7 +17,7 @@ pub fn error_reply(error: &Error) -> RespReply {
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),
         ErrorKind::ValueTooLarge if let Some(limit) = error.transaction_limit() => {
-            return oversized(limit);
+            return oversized(&limit.to_string());
         }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";

@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Action, Batch, Command, KeyUpdate, Only, Refusal, Reply, Requirement, StepAction,
-    TRANSACTION_KEYS_MAX, Update,
+    Action, Batch, Command, KeyUpdate, Only, Reply, Requirement, StepAction, TRANSACTION_KEYS_MAX,
+    Update,
 };
 use tandem_protocol::types::{Key, Value};
+use tandem_protocol::wire::compat::ExceededLimit;
 use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
 
 use super::{Commit, CommitError};
 use crate::api::answers::ErrorContext;
-use crate::api::error::{Error, ErrorKind, OVERSIZED_TRANSACTION, Result};
+use crate::api::error::{Error, ErrorKind, Result};
 use crate::api::handle::Session;
 use crate::compat::{NotDone, Unknown};
 
@@ -58,11 +59,7 @@ impl Session {
     /// The error for a transaction beyond the limits.
     #[doc(hidden)]
     pub fn transaction_too_large(&self) -> Error {
-        let bytes_max = self.value_bytes_max() as u32;
-        let what =
-            format!("{OVERSIZED_TRANSACTION} {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
-        let why = NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max });
-        Error::NotDone { what, why: why.into() }
+        Error::oversized_transaction(ExceededLimit::KeysOrBytes(self.value_bytes_max() as u32))
     }
 
     /// Reads distinct keys of one key set atomically, and returns those that exist. Returns `None`

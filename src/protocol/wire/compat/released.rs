@@ -198,9 +198,10 @@ impl Request {
 
 /// The reason that a server refused a request. The refused attempt had no effect.
 ///
-/// This type cannot gain variants, so it represents some errors as a size limit of 0. Use
-/// `Error::kind` to tell errors apart.
-#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+/// This type cannot gain variants, so it represents some errors as a size limit of 0, or of 1 GiB
+/// or more. Use `Error::kind` to tell errors apart, and `Error::size_limit` for the limit. `Debug`
+/// shows the actual cause.
+#[derive(Clone, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Refusal {
     /// The server is not the key set's primary. `configuration` is the latest that it knows.
     NotPrimary { configuration: Option<Configuration> },
