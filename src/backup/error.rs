@@ -72,7 +72,7 @@ impl From<Error> for BackupError {
             Error::NotDone { why: NotDone::Refused(_), .. } | Error::Rejected { .. } => {
                 BackupErrorKind::Refused
             }
-            _ if error.is_surely_not_done() => BackupErrorKind::Unavailable,
+            _ if error.had_no_effect() => BackupErrorKind::Unavailable,
             _ => BackupErrorKind::UnknownOutcome,
         };
         BackupError { kind, message: error.to_string() }

@@ -267,7 +267,7 @@ impl KeyRestore {
     ) -> Result<RestoreStep, Error> {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
-        self.in_doubt |= result.as_ref().is_err_and(|error| !error.is_surely_not_done());
+        self.in_doubt |= result.as_ref().is_err_and(|error| !error.had_no_effect());
         match result {
             Ok(true) => return Ok(RestoreStep::Done(written(&expect))),
             // The last attempt of a compare-and-swap wrote nothing, so its comparison failed.

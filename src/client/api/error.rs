@@ -13,7 +13,7 @@ use crate::compat::{NotDone, Unknown};
 /// The error of an operation.
 ///
 /// An operation either failed with no effect and is safe to retry, or has an unknown outcome: the
-/// write may have been applied, or may still be applied later. [`Error::is_surely_not_done`]
+/// write may have been applied, or may still be applied later. [`Error::had_no_effect`]
 /// distinguishes the two, and [`Error::kind`] returns the cause. In every variant, `what` names the
 /// operation and its key for display.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -33,7 +33,7 @@ pub enum Error {
 /// The cause of an [`Error`]. Later versions add kinds, so a `match` needs a wildcard arm.
 ///
 /// The kind does not say whether a write was applied: for example, a retry can be refused after an
-/// earlier attempt got no response. Check [`Error::is_surely_not_done`] before you retry a write.
+/// earlier attempt got no response. Check [`Error::had_no_effect`] before you retry a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -172,7 +172,7 @@ impl Error {
     #[doc(hidden)]
     #[must_use]
     pub fn needs_format_2(&self) -> bool {
-        self.is_surely_not_done()
+        self.had_no_effect()
             && matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
     }
 
@@ -188,12 +188,18 @@ impl Error {
     /// Returns true if the operation had no effect and cannot take effect later, which makes it
     /// safe to retry. Returns false if the outcome is unknown.
     #[must_use]
-    pub fn is_surely_not_done(&self) -> bool {
+    pub fn had_no_effect(&self) -> bool {
         match self {
             Error::NotDone { .. } | Error::Rejected { .. } => true,
             Error::Unknown { .. } => false,
             Error::Closed { sent, .. } => !sent,
         }
+    }
+
+    /// The same as [`Error::had_no_effect`].
+    #[must_use]
+    pub fn is_surely_not_done(&self) -> bool {
+        self.had_no_effect()
     }
 
     /// Returns true if the kind is [`ErrorKind::PermissionDenied`].

@@ -161,7 +161,7 @@ impl UnownedLease {
         self.may_exist = match &result {
             Ok(info) => info.is_some(),
             Err(error) if needs_format_2(error) => existed,
-            Err(error) => existed || !error.is_surely_not_done(),
+            Err(error) => existed || !error.had_no_effect(),
         };
         result
     }

@@ -115,9 +115,7 @@ impl Session {
             Ok(Reply::Unchanged { .. }) => Ok(Commit::Done { position: None }),
             Ok(Reply::Mismatch { .. }) => Ok(Commit::Conflict),
             Ok(_) => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }.into()),
-            Err(error)
-                if error.kind() == ErrorKind::ValueTooLarge && error.is_surely_not_done() =>
-            {
+            Err(error) if error.kind() == ErrorKind::ValueTooLarge && error.had_no_effect() => {
                 Err(self.transaction_too_large().into())
             }
             Err(error) => Err(error.into()),

@@ -223,6 +223,5 @@ fn first_failure(results: Vec<(usize, Result<Reply>)>) -> Result<()> {
 /// Whether the key is invalid, and so cannot exist. Earlier versions listed a key even if its put
 /// was refused.
 fn is_impossible_key(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::KeyTooLarge | ErrorKind::EmptyKey)
-        && error.is_surely_not_done()
+    matches!(error.kind(), ErrorKind::KeyTooLarge | ErrorKind::EmptyKey) && error.had_no_effect()
 }
