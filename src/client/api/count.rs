@@ -32,9 +32,10 @@ impl Session {
     /// Like `count_keys_in`, but returns `None` at format 1.
     #[doc(hidden)]
     pub async fn count_keys_without_scan(&self, database: Option<Database>) -> Result<Option<u64>> {
-        if self.format().is_format_1() {
-            return Ok(None);
-        }
+        self.unless_format_1(self.sum_counts(database)).await
+    }
+
+    async fn sum_counts(&self, database: Option<Database>) -> Result<u64> {
         let partitioner = self.spread().await?;
         let count = |set| Command::Count { set, database };
         let commands = match database.filter(|it| *it != Database::DEFAULT) {
@@ -44,19 +45,11 @@ impl Session {
         };
         let mut total = 0_u64;
         for reply in self.execute_all(commands).await {
-            match reply {
-                Ok(Reply::Count { keys, .. }) => total = total.saturating_add(keys),
-                Ok(_) => {
-                    return Err(Error::NotDone { what: "count".to_owned(), why: NotDone::Misfit });
-                }
-                Err(error) if error.needs_format_2() => {
-                    self.format().on_format_1();
-                    return Ok(None);
-                }
-                Err(error) => return Err(error),
-            }
+            let Reply::Count { keys, .. } = reply? else {
+                return Err(Error::NotDone { what: "count".to_owned(), why: NotDone::Misfit });
+            };
+            total = total.saturating_add(keys);
         }
-        self.format().on_format_2();
-        Ok(Some(total))
+        Ok(total)
     }
 }

@@ -167,15 +167,6 @@ impl Error {
         if let Refusal::WrongKind { kind } = self.refusal()? { Some(kind) } else { None }
     }
 
-    /// Whether the operation was refused because the cluster is at format 1, or a server is too old
-    /// for it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needs_format_2(&self) -> bool {
-        self.had_no_effect()
-            && matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
-    }
-
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
         Error::NotDone { what, why: NotDoneReason::Refused(Refusal::WrongKind { kind }).into() }
     }

@@ -25,11 +25,11 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
-use super::format::FormatCache;
 use super::pipeline::{CommandPipeline, PipelineBatch};
 use super::removals::Recipient;
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
+use crate::compat::format::FormatCache;
 use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;

@@ -8,7 +8,6 @@ pub mod collections;
 pub(crate) mod count;
 pub(crate) mod credentials;
 pub(crate) mod error;
-pub(crate) mod format;
 pub(crate) mod handle;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -11,12 +11,14 @@
 //! | `errors.rs` | the causes inside `Error` |
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
+//! | `format.rs` | finds out which format the cluster has |
 //! | `format1/` | locks, leases and key counts at format 1 |
 //! | `ttl_list.rs` | `ClusterRequest::Lifetimes` at format 2 |
 //! | `aliases.rs` | renamed methods |
 
 mod aliases;
 mod errors;
+pub(crate) mod format;
 pub(crate) mod format1;
 mod operations;
 mod options;

@@ -38,9 +38,9 @@ use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSen
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::transactions::SessionTransactions;
 use crate::api::answers::result_of;
-use crate::api::format::FormatCache;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, TaggedCommand};
+use crate::compat::format::FormatCache;
 use crate::compat::transport::upgrade;
 use crate::connect::pool::{LinkPool, LinkedSession, SessionSlot};
 use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};

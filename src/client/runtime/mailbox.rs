@@ -16,9 +16,9 @@ use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::{Notify, oneshot};
 
-use crate::api::format::FormatCache;
 use crate::api::handle::{ReadFrom, WriteTo};
 use crate::api::pipeline::PipelineBatch;
+use crate::compat::format::FormatCache;
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
 

@@ -10,9 +10,7 @@ use tandem_protocol::message::{Command, LeaseInfo, LeaseKind, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, Value};
 
-use super::requests::{
-    HeldLease, LeaseRequests, UnownedLease, lease_of, needs_format_2, strongly_consistent,
-};
+use super::requests::{HeldLease, LeaseRequests, UnownedLease, lease_of, strongly_consistent};
 use super::{Lease, LeaseBackend, keys};
 use crate::api::answers::ErrorContext;
 use crate::api::error::Result;
@@ -48,7 +46,7 @@ impl Session {
                 let held = info.and_then(|info| lease.take_if_held(&info));
                 Ok(held.map(|held| Lease::new(name, held, sent_at, ttl)))
             }
-            Err(error) if needs_format_2(&error) => {
+            Err(error) if error.is_refused_by_format() => {
                 let lease = Format1Lease::grant(self, name, ttl).await?;
                 Ok(lease.map(|lease| Lease::of_format_1(lease, sent_at, ttl)))
             }

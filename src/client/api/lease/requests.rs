@@ -160,7 +160,7 @@ impl UnownedLease {
         let result = self.requests.send(LeaseAction::Acquire { kind, value, ttl_ms, waits }).await;
         self.may_exist = match &result {
             Ok(info) => info.is_some(),
-            Err(error) if needs_format_2(error) => existed,
+            Err(error) if error.is_refused_by_format() => existed,
             Err(error) => existed || !error.had_no_effect(),
         };
         result
@@ -267,12 +267,6 @@ pub(super) fn lease_of(subject: &ErrorContext, reply: Reply) -> Result<Option<Le
         Reply::Executed { outcome: Outcome::Lease(info), .. } => Ok(info.map(|info| *info)),
         _ => subject.unexpected_reply(),
     }
-}
-
-/// Whether the request was refused because the cluster is at format 1, or the server is older.
-/// Unlike `Error::needs_format_2`, this includes a retry whose first attempt got no response.
-pub(crate) fn needs_format_2(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
 }
 
 /// Whether the error is that of an outage or of overload.

@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 use super::{Lock, LockBackend};
 use crate::api::error::{Error, Result};
 use crate::api::handle::Session;
-use crate::api::lease::requests::{LeaseRequests, UnownedLease, needs_format_2};
+use crate::api::lease::requests::{LeaseRequests, UnownedLease};
 use crate::api::lease::validity::renewal_interval;
 use crate::compat::format1::{Format1Lock, Format1Waiter};
 
@@ -91,7 +91,7 @@ impl LockContender {
                 None => Ok(None),
             },
             Ok(None) => Ok(None),
-            Err(error) if needs_format_2(&error) => self.attempt_at_format_1(waiter).await,
+            Err(error) if error.is_refused_by_format() => self.attempt_at_format_1(waiter).await,
             Err(error) => Err(error),
         }
     }

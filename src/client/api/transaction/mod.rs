@@ -10,9 +10,9 @@
 
 mod buffer;
 mod events;
-mod format1;
 mod reads;
 pub(crate) mod retry;
+mod single_set;
 pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -412,7 +412,7 @@ impl Transaction {
         }
         match apart {
             Some((one, other)) => Err(CommitError::Apart { one, other }),
-            None => session.commit_updates(format1::updates_of(&batch)).await.map(Into::into),
+            None => session.commit_updates(single_set::updates_of(&batch)).await.map(Into::into),
         }
     }
 

@@ -13,8 +13,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
 
-use super::error::Result;
-use super::handle::Session;
+use crate::{Error, ErrorKind, Result, Session};
 
 /// How long a client assumes that a cluster is still at format 1.
 const FORMAT_1_TTL: Span = Span::from_millis(1_000);
@@ -53,6 +52,21 @@ impl FormatCache {
     }
 }
 
+impl Error {
+    /// Whether the last attempt was refused because the cluster is at format 1, or a server is too
+    /// old for it. An earlier attempt may have got no response.
+    pub(crate) fn is_refused_by_format(&self) -> bool {
+        matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
+    }
+
+    /// Whether the operation had no effect, for one of these causes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_format_2(&self) -> bool {
+        self.had_no_effect() && self.is_refused_by_format()
+    }
+}
+
 impl Session {
     /// Whether the cluster has format 2. True is final, and false may be up to a second old.
     ///
@@ -74,12 +88,28 @@ impl Session {
         if turn > 0 {
             self.sleep(HEDGE_DELAY * turn).await;
         }
-        match self.execute(Command::FindLease { lease: LeaseId { set, nonce: 0 } }).await {
+        let find = Command::FindLease { lease: LeaseId { set, nonce: 0 } };
+        self.learn_format(self.execute(find).await).map(drop)
+    }
+
+    /// Runs a request that needs format 2. Returns none at format 1.
+    pub(crate) async fn unless_format_1<T>(
+        &self,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<Option<T>> {
+        if self.format().is_format_1() { Ok(None) } else { self.learn_format(request.await) }
+    }
+
+    fn learn_format<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match &result {
             Ok(_) => self.format().on_format_2(),
-            Err(error) if error.needs_format_2() => self.format().on_format_1(),
-            Err(error) => return Err(error),
+            Err(error) if error.needs_format_2() => {
+                self.format().on_format_1();
+                return Ok(None);
+            }
+            Err(_) => {}
         }
-        Ok(())
+        result.map(Some)
     }
 }
 
