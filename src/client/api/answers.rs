@@ -81,14 +81,12 @@ pub(crate) fn result_of(command: &Command, outcome: Option<SessionCallOutcome>) 
     }
 }
 
-/// The name in errors for operations on a whole key set.
-static EVERY_KEY: bytes::Bytes = bytes::Bytes::new();
-
 /// Describes an operation in errors: a verb, and the key or prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorContext {
     pub(crate) verb: &'static str,
-    pub(crate) name: bytes::Bytes,
+    /// None for an operation on a whole key set.
+    pub(crate) name: Option<bytes::Bytes>,
     /// The number of further keys of a transaction, any of which may have caused the error.
     pub(crate) other_keys: usize,
     pub(crate) is_write: bool,
@@ -96,6 +94,8 @@ pub(crate) struct ErrorContext {
 
 impl ErrorContext {
     pub(crate) fn of(command: &Command) -> ErrorContext {
+        let is_write = command.is_write();
+        let of_key_set = |verb| ErrorContext { verb, name: None, other_keys: 0, is_write };
         let (verb, name) = match command {
             Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
                 ("get", key)
@@ -107,15 +107,17 @@ impl ErrorContext {
             Command::Cas { key, .. } | Command::CasWithTtl { key, .. } => ("cas", key),
             Command::Incr { key, .. } => ("incr", key),
             Command::Update(it) => ("update", &it.key),
-            Command::Transaction { .. } | Command::Batch(_) => {
-                ("transaction on", command.key().unwrap_or(&EVERY_KEY))
-            }
+            Command::Transaction { .. } | Command::Batch(_) => match command.key() {
+                Some(key) => ("transaction on", key),
+                None => return of_key_set("transaction"),
+            },
             Command::Watch { prefix, .. } => ("watch", prefix),
             Command::Scan { prefix, .. } => ("scan", prefix),
-            Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
-            Command::ScanRows { .. } => ("scan", &EVERY_KEY),
-            Command::Count { .. } => ("count keys under prefix", &EVERY_KEY),
-            Command::WatchRows { .. } | Command::HoldCommits { .. } => ("watch", &EVERY_KEY),
+            Command::Changes { .. } => return of_key_set("read of changes"),
+            Command::ScanRows { .. } => return of_key_set("scan"),
+            Command::Count { .. } => return of_key_set("count"),
+            Command::WatchRows { .. } => return of_key_set("read of changes"),
+            Command::HoldCommits { .. } => return of_key_set("read of the commit point"),
             Command::Lease(it) => match it.action {
                 LeaseAction::Acquire { .. } => ("acquire", &it.key),
                 LeaseAction::Renew => ("renew", &it.key),
@@ -124,27 +126,29 @@ impl ErrorContext {
             },
             Command::FindLease { .. }
             | Command::LeaseKeys { .. }
-            | Command::DeleteLeaseKeys { .. } => ("lease request under prefix", &EVERY_KEY),
+            | Command::DeleteLeaseKeys { .. } => return of_key_set("lease request"),
             Command::Resolve(_)
             | Command::QueryTransaction { .. }
-            | Command::ReleaseOutcomes(_) => ("transaction recovery under prefix", &EVERY_KEY),
+            | Command::ReleaseOutcomes(_) => return of_key_set("transaction recovery"),
         };
         let other_keys = match command {
             Command::Transaction { updates } => updates.len().saturating_sub(1),
             _ => 0,
         };
-        ErrorContext { verb, name: name.clone(), other_keys, is_write: command.is_write() }
+        ErrorContext { verb, name: Some(name.clone()), other_keys, is_write }
     }
 
     pub(crate) fn of_batch(batch: &Batch) -> ErrorContext {
         // A key usually has both a condition and a step, or only one kind is present.
         let other_keys = batch.conditions.len().max(batch.steps.len()).saturating_sub(1);
-        let name = batch.keys().next().unwrap_or(&EVERY_KEY).clone();
-        ErrorContext { verb: "transaction on", name, other_keys, is_write: !batch.is_read_only() }
+        let name = batch.keys().next().cloned();
+        let verb = if name.is_some() { "transaction on" } else { "transaction" };
+        ErrorContext { verb, name, other_keys, is_write: !batch.is_read_only() }
     }
 
     pub(crate) fn what(&self) -> String {
-        let first = describe(self.verb, &self.name);
+        let Some(name) = &self.name else { return self.verb.to_owned() };
+        let first = describe(self.verb, name);
         match self.other_keys {
             0 => first,
             1 => format!("{first} and 1 other key"),

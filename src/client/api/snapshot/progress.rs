@@ -25,7 +25,7 @@ use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, Op, Position, Record, Revision};
 
 use super::Piece;
-use crate::api::error::{Error, Result, describe};
+use crate::api::error::{Error, Result};
 use crate::compat::NotDone;
 use crate::compat::Refusal;
 
@@ -307,7 +307,7 @@ impl SnapshotProgress {
 }
 
 fn what() -> String {
-    describe("read changes under prefix", b"")
+    "read of changes".to_owned()
 }
 
 fn unexpected_reply() -> Error {

@@ -100,7 +100,7 @@ impl Session {
         let is_write = updates.iter().any(|it| it.update.action != Action::Check);
         let subject = ErrorContext {
             verb: "transaction on",
-            name: first.key.clone(),
+            name: Some(first.key.clone()),
             other_keys: updates.len() - 1,
             is_write,
         };
