@@ -161,9 +161,7 @@ impl EtcdClient {
                     "the authentication response has no token".to_owned(),
                 )),
             },
-            Err(error) if error.to_string().contains("authentication is not enabled") => {
-                Ok(EtcdAuthToken::NotNeeded)
-            }
+            Err(EtcdCallError::AuthenticationDisabled) => Ok(EtcdAuthToken::NotNeeded),
             Err(error) => Err(error),
         }
     }

@@ -30,6 +30,8 @@ pub enum EtcdCallError {
     MemberRefused(String),
     /// The token is missing or no longer valid.
     Unauthenticated(String),
+    /// A request for a token is answered that none is needed.
+    AuthenticationDisabled,
 }
 
 impl EtcdCallError {
@@ -44,6 +46,7 @@ impl std::fmt::Display for EtcdCallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             EtcdCallError::Unavailable(why) => write!(f, "etcd is unavailable: {why}"),
+            EtcdCallError::AuthenticationDisabled => f.write_str("etcd has no authentication"),
             EtcdCallError::Full => tandem_disk::journal::MetaStoreError::EtcdFull.fmt(f),
             EtcdCallError::Refused(why)
             | EtcdCallError::MemberRefused(why)
@@ -69,6 +72,9 @@ pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, EtcdC
         return Err(EtcdCallError::Unauthenticated(message));
     }
     Err(match code {
+        _ if message.contains("authentication is not enabled") => {
+            EtcdCallError::AuthenticationDisabled
+        }
         Some(RESOURCE_EXHAUSTED) if message.contains("space") => EtcdCallError::Full,
         Some(RESOURCE_EXHAUSTED) if message.contains("larger than") => {
             EtcdCallError::Refused(message)
