@@ -1,19 +1,22 @@
 //! Tandem is a linearizable, sharded key-value store with primary/backup replication. It supports
 //! transactions, watches, locks, leases and TTLs.
 //!
-//! Applications use two modules: [`client`] to run operations, and [`config`] to read the
-//! cluster's addresses and certificate paths from `cluster.toml`.
+//! Applications use two modules: [`client`] to run operations, and [`config`] for the cluster's
+//! addresses and the paths of the certificates.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use tandem::client::{Client, ClientOptions, block_on};
-//! use tandem::config::ClusterConfig;
+//! use tandem::client::{Client, block_on};
+//! use tandem::config::ClientConfig;
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // "app" is the name of a [[client]] section in cluster.toml.
-//!     let config = ClusterConfig::load("cluster.toml")?;
-//!     let client = Client::connect(ClientOptions::from_config(&config, "app")?)?;
+//!     let config = ClientConfig::new()
+//!         .endpoints("meta-1:4701,meta-2:4701")
+//!         .cacert("certs/ca.pem")
+//!         .cert("certs/client-app.pem")
+//!         .key("certs/client-app.key");
+//!     let client = Client::from_config(&config)?.connect()?;
 //!     let session = client.session();
 //!
 //!     // The futures also run on Tokio or any other async runtime.

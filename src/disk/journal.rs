@@ -43,7 +43,7 @@ const ROWS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("r
 /// the journal, and ignore these rows.
 const DISKS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("disks");
 
-/// Extension rows, with one value for each key. The table is a multimap because d42ed80 refuses a
+/// Extension rows, with one value for each key. The table is a multimap because 0.1.1 refuses a
 /// journal with an unknown ordinary table, which would rule out a rollback.
 const EXTENSIONS: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
     MultimapTableDefinition::new("extensions");

@@ -8,7 +8,7 @@ use crate::journal::MetaStoreError;
 /// The version of the row encoding. Other versions are rejected.
 pub const FORMAT: u8 = 2;
 
-/// Rows of this kind and above are *extension rows*. Each store keeps them where d42ed80 does not
+/// Rows of this kind and above are *extension rows*. Each store keeps them where 0.1.1 does not
 /// look, so that version can still open the state during a rolling upgrade or after a rollback. It
 /// then changes the other rows without updating these, which their readers must tolerate.
 const FIRST_EXTENSION_KIND: u8 = 16;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::transfer::local::LocalCollection;
+use crate::transfer::local::{LocalCollection, LocalCollectionError};
 
 /// Notes beyond this many topics are dropped, because the input chooses some of the topics.
 const TOPICS_MAX: usize = 20;
@@ -63,6 +63,18 @@ impl ImportItemQueue {
             self.push(ImportItem::Note(message()));
         }
     }
+}
+
+/// Why a collection cannot be imported. The text follows the name of the key.
+pub fn describe(error: &LocalCollectionError, bytes_max: usize) -> String {
+    match error {
+        LocalCollectionError::ElementTooLarge => format!("{error} {}", limit_advice(bytes_max)),
+        _ => error.to_string(),
+    }
+}
+
+pub fn limit_advice(limit: usize) -> String {
+    format!("({limit} bytes; it can be raised in cluster.toml)")
 }
 
 pub fn items<'a>(mut reader: impl ImportFormatReader + 'a) -> ImportItems<'a> {

@@ -65,7 +65,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", help_heading = HEADING)]
     resp_metrics: Option<String>,
 
-    /// Allow FLUSHALL, which deletes all keys.
+    /// Allow FLUSHALL and FLUSHDB, which delete all keys or those of one database.
     #[arg(long, help_heading = HEADING)]
     resp_flush: bool,
 

@@ -115,7 +115,7 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         words: "the address is in use".to_owned(),
         log: "state/server-3/server.log".to_owned(),
     }];
-    let patience =
+    let failure_timeouts =
         vec![(ServerId(3), Span::from_millis(250)), (ServerId(2), Span::from_millis(1_200))];
     let overview = Overview {
         status,
@@ -125,7 +125,7 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         losses,
         shortages,
         process_exits: endings,
-        failure_timeouts: patience,
+        failure_timeouts,
         elastic: ElasticReport::default(),
         ..Overview::default()
     };

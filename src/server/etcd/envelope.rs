@@ -1,8 +1,8 @@
-//! Compatibility with d42ed80 for values that it does not know.
+//! Compatibility with 0.1.1 for values that it does not know.
 //!
 //! That version refuses to start if a key under `PREFIX/CLUSTER/` is not a page `rows/KIND.PAGE`,
 //! and an etcd role may grant nothing outside that prefix. So every newer value has such a key, and
-//! follows an empty page. d42ed80 reads the empty page and ignores the rest.
+//! follows an empty page. 0.1.1 reads the empty page and ignores the rest.
 
 /// Format 1, and a map without entries.
 const EMPTY_PAGE: [u8; 2] = [1, 0];
@@ -11,14 +11,14 @@ pub fn wrap(value: &[u8]) -> Vec<u8> {
     [&EMPTY_PAGE, value].concat()
 }
 
-/// None if there is no value: d42ed80 empties all pages when it moves the state out of etcd.
+/// None if there is no value: 0.1.1 empties all pages when it moves the state out of etcd.
 pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&EMPTY_PAGE).filter(|it| !it.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: d42ed80 sees an empty page. Method: the decoder of pages, which has not changed.
+    //! Goal: 0.1.1 sees an empty page. Method: the decoder of pages, which has not changed.
 
     use super::super::{RowPage, encoded, page};
     use super::*;

@@ -190,7 +190,7 @@ fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     assert_restores(&archive, &[], &scan(&cluster));
 }
 
-/// All keys and collections of all databases, with the fields that 43ec37f3 exported.
+/// All keys and collections of all databases, with the fields that 0.1.2 exported.
 fn export(cluster: &TestCluster) -> Vec<Value> {
     const FIELDS: [&str; 9] =
         ["key", "key_hex", "value", "value_hex", "type", "elements", "part", "more", "revision"];

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::text;
 
-use super::super::item::{ImportCollection, ImportItem, ImportItemQueue};
+use super::super::item::{ImportCollection, ImportItem, ImportItemQueue, describe};
 use super::objects::JsonObject;
 use super::plain;
 use crate::transfer::build::CollectionBuilder;
@@ -81,7 +81,10 @@ impl CollectionLineParser {
                 OpenCollection { key: key.clone(), kind, ttl, builder, next_part: 0 }
             }
         };
-        let failed = |error| format!("has the key {}, which {error}", text::in_quotes(&key));
+        let bytes_max = self.element_bytes_max;
+        let failed = |error| {
+            format!("has the key {}, which {}", text::in_quotes(&key), describe(&error, bytes_max))
+        };
         for (index, element) in field("elements")
             .as_array()
             .ok_or("has elements that are not an array")?

@@ -12,7 +12,7 @@ use super::slots::HashSlots;
 use super::{RdbKey, RdbReader, RdbRecord, RdbValuePart, describe_key};
 use crate::import::item::{
     self, ImportCollection, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems,
-    ImportRecord,
+    ImportRecord, limit_advice,
 };
 use crate::transfer::build::CollectionBuilder;
 use crate::transfer::local::LocalCollectionError;
@@ -109,10 +109,7 @@ impl<R: Read> RdbItemReader<R> {
             (.., Err(error @ LocalCollectionError::Io(_))) => {
                 return Err(format!("a {} {error}", source.kind));
             }
-            (.., Err(error @ LocalCollectionError::ElementTooLarge)) => {
-                unsupported(&format!("{error} {}", limit_advice(value_max)))
-            }
-            (.., Err(error)) => unsupported(&error.to_string()),
+            (.., Err(error)) => unsupported(&item::describe(&error, value_max)),
             // Redis also ignores an empty collection, which some old versions saved.
             (.., Ok(content)) if content.view().is_none() => return Ok(()),
             (Ok(key), None, Ok(content)) => {
@@ -143,10 +140,6 @@ impl<R: Read> RdbItemReader<R> {
         }
         Ok(key.into())
     }
-}
-
-fn limit_advice(limit: usize) -> String {
-    format!("({limit} bytes; it can be raised in cluster.toml)")
 }
 
 /// Redis stores a HyperLogLog as a string with a header of 16 bytes.

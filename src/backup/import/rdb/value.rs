@@ -180,7 +180,10 @@ impl<R: Read> ValueReader<'_, R> {
     pub fn string_within_limit(&mut self) -> Result<Option<Bytes>, String> {
         let string = self.input.string()?;
         if string.is_none() {
-            self.unsupported("has a string that is longer than value_bytes_max");
+            self.unsupported(
+                "has a string that is longer than value_bytes_max (it can be raised in \
+                 cluster.toml)",
+            );
         }
         Ok(string)
     }
