@@ -25,7 +25,12 @@ pub fn sections(entries: &[CommandEntry]) -> Vec<(&'static str, Vec<&'static str
 
 /// The command-line parser, with its help laid out for a terminal.
 pub fn parser() -> Command {
-    lay_out(super::definition().mut_args(|it| it.hide_env_values(true)), commands::COMMANDS)
+    let parser = super::definition().mut_args(|it| it.hide_env_values(true));
+    // A demo creates its own cluster, so hidden copies replace the global options of a client.
+    let options = parser.get_arguments().filter(|it| it.is_global_set() && it.get_id() != "output");
+    let hidden: Vec<_> = options.map(|option| option.clone().hide(true).env(None)).collect();
+    let hide = |it: Command| if it.get_name() == "demo" { it.args(&hidden) } else { it };
+    lay_out(parser.mut_subcommands(hide), commands::COMMANDS)
 }
 
 fn lay_out(command: Command, entries: &'static [CommandEntry]) -> Command {
@@ -147,6 +152,8 @@ mod tests {
         let (own, global) = put.split_once("Global options:").expect(&put);
         assert!(own.contains("--ttl") && !own.contains("--config"), "{put}");
         assert!(global.contains("--config") && !put.contains("--role"), "{put}");
+        let demo = help("tandem demo --help");
+        assert!(demo.contains("--output") && !demo.contains("--cacert"), "{demo}");
         let admin = help("tandem help admin");
         let (safe, dangerous) = admin.split_once("can lose data").expect(&admin);
         assert!(safe.contains("backup") && !safe.contains("revive"), "{admin}");

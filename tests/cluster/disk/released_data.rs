@@ -3,7 +3,7 @@
 //! Goal: every later version opens it without loss, and keeps it through a finalization.
 //! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
 //! the state of a metaserver and three durable servers after a graceful stop, a backup, and since
-//! d42ed80 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
+//! 0.1.1 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
