@@ -27,6 +27,13 @@ pub trait CliCommand: clap::Args {
     fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String>;
 }
 
+/// Arguments that need no validation are their own task.
+impl<A: clap::Args + ClientTask + 'static> CliCommand for A {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
+    }
+}
+
 /// The properties of a command that the parser and the REPL need before validation.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSyntax {
@@ -54,6 +61,13 @@ impl CommandSyntax {
         is_in_repl: true,
         key_completion: KeyCompletion::None,
     };
+
+    /// The first argument is a key.
+    pub const KEY: CommandSyntax =
+        CommandSyntax { key_completion: KeyCompletion::First, ..CommandSyntax::DEFAULT };
+
+    /// The first argument is a prefix.
+    pub const PREFIX: CommandSyntax = CommandSyntax { has_prefix_switch: true, ..Self::KEY };
 }
 
 /// The positional arguments that the REPL completes as keys.

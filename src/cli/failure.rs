@@ -22,6 +22,14 @@ impl CommandError {
         CommandError { exit: Exit::Usage, message }
     }
 
+    pub fn refused(message: String) -> CommandError {
+        CommandError { exit: Exit::Refused, message }
+    }
+
+    pub fn unavailable(message: String) -> CommandError {
+        CommandError { exit: Exit::Unavailable, message }
+    }
+
     pub fn unreadable(name: impl Display, error: &io::Error) -> CommandError {
         CommandError::usage(format!("cannot read {name}: {error}"))
     }

@@ -5,7 +5,6 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use tandem_server::Exit;
 
 use crate::failure::CommandError;
 use crate::parser::values;
@@ -50,7 +49,7 @@ impl ValueSource {
                 "the value in {name} is too large: the limit is at most {} MiB",
                 INPUT_BYTES_MAX >> 20
             );
-            return Err(CommandError { exit: Exit::Refused, message });
+            return Err(CommandError::refused(message));
         }
         Ok(value.into())
     }

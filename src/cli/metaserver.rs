@@ -78,8 +78,7 @@ pub fn unexpected_response<T>() -> Result<T, CommandError> {
 }
 
 pub fn refusal(refusal: ClusterRefusal) -> CommandError {
-    let message = format!("the metaserver refused the request: {}", explain(refusal));
-    CommandError { exit: Exit::Refused, message }
+    CommandError::refused(format!("the metaserver refused the request: {}", explain(refusal)))
 }
 
 fn explain(refusal: ClusterRefusal) -> String {

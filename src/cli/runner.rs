@@ -99,7 +99,7 @@ fn limits(
         && profile.workload == TaskWorkload::Brief
     {
         let message = format!("cannot reach the cluster, so the command had no effect: {reason}");
-        return Err(CommandError { exit: Exit::Unavailable, message });
+        return Err(CommandError::unavailable(message));
     }
     let tandem_client::Limits { key_bytes_max, value_bytes_max } = client.limits();
     Ok(ServerLimits { key_bytes_max, value_bytes_max, ..ServerLimits::default() })
@@ -146,7 +146,7 @@ fn report_failure(client: &Client, failure: CommandError) -> Exit {
             Exit::Unknown => {
                 CommandError { message: format!("{message}; {}", failure.message), ..failure }
             }
-            _ => CommandError { exit: Exit::Refused, message },
+            _ => CommandError::refused(message),
         };
         return failure.report();
     }

@@ -136,6 +136,10 @@ pub fn number_of(name: &std::ffi::OsStr) -> Option<u32> {
 }
 
 impl ArchiveSegment {
+    fn unmarked(path: PathBuf, number: u32) -> ArchiveSegment {
+        ArchiveSegment { path, number, marker: SegmentMarker::Absent, taken_ms: None, damage: None }
+    }
+
     /// All segments of an archive, oldest first. Other entries of the directory are ignored.
     pub fn list(archive: &Path) -> io::Result<Vec<ArchiveSegment>> {
         let mut segments = Vec::new();
@@ -152,13 +156,7 @@ impl ArchiveSegment {
 
     /// Reads the metadata in `path`. Returns none if the directory is not a segment.
     pub fn load(path: PathBuf, number: u32) -> io::Result<Option<ArchiveSegment>> {
-        let mut segment = ArchiveSegment {
-            path,
-            number,
-            marker: SegmentMarker::Absent,
-            taken_ms: None,
-            damage: None,
-        };
+        let mut segment = ArchiveSegment::unmarked(path, number);
         if segment.has(TOMBSTONE)? {
             return Ok(Some(ArchiveSegment { marker: SegmentMarker::Tombstone, ..segment }));
         }
@@ -339,13 +337,7 @@ impl ArchiveSegment {
                 Err(error) => return Err(error),
             }
         };
-        let mut segment = ArchiveSegment {
-            path,
-            number,
-            marker: SegmentMarker::Absent,
-            taken_ms: None,
-            damage: None,
-        };
+        let mut segment = ArchiveSegment::unmarked(path, number);
         let marked = segment.update(|it| it.cluster = Some(cluster.to_owned()));
         if let Err(error) = marked.and_then(|()| persist::sync_directory(archive)) {
             // On a full disk, each restart would otherwise leave one more directory behind.

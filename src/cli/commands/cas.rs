@@ -9,7 +9,7 @@ use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::input::ValueSource;
@@ -70,11 +70,7 @@ struct CasNewValueArgs {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax = CommandSyntax {
-        takes_values: true,
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
-    };
+    const SYNTAX: CommandSyntax = CommandSyntax { takes_values: true, ..CommandSyntax::KEY };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let (ttl, to) = (self.ttl.ttl, self.acks.write_to());

@@ -5,9 +5,7 @@ use serde_json::json;
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_server::Exit;
 
-use crate::command::{
-    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
-};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
@@ -21,11 +19,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax = CommandSyntax {
-        has_prefix_switch: true,
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
-    };
+    const SYNTAX: CommandSyntax = CommandSyntax::PREFIX;
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         Ok(ValidatedTask::client(CountTask { prefix: self.prefix.validate()? }))

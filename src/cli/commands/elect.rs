@@ -118,7 +118,7 @@ async fn campaign(
         }
     };
     let message = format!("lost the leadership of {}: {reason}", text::in_quotes(&request.name));
-    Err(CommandError { exit: Exit::Refused, message })
+    Err(CommandError::refused(message))
 }
 
 /// Prints the leader, and then each change of leader and each vacancy.

@@ -7,7 +7,7 @@ use tandem_client::{WriteTo, block_on};
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output;
@@ -37,11 +37,7 @@ Examples:
   tandem incr visits -5";
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax = CommandSyntax {
-        takes_values: true,
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
-    };
+    const SYNTAX: CommandSyntax = CommandSyntax { takes_values: true, ..CommandSyntax::KEY };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let key = values::key(self.key)?;

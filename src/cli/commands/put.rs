@@ -11,7 +11,7 @@ use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
 use super::lease;
-use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::input::ValueSource;
@@ -63,8 +63,7 @@ impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax {
         takes_values: true,
         extra_argument_hint: "; for a TTL, use --ttl",
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
+        ..CommandSyntax::KEY
     };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {

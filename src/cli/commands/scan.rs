@@ -6,9 +6,7 @@ use bytes::Bytes;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
-use crate::command::{
-    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
-};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
@@ -38,11 +36,7 @@ Examples:
   tandem scan --prefix user/ --keys-only";
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax = CommandSyntax {
-        has_prefix_switch: true,
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
-    };
+    const SYNTAX: CommandSyntax = CommandSyntax::PREFIX;
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { prefix, limit, keys_only } = self;

@@ -14,11 +14,10 @@ use tandem_server::Exit;
 use tandem_server::status::timestamp;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile, TaskWorkload};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::options::HealthExitCodeArgs;
 use crate::parser::values;
 use crate::{signals, status};
@@ -68,12 +67,6 @@ fn watch_interval(text: &str) -> Result<Duration, String> {
         ));
     }
     Ok(every)
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

@@ -9,7 +9,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
@@ -25,8 +25,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax =
-        CommandSyntax { key_completion: KeyCompletion::First, ..CommandSyntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax::KEY;
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         Ok(ValidatedTask::client(PrintTtlTask { key: values::key(self.key)? }))

@@ -99,10 +99,7 @@ impl ClientTask for TxnTask {
                     Ok(Commit::Conflict) => {
                         let message = "the transaction timed out after repeated conflicts with \
                                        other clients; it had no effect and is safe to retry";
-                        return Err(CommandError {
-                            exit: Exit::Unavailable,
-                            message: message.to_owned(),
-                        });
+                        return Err(CommandError::unavailable(message.to_owned()));
                     }
                     Err(CommitError::Failed(error)) => return Err(error.into()),
                     // Format 1 cannot validate these reads, and nothing is written.
@@ -115,7 +112,7 @@ impl ClientTask for TxnTask {
                              same hash tag, as in {{tag}}a and {{tag}}b, which requires \
                              `hash_tags` in cluster.toml"
                         );
-                        return Err(CommandError { exit: Exit::Refused, message });
+                        return Err(CommandError::refused(message));
                     }
                 }
             }
@@ -131,7 +128,7 @@ fn not_a_number(key: &Key) -> CommandError {
     let name = text::in_quotes(key);
     let message =
         format!("the value of {name} is not a 64-bit integer, or the increment would overflow");
-    CommandError { exit: Exit::Refused, message }
+    CommandError::refused(message)
 }
 
 impl TxnTask {

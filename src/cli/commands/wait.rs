@@ -10,12 +10,11 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Ov
 use tandem_protocol::time::Span;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::options::HealthExitCodeArgs;
 use crate::status::{self, shortages};
 
@@ -40,12 +39,6 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem wait --ready --timeout 1m";
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {

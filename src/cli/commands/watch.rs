@@ -11,9 +11,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{
-    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
-};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
@@ -64,11 +62,7 @@ Output:
   standard error. Discard the earlier events: all existing keys follow.";
 
 impl CliCommand for Args {
-    const SYNTAX: CommandSyntax = CommandSyntax {
-        has_prefix_switch: true,
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
-    };
+    const SYNTAX: CommandSyntax = CommandSyntax::PREFIX;
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let from = match self.from {

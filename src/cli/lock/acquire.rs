@@ -100,8 +100,7 @@ impl LockWaiter<'_> {
                 // The lock keeps changing hands.
                 Ok(LockAttemptOutcome::Retry) => true,
                 Ok(LockAttemptOutcome::TooSlow) if is_over => {
-                    let message = TOO_SLOW.to_owned();
-                    return Err(CommandError { exit: Exit::Unavailable, message });
+                    return Err(CommandError::unavailable(TOO_SLOW.to_owned()));
                 }
                 Ok(LockAttemptOutcome::TooSlow) => {
                     print_stderr(format_args!("tandem: {TOO_SLOW}; retrying"));

@@ -5,11 +5,10 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
 
 use super::KeySets;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::GlobalOptions;
 
 /// Clear the warning about lost writes; changes no data.
 ///
@@ -18,12 +17,6 @@ use crate::parser::globals::GlobalOptions;
 pub struct Args {
     #[command(flatten)]
     sets: KeySets,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

@@ -9,11 +9,10 @@ use tandem_backup::text::format_time;
 use tandem_server::Exit;
 use tandem_server::process::inherited;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile, TaskWorkload};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::{signals, terminal};
 
@@ -50,12 +49,6 @@ Point-in-time recovery:
   tandem admin verify-backup ./archive          # show the restorable range
   tandem admin restore ./archive --at 15m       # as of 15 minutes ago";
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         // An archiver that waits for a CPU records late commit times.
@@ -80,6 +73,6 @@ impl ClientTask for Args {
             |at| format!("the last recovery point is {at}"),
         );
         let message = format!("the archive is missing the latest changes because {cause}; {rest}");
-        Err(CommandError { exit: Exit::Unavailable, message })
+        Err(CommandError::unavailable(message))
     }
 }

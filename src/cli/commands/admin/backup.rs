@@ -6,11 +6,10 @@ use serde_json::json;
 use tandem_server::Exit;
 use tandem_server::process::inherited;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile, TaskWorkload};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
+use crate::output::counted;
 
 /// Back up all keys online, as a consistent snapshot.
 ///
@@ -29,12 +28,6 @@ Examples:
   tandem admin backup ./backup
   tandem admin verify-backup ./backup";
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::ADMIN }
@@ -45,16 +38,14 @@ impl ClientTask for Args {
         inherited::restrict_umask();
         let manifest = tandem_backup::back_up(&context.for_backup(), directory)?;
         let (bytes, key_sets) = (manifest.bytes(), manifest.key_sets);
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "key_sets": key_sets, "bytes": bytes }))?,
-            OutputFormat::Table => output::line(format_args!(
-                "backed up {key_sets} ({bytes}) to {}; check the backup with `tandem admin \
-                 verify-backup`",
-                directory.display(),
-                key_sets = counted(key_sets, "key set"),
-                bytes = counted(bytes, "byte")
-            ))?,
-        }
+        let text = format!(
+            "backed up {key_sets} ({bytes}) to {}; check the backup with `tandem admin \
+             verify-backup`",
+            directory.display(),
+            key_sets = counted(key_sets, "key set"),
+            bytes = counted(bytes, "byte")
+        );
+        context.print(|| json!({ "key_sets": key_sets, "bytes": bytes }), &text)?;
         Ok(Exit::Success)
     }
 }

@@ -6,11 +6,10 @@ use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
+use crate::output::counted;
 use crate::parser::values;
 
 /// Move all key sets off a server.
@@ -34,12 +33,6 @@ Examples:
   tandem admin drain 3
   tandem admin undrain 3";
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         moves::profile(!self.dry_run)
@@ -52,14 +45,12 @@ impl ClientTask for Args {
         }
         let moved = moves::complete(context, &ClusterRequest::Drain { server, drained: true })?;
         let server = server.0;
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "drained": server, "moved": moved }))?,
-            OutputFormat::Table => output::line(format_args!(
-                "server {server} is drained: {key_sets} moved; to undo, run `tandem admin undrain \
-                 {server}`",
-                key_sets = counted(moved, "key set")
-            ))?,
-        }
+        let text = format!(
+            "server {server} is drained: {key_sets} moved; to undo, run `tandem admin undrain \
+             {server}`",
+            key_sets = counted(moved, "key set")
+        );
+        context.print(|| json!({ "drained": server, "moved": moved }), &text)?;
         Ok(Exit::Success)
     }
 }

@@ -5,11 +5,9 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::{metaserver, status};
 
 /// Declare a server process dead and abandon its data.
@@ -37,12 +35,6 @@ fn member(text: &str) -> Result<Member, String> {
     parts.ok_or_else(|| "expected a server ID and an incarnation number, such as s2.7".to_owned())
 }
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         TaskProfile::ADMIN
@@ -59,12 +51,8 @@ impl ClientTask for Args {
             ClusterAnswer::Fenced => {}
             _ => return metaserver::unexpected_response(),
         }
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "fenced": status::json::member(member) }))?,
-            OutputFormat::Table => {
-                output::line(format_args!("{member} is fenced and now considered dead"))?
-            }
-        }
+        let text = format!("{member} is fenced and now considered dead");
+        context.print(|| json!({ "fenced": status::json::member(member) }), &text)?;
         Ok(Exit::Success)
     }
 }

@@ -16,11 +16,10 @@ use tandem_protocol::text::in_quotes;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver::{self, POLL_INTERVAL};
-use crate::parser::globals::GlobalOptions;
 use crate::status::format::listed;
 
 /// The most reserved keys that the error message names.
@@ -43,12 +42,6 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem admin finalize-format --dry-run";
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
@@ -175,5 +168,5 @@ fn pause_before(deadline: Time) -> bool {
 
 fn refused(reason: &str) -> CommandError {
     let message = format!("the format cannot be finalized, and nothing was changed: {reason}");
-    CommandError { exit: Exit::Refused, message }
+    CommandError::refused(message)
 }

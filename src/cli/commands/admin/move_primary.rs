@@ -6,11 +6,9 @@ use tandem_protocol::types::{KeySet, ServerId};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Transfer the primary role of a key set to another replica.
@@ -30,12 +28,6 @@ pub struct Args {
     dry_run: bool,
 }
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         TaskProfile::ADMIN
@@ -48,12 +40,8 @@ impl ClientTask for Args {
         }
         moves::complete(context, &ClusterRequest::ChoosePrimary { set, server })?;
         let (set, server) = (set.0, server.0);
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "key_set": set, "primary": server }))?,
-            OutputFormat::Table => {
-                output::line(format_args!("server {server} is now the primary of key set {set}"))?
-            }
-        }
+        let text = format!("server {server} is now the primary of key set {set}");
+        context.print(|| json!({ "key_set": set, "primary": server }), &text)?;
         Ok(Exit::Success)
     }
 }

@@ -87,7 +87,7 @@ pub fn complete(context: &CommandContext, request: &ClusterRequest) -> Result<u1
                  background, and `tandem status` shows its progress",
                 key_sets = counted(all, "key set")
             );
-            return Err(CommandError { exit: Exit::Unavailable, message });
+            return Err(CommandError::unavailable(message));
         }
         thread::sleep(PROGRESS_INTERVAL.min(time));
         match submit(context, request, REQUEST_TIMEOUT) {

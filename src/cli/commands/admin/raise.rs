@@ -7,7 +7,6 @@ use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::LossEpoch;
-use tandem_server::Exit;
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -37,7 +36,7 @@ pub(super) fn to_floor(context: &CommandContext, floor: LossEpoch) -> Result<(),
                 "{key_sets} unavailable or being copied (see `tandem status`)",
                 key_sets = counted(left, "key set")
             );
-            return Err(CommandError { exit: Exit::Unavailable, message });
+            return Err(CommandError::unavailable(message));
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -5,12 +5,11 @@ use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
+use crate::output::counted;
 
 /// Balance replicas, primaries and load across servers.
 ///
@@ -27,12 +26,6 @@ pub struct Args {
     cancel: bool,
 }
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         moves::profile(!self.dry_run && !self.cancel)
@@ -46,24 +39,18 @@ impl ClientTask for Args {
             return cancel(context);
         }
         let moved = moves::complete(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "moved": moved }))?,
-            OutputFormat::Table => output::line(format_args!(
-                "the cluster is balanced: {key_sets} moved",
-                key_sets = counted(moved, "key set")
-            ))?,
-        }
+        let text = format!(
+            "the cluster is balanced: {key_sets} moved",
+            key_sets = counted(moved, "key set")
+        );
+        context.print(|| json!({ "moved": moved }), &text)?;
         Ok(Exit::Success)
     }
 }
 
 fn cancel(context: &CommandContext) -> Result<Exit, CommandError> {
     metaserver::request(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout)?;
-    match context.format {
-        OutputFormat::Json => output::json(&json!({ "cancelled": true }))?,
-        OutputFormat::Table => output::line(format_args!(
-            "rebalance cancelled; moves already in progress will finish"
-        ))?,
-    }
+    let text = "rebalance cancelled; moves already in progress will finish";
+    context.print(|| json!({ "cancelled": true }), text)?;
     Ok(Exit::Success)
 }

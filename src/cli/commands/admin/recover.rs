@@ -16,11 +16,10 @@ use tandem_server::status::timestamp;
 use time::OffsetDateTime;
 
 use super::KeySets;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::{metaserver, status};
 
@@ -47,12 +46,6 @@ Recovering a lost key set:
   tandem status                                  # find an outdated replica
   tandem admin recover 3 --from 1                # check the replica's age
   tandem admin recover 3 --from 1 --accept-loss";
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
@@ -84,7 +77,7 @@ impl ClientTask for Args {
                 Some(set) => ClusterRefusal::NotLost(set),
                 None => {
                     let message = format!("server {} has no replica of any lost key set", from.0);
-                    return Err(CommandError { exit: Exit::Refused, message });
+                    return Err(CommandError::refused(message));
                 }
             };
             return Err(metaserver::refusal(refusal));
@@ -114,7 +107,7 @@ impl ClientTask for Args {
              discard all other replicas of these key sets",
             from.0
         );
-        Err(CommandError { exit: Exit::Refused, message })
+        Err(CommandError::refused(message))
     }
 }
 

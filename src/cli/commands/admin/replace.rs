@@ -10,12 +10,11 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::status::{self, shortages};
 
@@ -31,12 +30,6 @@ pub struct Args {
     /// Server ID, such as 3.
     #[arg(value_name = "SERVER", value_parser = values::server)]
     server: ServerId,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

@@ -17,12 +17,11 @@ use tandem_server::status::server_state;
 use tandem_server::{Exit, print_stderr, safety};
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::status::shortages;
 
@@ -59,12 +58,6 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem admin restart --rolling --dry-run";
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
@@ -121,7 +114,7 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Comman
     if let Some(down) = servers.iter().find(|it| !running.contains(it)) {
         let message =
             format!("server {} is not up; `tandem status` shows the state of each server", down.0);
-        return Err(CommandError { exit: Exit::Refused, message });
+        return Err(CommandError::refused(message));
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
 }
@@ -136,8 +129,7 @@ fn check_writable(context: &CommandContext, deadline: Time) -> Result<(), Comman
                 let Some(config) = context.config.cluster() else {
                     return Err(metaserver::refusal(ClusterRefusal::DiskFull));
                 };
-                let message = safety::cannot_write(config.is_meta_in_etcd());
-                Err(CommandError { exit: Exit::Refused, message })
+                Err(CommandError::refused(safety::cannot_write(config.is_meta_in_etcd())))
             }
             Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),
             answer => metaserver::check_reply(answer).map(|_| Some(())),
@@ -156,7 +148,7 @@ fn wait_until_safe(
     let status = wait_for_replicas(context, deadline, &timeout_message)?;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
         let message = format!("server {} is no longer in the cluster", server.0);
-        return Err(CommandError { exit: Exit::Refused, message });
+        return Err(CommandError::refused(message));
     };
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let alone =
@@ -169,7 +161,7 @@ fn wait_until_safe(
             server.0,
             key_sets = counted(alone, "key set")
         );
-        return Err(CommandError { exit: Exit::Refused, message });
+        return Err(CommandError::refused(message));
     }
     Ok(member)
 }

@@ -7,12 +7,11 @@ use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 
 use super::KeySets;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
 
 /// Reopen lost key sets empty, discarding all of their data.
 ///
@@ -25,12 +24,6 @@ pub struct Args {
     /// Confirm that the data is permanently lost (required).
     #[arg(long, required = true)]
     accept_loss: bool,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

@@ -13,11 +13,10 @@ use tandem_server::status::timestamp;
 use tandem_server::{Exit, print_stderr};
 use time::OffsetDateTime;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::GlobalOptions;
 
 /// Only this much of a PEM file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -40,12 +39,6 @@ pub struct Args {
     /// Allow revoking your own certificate, or the active metaserver's.
     #[arg(long, conflicts_with = "list")]
     force: bool,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {
@@ -178,7 +171,7 @@ fn revoke(
             "the active metaserver's certificate, so revoking it would disconnect all servers"
         };
         let message = format!("{id} is {risk}; install a new certificate first, or use --force");
-        return Err(CommandError { exit: Exit::Refused, message });
+        return Err(CommandError::refused(message));
     }
     let request = SettingsRequest::Revoke { id, details: details.clone() };
     let report = match metaserver::settings(context, request) {

@@ -10,12 +10,11 @@ use tandem_protocol::types::LossEpoch;
 use tandem_server::Exit;
 
 use super::{moves, raise};
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
+use crate::output::counted;
 
 /// Change the replication settings, or raise the fencing tokens.
 ///
@@ -72,12 +71,6 @@ fn setting(text: &str) -> Result<ClusterSetting, &'static str> {
     }
 }
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         let moves =
@@ -101,14 +94,12 @@ impl Args {
             return moves::dry_run(context, MoveCommand::SetCopies { copies });
         }
         let changed = moves::complete(context, &ClusterRequest::SetCopies { copies })?;
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "replicas": copies, "changed": changed }))?,
-            OutputFormat::Table => output::line(format_args!(
-                "every key set now has {replicas} ({changed} changed); also set `replicas = \
-                 {copies}` in cluster.toml",
-                replicas = counted(copies, "replica")
-            ))?,
-        }
+        let text = format!(
+            "every key set now has {replicas} ({changed} changed); also set `replicas = \
+             {copies}` in cluster.toml",
+            replicas = counted(copies, "replica")
+        );
+        context.print(|| json!({ "replicas": copies, "changed": changed }), &text)?;
         Ok(Exit::Success)
     }
 
@@ -153,7 +144,7 @@ impl Args {
         let Some(floor) = token::floor_above(token, &BTreeSet::from_iter(loss_epochs.clone()))
         else {
             let message = format!("no 64-bit fencing tokens are left above {token}");
-            return Err(CommandError { exit: Exit::Refused, message });
+            return Err(CommandError::refused(message));
         };
         let (changed, dry_run) =
             (loss_epochs.iter().filter(|&&it| it < floor).count(), self.dry_run);

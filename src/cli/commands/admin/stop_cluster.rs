@@ -12,12 +12,11 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopRep
 use tandem_protocol::time::{Span, Time};
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::GlobalOptions;
 
 /// Longer than the time for which the metaserver waits for its servers.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,12 +36,6 @@ pub struct Args {
     /// Confirm the loss of all data. Required with the memory engine.
     #[arg(long)]
     accept_loss: bool,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

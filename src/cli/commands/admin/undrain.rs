@@ -6,11 +6,9 @@ use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Let a drained server receive key sets again.
@@ -22,12 +20,6 @@ pub struct Args {
     /// Print the planned moves without making any change.
     #[arg(long)]
     dry_run: bool,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {
@@ -42,15 +34,11 @@ impl ClientTask for Args {
         }
         moves::submit(context, &ClusterRequest::Drain { server, drained: false }, context.timeout)?;
         let server = server.0;
-        match context.format {
-            OutputFormat::Json => output::json(&json!({ "undrained": server }))?,
-            OutputFormat::Table => {
-                output::line(format_args!(
-                    "server {server} is no longer drained and will receive its share of the key \
-                     sets"
-                ))?;
-            }
-        }
+        let text = format!(
+            "server {server} is no longer drained and will receive its share of the key \
+             sets"
+        );
+        context.print(|| json!({ "undrained": server }), &text)?;
         Ok(Exit::Success)
     }
 }

@@ -73,7 +73,7 @@ fn not_found(message: &str) -> CommandError {
 }
 
 fn refused(message: String) -> CommandError {
-    CommandError { exit: Exit::Refused, message }
+    CommandError::refused(message)
 }
 
 /// # Errors

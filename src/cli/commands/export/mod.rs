@@ -12,7 +12,7 @@ use tandem_server::Exit;
 
 use self::offline::OfflineExportTask;
 use crate::command::{
-    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, TaskWorkload, ValidatedTask,
+    CliCommand, ClientTask, CommandSyntax, TaskProfile, TaskWorkload, ValidatedTask,
 };
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -56,8 +56,7 @@ impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax {
         has_prefix_switch: true,
         roles: &[ProcessRole::Client, ProcessRole::Server],
-        key_completion: KeyCompletion::First,
-        ..CommandSyntax::DEFAULT
+        ..CommandSyntax::KEY
     };
 
     fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {

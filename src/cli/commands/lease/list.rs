@@ -5,21 +5,14 @@ use tandem_client::block_on;
 use tandem_protocol::text;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 
 /// List all leases with their TTLs and keys.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {

@@ -7,11 +7,10 @@ use tandem_protocol::wire::{Kind, Limits};
 use tandem_server::Exit;
 
 use super::{LoadedFile, SCOPE, load, print_changes};
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::GlobalOptions;
 
 /// Replace the settings with those in a configuration file.
 ///
@@ -27,12 +26,6 @@ pub struct Args {
     if_version: Option<u64>,
 }
 
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
-
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         TaskProfile::ADMIN
@@ -40,7 +33,7 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let LoadedFile { settings: file, fixed } = load(context, self.file.as_deref())?;
-        let refuse = |message: String| Err(CommandError { exit: Exit::Refused, message });
+        let refuse = |message: String| Err(CommandError::refused(message));
         let before = metaserver::settings(context, SettingsRequest::Show)?.current;
         let admin = &context.credentials.identity.id;
         let own = Revocations::holder("admin", admin);

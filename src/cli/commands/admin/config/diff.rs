@@ -6,11 +6,10 @@ use tandem_protocol::message::SettingsRequest;
 use tandem_server::Exit;
 
 use super::{LoadedFile, SCOPE, load, print_changes};
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::GlobalOptions;
 
 const FIXED_ONLY: &str = "the file differs from the cluster in settings that cannot be changed: \
                           correct the file, or restore a backup into a new cluster";
@@ -23,12 +22,6 @@ const FIXED_ONLY: &str = "the file differs from the cluster in settings that can
 pub struct Args {
     /// Configuration file to compare [default: the --config file]
     file: Option<PathBuf>,
-}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
 }
 
 impl ClientTask for Args {

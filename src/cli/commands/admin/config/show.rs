@@ -29,11 +29,14 @@ impl CliCommand for Args {
         if self.toml && globals.format == OutputFormat::Json {
             return Err("--toml cannot be combined with -o json".to_owned());
         }
-        Ok(ValidatedTask::client(self))
+        Ok(ValidatedTask::client(ShowTask(self)))
     }
 }
 
-impl ClientTask for Args {
+#[derive(Debug)]
+struct ShowTask(Args);
+
+impl ClientTask for ShowTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::ADMIN
     }
@@ -41,7 +44,7 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let SettingsReport { current, status: file, .. } =
             metaserver::settings(context, SettingsRequest::Show)?;
-        if self.toml {
+        if self.0.toml {
             let (cluster, version) =
                 (context.credentials.identity.cluster.clone(), current.version);
             let file =

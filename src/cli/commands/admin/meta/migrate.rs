@@ -57,7 +57,7 @@ impl CliCommand for Args {
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (config, to_etcd) = (&globals.load_config()?, self.to == MetaStateBackend::Etcd);
-        let refused = |message: String| CommandError { exit: Exit::Refused, message };
+        let refused = |message: String| CommandError::refused(message);
         let directory = self.state.clone().unwrap_or_else(|| config.meta().state.clone());
         if config.etcd().is_none() {
             let path = config.path().display();

@@ -4,11 +4,10 @@ use serde_json::Value;
 use tandem_client::block_on;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::GlobalOptions;
 use crate::status;
 
 /// The fields of the status that this command prints as JSON.
@@ -30,12 +29,6 @@ const FIELDS: [&str; 9] = [
 /// certificate is sufficient.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
-
-impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(self))
-    }
-}
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {

@@ -20,7 +20,7 @@ use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::row::Expiration;
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
 use tandem_protocol::text;
 use tandem_protocol::types::{Expiry, KeySet, ServerId};
@@ -116,8 +116,16 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
             keys += 1;
             without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
             let ttl_ms = deadline.map(|it| it.0.saturating_sub(now.0).max(1));
-            if !row.kind.is_collection() {
-                return Ok(print(&mut out, format, &row, ttl_ms)?);
+            let string = Some(&row.value).filter(|_| !row.kind.is_collection());
+            if string.is_some() && ttl_ms.is_none() {
+                let format = format.of_lines();
+                return Ok(output::record(&mut out, format, &row.key, string, row.revision)?);
+            }
+            // Only JSON has TTLs and collections.
+            let mut fields = output::record_object(&row.key, string, row.revision);
+            fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
+            if string.is_some() {
+                return Ok(writeln!(out, "{}", serde_json::Value::from(fields))?);
             }
             let pages = &rows.pages(&row.value)?;
             let collection = CollectionView { kind: row.kind, header: row.value, pages };
@@ -128,8 +136,6 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
                 (keys, exit) = (keys - 1, Exit::Refused);
                 return Ok(());
             }
-            let mut fields = output::record_object(&row.key, None, row.revision);
-            fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
             write_collection(&mut out, &row.key, fields, &collection)
                 .map_err(|error| anyhow!(CommandError::from(error).message))
         })
@@ -198,19 +204,4 @@ fn workers(state: &Path) -> Result<Vec<PathBuf>> {
         entries.filter_map(|it| Some(it.ok()?.path())).filter(is_workers).collect();
     recovered.sort();
     Ok(recovered)
-}
-
-/// Prints a row like `scan` does. Only JSON has a field for `ttl_ms`.
-fn print(
-    out: &mut impl Write,
-    format: OutputFormat,
-    row: &Row,
-    ttl_ms: Option<u64>,
-) -> io::Result<()> {
-    let Some(ttl_ms) = ttl_ms else {
-        return output::record(out, format.of_lines(), &row.key, Some(&row.value), row.revision);
-    };
-    let mut object = output::record_object(&row.key, Some(&row.value), row.revision);
-    object.insert("ttl_ms".to_owned(), ttl_ms.into());
-    writeln!(out, "{}", serde_json::Value::from(object))
 }
