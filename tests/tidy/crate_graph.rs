@@ -59,9 +59,9 @@ const CONFINED: &[(&[&str], &[&str])] = &[
     (&["rustls"], &["src/net/", "src/pki/", "src/certs/", "src/backup/", "src/server/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
-    (&["hyper", "ureq"], &["src/server/", "src/cli/"]),
+    (&["hyper", "indicatif", "ureq"], &["src/server/", "src/cli/"]),
     (&["clap"], &["src/certs/", "src/cli/"]),
-    (&["indicatif", "rustyline"], &["src/cli/"]),
+    (&["rustyline"], &["src/cli/"]),
 ];
 
 /// The state machines, which make all decisions.
