@@ -14,6 +14,6 @@ run_python() {
     else
         cargo build --locked --profile "$profile" --quiet -p tandem -p tandem-certs --bins
     fi
-    PYTHONPATH=tools/interop.d/redis-shared \
+    PYTHONPATH=tools/interop.d/shared \
         exec python3 -B "$1" --build "$target/${profile/#dev/debug}" "${@:2}"
 }
