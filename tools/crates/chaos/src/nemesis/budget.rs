@@ -97,7 +97,7 @@ fn is_stable(
                 || (edge.to == survivor && peers.contains(&edge.from))
         });
         if stopped || cut {
-            return Err(format!("{survivor} feels {} {}", fault.kind, fault.label));
+            return Err(format!("{survivor} is affected by {} {}", fault.kind, fault.label));
         }
     }
     Ok(())
