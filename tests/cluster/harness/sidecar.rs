@@ -1,30 +1,31 @@
-//! The Redis sidecar of a test cluster, and a minimal Redis client.
+//! The Redis sidecar of a test cluster, and a Redis client that panics on failure.
 
-use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
+use std::ops::{Deref, DerefMut};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
-use std::time::Duration;
+use std::process::Command;
 
-use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
+use tandem_local::resp::{OwnedFrame, RespConnection};
 
 use super::{TestCluster, wait};
 
-/// The timeout of socket operations and waits.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub use tandem_local::resp::TIMEOUT;
 
 /// A sidecar process that is killed on drop.
-pub struct Sidecar {
-    pub process: Child,
-    pub socket: PathBuf,
+pub struct Sidecar(tandem_local::Sidecar);
+
+impl Deref for Sidecar {
+    type Target = tandem_local::Sidecar;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
-impl Drop for Sidecar {
-    fn drop(&mut self) {
-        // If the process has exited already, the test has failed.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+impl DerefMut for Sidecar {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
     }
 }
 
@@ -45,14 +46,7 @@ impl Sidecar {
         if !command.get_args().any(|it| it == "--resp-threads") {
             command.args(["--resp-threads", "2"]);
         }
-        command.arg("--resp").arg(format!("unix:{}", socket.display()));
-        let log = File::create(socket.with_extension("log")).expect("the directory is writable");
-        let process = command.stderr(log).spawn().expect("the binary starts");
-        let sidecar = Sidecar { process, socket };
-        wait::until("the sidecar", TIMEOUT, || {
-            UnixStream::connect(&sidecar.socket).map(drop).map_err(|error| error.to_string())
-        });
-        sidecar
+        Sidecar(tandem_local::Sidecar::start(command, socket).expect("the sidecar starts"))
     }
 
     pub fn until_logged(&self, text: &str) {
@@ -63,67 +57,30 @@ impl Sidecar {
     }
 
     pub fn connect(&self) -> Redis {
-        let stream = UnixStream::connect(&self.socket).expect("it listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("the stream is open");
-        stream.set_write_timeout(Some(TIMEOUT)).expect("the stream is open");
-        Redis { stream, received: Vec::new() }
+        Redis(self.0.connect().expect("the sidecar listens"))
     }
 }
 
 /// A client's connection.
-pub struct Redis {
-    pub stream: UnixStream,
-    received: Vec<u8>,
-}
+pub struct Redis(RespConnection<UnixStream>);
 
 impl Redis {
+    pub fn stream(&mut self) -> &mut UnixStream {
+        &mut self.0.stream
+    }
+
     pub fn send(&mut self, arguments: &[&str]) {
-        let mut request = format!("*{}\r\n", arguments.len());
-        request.extend(arguments.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())));
-        self.stream.write_all(request.as_bytes()).expect("the sidecar reads");
+        self.0.send(&[arguments]).expect("the sidecar reads");
     }
 
     pub fn receive(&mut self) -> OwnedFrame {
-        loop {
-            if let Some((frame, length)) = decode(&self.received).expect("it is well formed") {
-                self.received.drain(..length);
-                return frame;
-            }
-            self.read_more();
-        }
+        self.0.receive(1).expect("the sidecar replies").remove(0)
     }
 
     /// Sends a command, and returns the bytes of its RESP2 or RESP3 reply.
     pub fn ask_raw(&mut self, arguments: &[&str]) -> Vec<u8> {
         self.send(arguments);
-        let (mut end, mut pending) = (0, 1);
-        while pending > 0 {
-            let Some(length) = self.received[end..].iter().position(|&it| it == b'\n') else {
-                self.read_more();
-                continue;
-            };
-            let (kind, header) = (self.received[end], &self.received[end + 1..end + length]);
-            let count = String::from_utf8_lossy(header).trim().parse::<usize>();
-            end += length + 1;
-            pending -= 1;
-            match (kind, count) {
-                (b'*' | b'~', Ok(count)) => pending += count,
-                (b'%', Ok(count)) => pending += 2 * count,
-                (b'$' | b'=', Ok(count)) => end += count + 2,
-                _ => {}
-            }
-            while self.received.len() < end {
-                self.read_more();
-            }
-        }
-        self.received.drain(..end).collect()
-    }
-
-    fn read_more(&mut self) {
-        let mut more = [0; 4_096];
-        let count = self.stream.read(&mut more).expect("the sidecar replies");
-        assert!(count > 0, "the sidecar has closed the connection");
-        self.received.extend_from_slice(&more[..count]);
+        self.0.receive_raw().expect("the sidecar replies").to_vec()
     }
 
     pub fn ask(&mut self, arguments: &[&str]) -> OwnedFrame {
@@ -134,7 +91,7 @@ impl Redis {
     /// Sends inline commands in one write, and returns their replies.
     pub fn pipeline(&mut self, commands: &[&str]) -> Vec<OwnedFrame> {
         let lines = commands.join("\r\n") + "\r\n";
-        self.stream.write_all(lines.as_bytes()).expect("the sidecar reads");
+        self.stream().write_all(lines.as_bytes()).expect("the sidecar reads");
         commands.iter().map(|_| self.receive()).collect()
     }
 

@@ -71,14 +71,17 @@ fn no_element_is_lost_when_a_client_or_the_sidecar_stops() {
     let [mut redis, mut half_closed, mut gone] = [(); 3].map(|()| sidecar.connect());
     redis.pipeline(&["RPUSH a 1 2", "EXPIRE a 1000"]);
 
-    half_closed.stream.write_all(b"INCR n\r\nBLPOP a 0\r\nINCR n\r\n").expect("the sidecar reads");
-    half_closed.stream.shutdown(Shutdown::Write).expect("the stream is open");
+    half_closed
+        .stream()
+        .write_all(b"INCR n\r\nBLPOP a 0\r\nINCR n\r\n")
+        .expect("the sidecar reads");
+    half_closed.stream().shutdown(Shutdown::Write).expect("the stream is open");
     let replies = [(); 3].map(|()| half_closed.receive());
     assert_eq!(replies, [OwnedFrame::Integer(1), texts(&["a", "1"]), OwnedFrame::Integer(2)]);
 
     // The pop deletes the key, and its reply cannot be written.
     let OwnedFrame::Integer(id) = gone.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
-    gone.stream.shutdown(Shutdown::Read).expect("the stream is open");
+    gone.stream().shutdown(Shutdown::Read).expect("the stream is open");
     gone.send(&["BLPOP", "a", "0"]);
     wait::until("the end of the connection", TIMEOUT, || {
         let list = redis.ask(&["CLIENT", "LIST", "ID", &id.to_string()]);
@@ -92,13 +95,13 @@ fn no_element_is_lost_when_a_client_or_the_sidecar_stops() {
     consumers[0].send(&["BLPOP", "empty", "0"]);
     until_blocked(&mut redis, 1);
     redis.pipeline(&[&format!("RPUSH queue{}", " x".repeat(400))]);
-    for Redis { stream, .. } in &mut consumers[1..] {
+    for stream in consumers[1..].iter_mut().map(Redis::stream) {
         stream.write_all(&b"BLPOP queue 0\r\n".repeat(100)).expect("the sidecar reads");
         stream.read_exact(&mut [0]).expect("the sidecar replies");
     }
     kill_process(Pid::from_child(&sidecar.process), Signal::TERM).expect("the process runs");
     let mut replies = Vec::new();
-    for Redis { stream, .. } in &mut consumers {
+    for stream in consumers.iter_mut().map(Redis::stream) {
         stream.read_to_end(&mut replies).expect("the sidecar closes the connection");
     }
     assert!(sidecar.process.wait().expect("it is a child").success());

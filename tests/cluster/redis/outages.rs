@@ -65,9 +65,9 @@ fn stalled_key(name: &str) -> String {
 
 /// Ends the client's input, and waits until the sidecar closes the connection without a reply.
 fn leave(mut redis: Redis) {
-    redis.stream.shutdown(Shutdown::Write).expect("it is open");
+    redis.stream().shutdown(Shutdown::Write).expect("it is open");
     let mut reply = String::new();
-    redis.stream.read_to_string(&mut reply).expect("the sidecar closes the connection");
+    redis.stream().read_to_string(&mut reply).expect("the sidecar closes the connection");
     assert_eq!(reply, "");
 }
 
@@ -202,7 +202,7 @@ fn a_removal_is_not_retried_for_a_client_that_has_left() {
     assert_eq!(consumer.ask(&["LPUSH", &list, "job"]), Integer(1));
     outage.start();
     consumer.send(&["RPOP", &list]);
-    consumer.stream.shutdown(Shutdown::Write).expect("it is open");
+    consumer.stream().shutdown(Shutdown::Write).expect("it is open");
     assert_error(&consumer.receive(), "UNCERTAIN");
     outage.end();
 }

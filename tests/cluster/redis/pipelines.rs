@@ -152,10 +152,10 @@ fn a_client_may_write_a_long_pipeline_before_it_reads() {
     let cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
-    write_long_pipeline(&mut redis.stream, COUNT).expect("the sidecar keeps reading");
-    redis.stream.shutdown(std::net::Shutdown::Write).expect("the stream is open");
+    write_long_pipeline(redis.stream(), COUNT).expect("the sidecar keeps reading");
+    redis.stream().shutdown(std::net::Shutdown::Write).expect("the stream is open");
     let mut replies = Vec::new();
-    redis.stream.read_to_end(&mut replies).expect("the sidecar answers");
+    redis.stream().read_to_end(&mut replies).expect("the sidecar answers");
     assert_eq!(replies.len(), COUNT * "$1000\r\n\r\n".len() + COUNT * 1_000);
 }
 
@@ -163,7 +163,7 @@ fn a_client_may_write_a_long_pipeline_before_it_reads() {
 fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
     let cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
-    let error = write_long_pipeline(&mut sidecar.connect().stream, 1_000_000).expect_err("limit");
+    let error = write_long_pipeline(sidecar.connect().stream(), 1_000_000).expect_err("limit");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
     sidecar.until_logged("--resp-reply-buffer");
     // A client that reads may receive any amount.
@@ -180,7 +180,7 @@ fn a_client_without_the_password_gets_no_large_buffer() {
     std::fs::write(&file, "secret").expect("the directory is writable");
     let options = ["--resp-password-file", &file.display().to_string(), "--timeout", "1s"];
     let sidecar = Sidecar::start(&cluster, &options);
-    let mut stream = sidecar.connect().stream;
+    let mut stream = sidecar.connect().stream().try_clone().expect("the stream is open");
     let error = stream.write_all(&b"GET a\r\n".repeat(1_000_000)).expect_err("the limit");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
 }
@@ -191,7 +191,7 @@ fn the_body_of_an_http_request_is_not_executed() {
     let sidecar = Sidecar::start(&cluster, &[]);
     assert_eq!(sidecar.connect().ask(&["SET", "k", "before"]), ok());
     for head in ["POST / HTTP/1.0\r\n", "PUT / HTTP/1.1\r\nhost: localhost\r\n"] {
-        let mut stream = sidecar.connect().stream;
+        let mut stream = sidecar.connect().stream().try_clone().expect("the stream is open");
         stream.write_all(format!("{head}\r\nSET k after\r\n").as_bytes()).expect("it reads");
         let mut replies = String::new();
         stream.read_to_string(&mut replies).expect("the sidecar closes the connection");

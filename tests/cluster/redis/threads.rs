@@ -103,7 +103,7 @@ fn clients_statistics_and_settings_span_all_threads() {
 
     assert_eq!(ask(&mut first, &format!("CLIENT KILL ID {}", ids[1])), Integer(1));
     assert!(!ask_text(&mut third, "CLIENT LIST").contains(" name=c1 "));
-    assert_eq!(second.stream.read(&mut [0]).ok(), Some(0));
+    assert_eq!(second.stream().read(&mut [0]).ok(), Some(0));
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn the_connection_limit_applies_to_all_threads_together() {
     let _admitted = [(); 2].map(|()| {
         wait::until("a connection", TIMEOUT, || {
             let (mut redis, mut reply) = (sidecar.connect(), [0; 7]);
-            redis.stream.write_all(b"PING\r\n").map_err(|error| error.to_string())?;
-            redis.stream.read_exact(&mut reply).map_err(|error| error.to_string())?;
+            redis.stream().write_all(b"PING\r\n").map_err(|error| error.to_string())?;
+            redis.stream().read_exact(&mut reply).map_err(|error| error.to_string())?;
             if &reply == b"+PONG\r\n" { Ok(redis) } else { Err(format!("{reply:?}")) }
         })
     });
@@ -201,7 +201,7 @@ fn blocked_clients_form_one_queue_until_the_sidecar_drains() {
     // Every thread still has a blocked client.
     kill_process(Pid::from_child(&sidecar.process), Signal::TERM).expect("the process runs");
     for consumer in &mut consumers {
-        assert_eq!(consumer.stream.read(&mut [0]).ok(), Some(0));
+        assert_eq!(consumer.stream().read(&mut [0]).ok(), Some(0));
     }
     assert!(sidecar.process.wait().expect("it is a child").success());
     assert!(!sidecar.socket.exists());
@@ -222,7 +222,7 @@ fn the_failure_of_one_thread_stops_the_sidecar() {
     until_healthy(&client(&cluster));
     let status = wait::until("the exit of the sidecar", TIMEOUT, || {
         // The write fails once the sidecar has exited.
-        let _ = redis.stream.write_all(b"GET key\r\n");
+        let _ = redis.stream().write_all(b"GET key\r\n");
         sidecar.process.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
     });
     assert_eq!(status.code(), Some(3));

@@ -57,7 +57,7 @@ fn tools_see_keys_clients_and_statistics() {
     assert_eq!(replies[2], OwnedFrame::Array(vec![text("hash-max-listpack-entries"), text("7")]));
 
     let muted = "CLIENT REPLY OFF\r\nINCR n\r\nCLIENT REPLY ON\r\nCLIENT REPLY SKIP\r\nINCR n\r\n";
-    worker.stream.write_all(muted.as_bytes()).expect("the sidecar reads");
+    worker.stream().write_all(muted.as_bytes()).expect("the sidecar reads");
     assert_eq!((worker.receive(), worker.ask(&["INCR", "n"])), (ok(), OwnedFrame::Integer(3)));
 
     worker.send(&["BLPOP", "one", "two", "0"]);
@@ -70,7 +70,7 @@ fn tools_see_keys_clients_and_statistics() {
 
     assert!(ask_text(&mut admin, &["CLIENT", "LIST"]).contains(" name=worker "));
     assert_eq!(admin.ask(&["CLIENT", "KILL", "TYPE", "normal"]), OwnedFrame::Integer(1));
-    assert_eq!(worker.stream.read(&mut [0]).ok(), Some(0));
+    assert_eq!(worker.stream().read(&mut [0]).ok(), Some(0));
     assert!(!ask_text(&mut admin, &["CLIENT", "LIST"]).contains("worker"));
 }
 
@@ -94,7 +94,7 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
         command.arg(format!("--{name}")).arg(path);
     }
     let process = command.spawn().expect("the binary starts");
-    let _sidecar = Sidecar { process, socket: Default::default() };
+    let _sidecar = tandem_local::Sidecar { process, socket: Default::default() };
     let until_probe = |expected: u16| {
         wait::until("the readiness probe", TIMEOUT, || match http(port + 1, "GET", "/readyz")? {
             (status, _) if status == expected => Ok(()),

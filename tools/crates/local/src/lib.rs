@@ -11,7 +11,8 @@
 //!
 //! `Load` runs many clients against a cluster, and its ledger checks every read. `Testbed` is a
 //! running cluster for one run of a tool; `supervise` enforces the run's time limit and always
-//! stops the cluster. `throughput` is the load generator of the benchmarks, and `svg` draws plots.
+//! stops the cluster. `throughput` is the load generator of the benchmarks, `resp` is a Redis
+//! client, and `svg` draws plots.
 
 mod cluster;
 mod keys;
@@ -25,9 +26,11 @@ pub mod ports;
 mod process;
 mod progress;
 mod resident;
+pub mod resp;
 mod restart;
 mod runtime;
 pub mod scratch;
+mod sidecar;
 pub mod stats;
 pub mod status;
 mod supervise;
@@ -47,5 +50,6 @@ pub use progress::bar;
 pub use resident::resident;
 pub use restart::{RestartResult, restart};
 pub use runtime::on_this_thread;
+pub use sidecar::Sidecar;
 pub use supervise::{limited, supervise};
 pub use testbed::{ClusterPaths, Testbed};

@@ -1,18 +1,13 @@
 //! A blocking Redis connection, and the classification of the sidecar's replies.
 
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::str::FromStr;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use bytes::{Bytes, BytesMut};
-use redis_protocol::resp2::decode::decode;
-use redis_protocol::resp2::encode::extend_encode;
-use redis_protocol::resp2::types::{BytesFrame, OwnedFrame};
+use anyhow::{Result, anyhow, bail};
+use redis_protocol::resp2::types::OwnedFrame;
+use tandem_local::resp::RespConnection;
 
-/// Far more than the sidecar's timeout for every command of a pipeline, plus a stall.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+pub type RedisConnection = RespConnection<TcpStream>;
 
 /// A command and its arguments.
 pub type RedisRequest = Vec<String>;
@@ -82,69 +77,6 @@ pub fn number<T: FromStr + Default>(reply: &OwnedFrame) -> Option<T> {
 pub fn numbers<T: FromStr + Default, const N: usize>(reply: &OwnedFrame) -> Option<[T; N]> {
     let OwnedFrame::Array(values) = reply else { return None };
     values.iter().map(number).collect::<Option<Vec<T>>>()?.try_into().ok()
-}
-
-pub struct RedisConnection {
-    stream: TcpStream,
-    received: Vec<u8>,
-}
-
-impl RedisConnection {
-    /// # Errors
-    /// The socket's options cannot be set.
-    pub fn new(stream: TcpStream) -> Result<RedisConnection> {
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(RedisConnection { stream, received: Vec::new() })
-    }
-
-    /// Sends `requests` in one write.
-    ///
-    /// # Errors
-    /// The connection is closed.
-    pub fn send(&mut self, requests: &[RedisRequest]) -> Result<()> {
-        let mut bytes = BytesMut::new();
-        for request in requests {
-            let arguments =
-                request.iter().map(|it| BytesFrame::BulkString(Bytes::from(it.clone())));
-            extend_encode(&mut bytes, &BytesFrame::Array(arguments.collect()), false)?;
-        }
-        self.stream.write_all(&bytes).context("sending to the sidecar")
-    }
-
-    /// Reads the next `count` replies.
-    ///
-    /// # Errors
-    /// The connection is closed, or a reply is malformed or does not arrive.
-    pub fn receive(&mut self, count: usize) -> Result<Vec<OwnedFrame>> {
-        let mut replies = Vec::with_capacity(count);
-        while replies.len() < count {
-            if let Some((reply, length)) = decode(&self.received).context("decoding a reply")? {
-                self.received.drain(..length);
-                replies.push(reply);
-                continue;
-            }
-            let mut buffer = [0; 4_096];
-            let length = match self.stream.read(&mut buffer) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                read => {
-                    read.with_context(|| format!("waiting up to {REPLY_TIMEOUT:?} for a reply"))?
-                }
-            };
-            ensure!(length > 0, "the sidecar closed the connection");
-            self.received.extend_from_slice(&buffer[..length]);
-        }
-        Ok(replies)
-    }
-
-    /// Sends `requests` and reads their replies.
-    ///
-    /// # Errors
-    /// See `send` and `receive`.
-    pub fn pipeline(&mut self, requests: &[RedisRequest]) -> Result<Vec<OwnedFrame>> {
-        self.send(requests)?;
-        self.receive(requests.len())
-    }
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ pub fn connect(context: &AppContext, number: u8) -> Result<RedisConnection> {
     let node = Node::Sidecar(number);
     let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).map_err(|it| it.to_string());
     let what = format!("a connection to {node}");
-    RedisConnection::new(
+    RedisConnection::tcp(
         context.cluster.topology.on(node, || wait::until(&what, STARTUP, connect))??,
     )
 }

@@ -47,7 +47,7 @@ impl SidecarClient {
             let Ok(stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, SIDECAR_PORT)) else {
                 return Ok(false);
             };
-            self.connection = Some(RedisConnection::new(stream)?);
+            self.connection = Some(RedisConnection::tcp(stream)?);
         }
         if rng.below(5) == 0 {
             return self.pipeline(recorder, &generator::list_operations(recorder, rng));
