@@ -1,21 +1,25 @@
-//! Runs one workload on Tandem alone.
+//! Runs workloads on Tandem alone: `bench run` and `drill load`.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use serde_json::json;
+use tandem_client::Client;
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{
-    KeyDistribution, OpKind, RunSettings, RunStats, WorkloadKind, YcsbMix,
-};
-use tandem_local::{ClusterSpec, Output, on_this_thread};
+use tandem_local::throughput::{KeyDistribution, OpKind, RunStats, WorkloadKind, YcsbMix};
+use tandem_local::{ClusterSpec, on_this_thread};
 
-use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
-use crate::{BenchContext, scan};
+use crate::harness::load::pipelines;
+use crate::harness::load::{GET_AND_PUT, LoadShape, LoadSpec};
+use crate::harness::sut::{Peers, System, SystemsUnderTest};
+use crate::harness::{BenchContext, Report, in_memory, metrics};
+use crate::scan;
 
 /// The time allowed for startup and preloading.
 const SETUP_TIME: Duration = Duration::from_secs(600);
+
+/// The keys of `drill load` for each operation in flight.
+const KEYS_PER_SLOT: usize = 16;
 
 /// Runs one workload on a new local cluster.
 ///
@@ -132,7 +136,6 @@ impl Options {
 /// The cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let plan = ClusterSpec {
-        name: "bench".to_owned(),
         servers: options.servers,
         replicas: options.replicas,
         key_sets: options.key_sets,
@@ -149,98 +152,27 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         None if options.own_connections => System::TandemDedicated,
         None => System::Tandem,
     };
-    let run_settings = RunSettings {
-        outstanding: options.load.outstanding,
-        rate: options.rate,
-        warm_up: options.warm_up,
-        length: options.length,
-    };
+    let load = LoadSpec::new(options.work(), options.load, options.warm_up, options.length);
+    let load =
+        LoadSpec { choice: options.choice(), rate: options.rate, seed: options.seed, ..load };
     if options.workload == Workload::Scan {
-        return scan(bench, options, &sut, run_settings);
+        bench.print(&on_this_thread(scan::drive(&sut.testbed.connect()?, sut.keys, load))?);
+        return Ok(());
     }
-    let (work, choice) = (options.work(), options.choice());
-    let found = sut.measure(system, options.load, work, choice, run_settings, options.seed)?;
+    let stats = sut.measure(system, load)?;
     let false_failovers = sut.false_failovers()?;
-    match bench.output {
-        Output::Text => {
-            print_text(options, &found);
-            if options.rate.is_some_and(|it| !found.kept_up(it)) {
-                println!("  the rate was not sustained");
-            }
-            println!("  {false_failovers} servers were falsely declared dead");
-        }
-        Output::Json => print_json(options, &found, false_failovers),
+    for (kind, latencies) in stats.kinds() {
+        let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
+        let share = latencies.len() as f64 / stats.count() as f64;
+        bench.print(&metrics! {
+            "op": name(kind), "load": options.load.to_string(), "count": latencies.len(),
+            "per_second": (stats.per_second() * share).round(),
+            "p50_us": us(0.5), "p99_us": us(0.99), "p999_us": us(0.999), "longest_us": us(1.0),
+            "false_failovers": false_failovers,
+            "kept_up": options.rate.map(|rate| stats.kept_up(rate)),
+        });
     }
     Ok(())
-}
-
-fn scan(
-    bench: &BenchContext,
-    options: &Options,
-    sut: &SystemsUnderTest,
-    run_settings: RunSettings,
-) -> Result<()> {
-    let scanned = on_this_thread(async {
-        let client = sut.testbed.connect()?;
-        let sessions = (0..options.load.sessions).map(|_| client.session()).collect();
-        let scanned = scan::drive(sessions, sut.keys, run_settings).await;
-        client.close().await;
-        scanned
-    })?;
-    let scan::ScanStats { records_per_second, bytes_per_second, scans } = scanned;
-    match bench.output {
-        Output::Text => println!(
-            "{records_per_second:.0} records per second, {:.1} MB/s, {scans} full scans",
-            bytes_per_second / 1e6
-        ),
-        Output::Json => println!(
-            "{}",
-            json!({
-                "op": "scan", "load": options.load.sessions, "scans": scans,
-                "per_second": records_per_second, "bytes_per_second": bytes_per_second,
-            })
-        ),
-    }
-    Ok(())
-}
-
-fn print_text(options: &Options, found: &RunStats) {
-    let bytes = found.per_second() * options.value() as f64;
-    println!("{:.0} operations per second, {:.1} MB/s of values", found.per_second(), bytes / 1e6);
-    for (kind, latencies) in found.kinds() {
-        let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
-        println!(
-            "  {:<18} {:>10} operations; latency in us: p50 {:.1}, p99 {:.1}, p99.9 {:.1}, \
-             longest {:.1}",
-            name(kind),
-            latencies.len(),
-            us(0.5),
-            us(0.99),
-            us(0.999),
-            latencies.max() as f64 / 1e3
-        );
-    }
-}
-
-fn print_json(options: &Options, found: &RunStats, false_failovers: usize) {
-    for (kind, latencies) in found.kinds() {
-        let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
-        println!(
-            "{}",
-            json!({
-                "op": name(kind),
-                "load": options.load.to_string(),
-                "count": latencies.len(),
-                "per_second": found.per_second() * latencies.len() as f64 / found.count() as f64,
-                "p50_us": us(0.5),
-                "p99_us": us(0.99),
-                "p999_us": us(0.999),
-                "longest_us": latencies.max() as f64 / 1e3,
-                "false_failovers": false_failovers,
-                "kept_up": options.rate.map(|it| found.kept_up(it)),
-            })
-        );
-    }
 }
 
 fn name(kind: OpKind) -> &'static str {
@@ -249,4 +181,57 @@ fn name(kind: OpKind) -> &'static str {
         OpKind::Write => "write",
         OpKind::ReadModifyWrite => "read-modify-write",
     }
+}
+
+/// Measure read and write throughput.
+#[derive(Args, Debug)]
+pub struct DrillOptions {
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
+    sessions: u16,
+    /// Operations that each session keeps in flight.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
+    pipeline: u16,
+    /// Value size in bytes.
+    #[arg(long, default_value_t = 100)]
+    value: usize,
+    /// Duration of the write phase, and of the read phase.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    seconds: u16,
+    /// Clients (a thread and connections each) that the sessions share.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    clients: u16,
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
+    key_sets: u16,
+}
+
+impl DrillOptions {
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(60 + 2 * u64::from(self.seconds))
+    }
+}
+
+/// Writes keys in ascending order, and then reads them. A failed operation fails the drill.
+pub fn drill(bench: &BenchContext, options: &DrillOptions) -> Result<Report> {
+    let DrillOptions { sessions, pipeline, value, seconds, .. } = *options;
+    let testbed = bench.start(&in_memory(options.key_sets, true))?;
+    let clients: Vec<Client> =
+        (0..options.clients).map(|_| testbed.connect()).collect::<Result<_>>()?;
+    let shape = LoadShape { sessions: sessions.into(), outstanding: pipeline.into() };
+    let keys = (shape.sessions * shape.outstanding * KEYS_PER_SLOT) as u64;
+    let mut report = metrics! { "sessions": sessions, "pipeline": pipeline, "value_bytes": value };
+    for (name, work) in GET_AND_PUT.into_iter().rev() {
+        let load = LoadSpec::new(work, shape, Duration::ZERO, Duration::from_secs(seconds.into()));
+        let load = LoadSpec { choice: KeyDistribution::Sequential, ..load };
+        let opened = clients.iter().cycle().take(shape.sessions).map(Client::session);
+        let drive = load.drive(pipelines(opened, value), keys, vec![b'v'; value].into());
+        let stats = on_this_thread(drive).unwrap_or_else(|error| {
+            report.check(false, format!("a {name} failed: {error:#}"));
+            RunStats::default()
+        });
+        report.metric(&format!("{name}_per_s"), stats.per_second().round());
+        for (label, quantile) in [("p50", 0.5), ("p99", 0.99), ("longest", 1.0)] {
+            report.metric(&format!("{name}_{label}_us"), stats.latency_us(quantile).round() as u64);
+        }
+    }
+    Ok(report)
 }

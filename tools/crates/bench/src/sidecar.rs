@@ -1,16 +1,18 @@
-//! Compares Tandem's Redis sidecar with Redis itself.
+//! Compares the Redis sidecar with Redis itself, and its ordered pipelines with unordered ones.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use serde_json::json;
+use tandem_local::ClusterSpec;
 use tandem_local::stats::{hundredth, median};
-use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{ClusterSpec, Output};
+use tandem_os::clock;
 
-use crate::BenchContext;
-use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
+use crate::harness::load::{GET_AND_PUT, LoadShape, LoadSpec};
+use crate::harness::rounds::interleave;
+use crate::harness::sut::{Peers, Sidecar, System, SystemsUnderTest};
+use crate::harness::{BenchContext, metrics};
+use crate::systems::redis::programs::RedisTools;
 
 /// The warm-up and the measurement of each run.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -47,52 +49,108 @@ impl Options {
 /// # Errors
 /// Redis is missing, a system does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = ClusterSpec { durable: false, ..ClusterSpec::default() };
-    let mut sut =
-        SystemsUnderTest::start(bench, &plan, options.keys, options.value_bytes, Peers::Redis)?;
-    sut.start_sidecar(bench)?;
+    let Options { rounds, keys, value_bytes, .. } = *options;
+    let plan = ClusterSpec::in_memory();
+    let sut = SystemsUnderTest::start(bench, &plan, keys, value_bytes, Peers::Redis)?;
+    let systems = [System::Sidecar(sut.spawn_sidecar(&["--resp-unordered"])?.port), System::Redis];
     sut.fill()?;
-    let peer = sut.redis.as_ref().map(|it| it.name.clone()).unwrap_or_default();
-    for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
+    for (op, work) in GET_AND_PUT {
         for &shape in &options.load {
-            let run_settings = RunSettings {
-                outstanding: shape.outstanding,
-                rate: None,
-                warm_up: WARM_UP,
-                length: LENGTH,
-            };
-            let (mut tandem, mut redis) = (Vec::new(), Vec::new());
-            for round in 0..options.rounds {
-                for (system, found) in [(System::Sidecar, &mut tandem), (System::Redis, &mut redis)]
-                {
-                    let seed = u64::from(round);
-                    found.push(
-                        sut.measure(
-                            system,
-                            shape,
-                            work,
-                            KeyDistribution::Uniform,
-                            run_settings,
-                            seed,
-                        )?
-                        .per_second(),
-                    );
-                }
-            }
-            let (tandem, redis) = (median(tandem), median(redis));
-            let ratio = hundredth(tandem / redis);
-            match bench.output {
-                Output::Text => println!(
-                    "{name} {shape:<8} Tandem {tandem:>9.0} per second, {peer} {redis:>9.0}: \
-                     {ratio}"
-                ),
-                Output::Json => println!(
-                    "{}",
-                    json!({ "op": name, "load": shape.to_string(), "tandem": hundredth(tandem),
-                            "peer": hundredth(redis), "peer_name": peer, "ratio": ratio })
-                ),
-            }
+            let load = LoadSpec::new(work, shape, WARM_UP, LENGTH);
+            let [tandem, peer, ratio] = medians(op, systems, rounds, |&system, seed| {
+                Ok(sut.measure(system, LoadSpec { seed, ..load })?.per_second())
+            })?;
+            bench.print(&metrics! {
+                "op": op, "load": shape.to_string(), "tandem": tandem, "peer": peer,
+                "peer_name": sut.redis.as_ref().map(|redis| &redis.name), "ratio": ratio,
+            });
         }
     }
-    sut.stop(bench)
+    Ok(())
+}
+
+/// The median rate of each of two systems, and the ratio of these medians.
+fn medians<S>(
+    label: &str,
+    systems: [S; 2],
+    rounds: u16,
+    rate: impl FnMut(&S, u64) -> Result<f64>,
+) -> Result<[f64; 3]> {
+    let rates = interleave(label, &systems, rounds, rate)?;
+    let medians: Vec<f64> = rates.into_iter().map(median).collect();
+    Ok([medians[0], medians[1], medians[0] / medians[1]].map(hundredth))
+}
+
+/// The lowest expected rate of commands, for the time limit.
+const COMMANDS_PER_S_MIN: u64 = 1_000;
+
+/// Compares a default sidecar with one that has --resp-unordered, on the same cluster.
+///
+/// Runs redis-benchmark (SET and GET) and `redis-cli --pipe` (SET) against both in turn. Needs
+/// redis-tools, or the same programs of Valkey.
+#[derive(Clone, Debug, Args)]
+pub struct PipelineOptions {
+    /// Connections x pipeline depth of redis-benchmark.
+    #[arg(long, value_delimiter = ',', default_value = "50x16")]
+    load: Vec<LoadShape>,
+    #[arg(long, default_value_t = 5)]
+    rounds: u16,
+    /// Commands in each measurement.
+    #[arg(long, default_value_t = 400_000)]
+    commands: u64,
+    #[arg(long, default_value_t = 100_000)]
+    keys: u64,
+    #[arg(long, default_value_t = 100)]
+    value_bytes: usize,
+    #[arg(long, default_value_t = 64)]
+    key_sets: u16,
+    /// Use the memory engine instead of the durable engine.
+    #[arg(long)]
+    memory: bool,
+}
+
+impl PipelineOptions {
+    /// The time limit of the benchmark.
+    #[must_use]
+    pub fn time_max(&self) -> Duration {
+        let runs = 2 * u64::from(self.rounds) * (2 * self.load.len() as u64 + 1);
+        Duration::from_secs(120 + (runs * self.commands + self.keys) / COMMANDS_PER_S_MIN)
+    }
+}
+
+/// Prints one line for each workload.
+pub fn pipelines(bench: &BenchContext, options: &PipelineOptions) -> Result<()> {
+    let PipelineOptions { commands, keys, value_bytes, key_sets, .. } = *options;
+    let tools = RedisTools::find(keys, value_bytes)?;
+    let plan = ClusterSpec { durable: !options.memory, key_sets, ..ClusterSpec::default() };
+    let sut = SystemsUnderTest::start(bench, &plan, keys, value_bytes, Peers::None)?;
+    let ports = start_both(&sut, &tools)?.map(|sidecar| sidecar.port);
+    let compare = |workload: &str, rate: &dyn Fn(u16) -> Result<f64>| {
+        let [ordered, unordered, ratio] =
+            medians(workload, ports, options.rounds, |&port, _| rate(port))?;
+        bench.print(&metrics! {
+            "workload": workload, "ordered": ordered, "unordered": unordered, "ratio": ratio,
+        });
+        anyhow::Ok(())
+    };
+    for test in ["set", "get"] {
+        for &shape in &options.load {
+            let rate = |port| tools.benchmark(port, test, shape, commands);
+            compare(&format!("{test} {shape}"), &rate)?;
+        }
+    }
+    let input = tools.sets(commands);
+    compare("redis-cli --pipe", &|port| {
+        let started = clock::now();
+        tools.pipe(port, &input)?;
+        Ok(commands as f64 / Duration::from(clock::now().since(started)).as_secs_f64())
+    })
+}
+
+/// Starts an ordered and an unordered sidecar. Storing every key connects both to all servers.
+pub fn start_both(sut: &SystemsUnderTest, tools: &RedisTools) -> Result<[Sidecar; 2]> {
+    let sidecars = [sut.spawn_sidecar(&[])?, sut.spawn_sidecar(&["--resp-unordered"])?];
+    let fill = tools.sets(sut.keys);
+    sidecars.iter().try_for_each(|sidecar| tools.pipe(sidecar.port, &fill))?;
+    Ok(sidecars)
 }

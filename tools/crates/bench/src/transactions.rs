@@ -6,17 +6,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use futures_util::future::join_all;
-use serde_json::json;
 use tandem_client::{Client, Error, Session, Ttl, WriteBatch, block_on};
+use tandem_local::ClusterSpec;
 use tandem_local::stats::{median, thousandth};
-use tandem_local::{ClusterSpec, Output, Testbed};
 use tandem_os::clock;
 use tandem_protocol::message::{Action, Batch, Only, Step, Update};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Value};
 
-use crate::BenchContext;
+use crate::harness::{BenchContext, metrics};
 
 /// The latency is measured on this many pairs of keys, in turn.
 const PAIRS: usize = 1_000;
@@ -69,12 +68,12 @@ struct ClientTally {
 /// The cluster does not start, a transaction failed, or an increment was lost.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let plan = ClusterSpec { durable: !options.memory, ..ClusterSpec::default() };
-    let mut testbed = Testbed::start(&bench.paths, &plan)?;
+    let mut testbed = bench.start(&plan)?;
     let client = testbed.connect()?;
     let end = || clock::now() + Span::from(options.length);
-    block_on(measure_latency(bench.output, &client.session(), end()))?;
+    block_on(measure_latency(bench, &client.session(), end()))?;
     for method in [IncrementMethod::Transact, IncrementMethod::Batch] {
-        block_on(measure_hot_key(bench.output, &client, options, method, end()))?;
+        block_on(measure_hot_key(bench, &client, options, method, end()))?;
     }
     block_on(client.close());
     testbed.cluster.stop()
@@ -91,7 +90,7 @@ fn keys_apart_from(key: &Key, partitioner: Partitioner) -> impl Iterator<Item = 
     keys.filter(move |it| partitioner.key_set(it) != set)
 }
 
-async fn measure_latency(output: Output, session: &Session, end: Time) -> Result<()> {
+async fn measure_latency(bench: &BenchContext, session: &Session, end: Time) -> Result<()> {
     let partitioner = session.spread().await?;
     let (mut puts, mut transactions) = (Vec::new(), Vec::new());
     while clock::now() < end {
@@ -111,20 +110,14 @@ async fn measure_latency(output: Output, session: &Session, end: Time) -> Result
     }
     let (put, transaction) = (median(puts), median(transactions));
     let [put, transaction, ratio] = [put, transaction, transaction / put].map(thousandth);
-    match output {
-        Output::Text => println!(
-            "two key sets: {ratio} times the latency of a put ({transaction} ms and {put} ms)"
-        ),
-        Output::Json => println!(
-            "{}",
-            json!({ "op": "two_key_sets", "ms": transaction, "put_ms": put, "ratio": ratio })
-        ),
-    }
+    bench.print(
+        &metrics! { "op": "two_key_sets", "ms": transaction, "put_ms": put, "ratio": ratio },
+    );
     Ok(())
 }
 
 async fn measure_hot_key(
-    output: Output,
+    bench: &BenchContext,
     client: &Client,
     options: &Options,
     method: IncrementMethod,
@@ -147,24 +140,10 @@ async fn measure_hot_key(
     let attempts: usize = tallies.iter().map(|it| it.attempts.get()).sum();
     let attempts = thousandth(attempts as f64 / committed as f64);
     let slowest = latencies.into_iter().fold(0.0, f64::max).round();
-    match output {
-        Output::Text => println!(
-            "{name}, {clients} clients on one key: {committed} committed, {failed} failed, \
-             {rate} a second, {attempts} attempts each, slowest {slowest} ms"
-        ),
-        Output::Json => println!(
-            "{}",
-            json!({
-                "op": format!("hot_key_{name}"),
-                "clients": clients,
-                "committed": committed,
-                "failed": failed,
-                "per_second": rate,
-                "attempts": attempts,
-                "slowest_ms": slowest,
-            })
-        ),
-    }
+    bench.print(&metrics! {
+        "op": format!("hot_key_{name}"), "clients": clients, "committed": committed,
+        "failed": failed, "per_second": rate, "attempts": attempts, "slowest_ms": slowest,
+    });
     ensure!(failures.is_empty(), "{failed} transactions failed, such as: {}", failures[0]);
     let items = session.get_many([hot].into_iter().chain(own)).await?;
     let counts: Vec<usize> = items.into_iter().map(|it| number(it.map(|it| it.value))).collect();

@@ -13,7 +13,7 @@ use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, Member};
 
-use crate::{CLIENT, Cluster, ClusterSpec, Load, Process, Role, scratch, status, wait};
+use crate::{CLIENT, Cluster, ClusterSpec, Load, Process, Role, resident, scratch, status, wait};
 
 /// The timeout for reaching full redundancy, after a start or a failure.
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -107,6 +107,17 @@ impl Testbed {
         }
         self.until_progress(&load, 20 * clients as u64)?;
         Ok(load)
+    }
+
+    /// The servers' processes.
+    pub fn servers(&self) -> Result<Vec<Process>> {
+        let processes = self.cluster.processes()?.into_iter();
+        Ok(processes.filter(|process| matches!(process.role, Role::Server(_))).collect())
+    }
+
+    /// The resident memory of all servers, in bytes.
+    pub fn server_memory(&self) -> Result<u64> {
+        self.servers()?.iter().map(|server| resident(&[server.pid.unsigned_abs()])).sum()
     }
 
     pub fn status(&self) -> Result<Status, String> {

@@ -7,34 +7,22 @@
 mod plot;
 mod row;
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use indicatif::{ProgressBar, ProgressStyle};
 use tandem_config::KEY_SETS;
-use tandem_local::stats::median;
-use tandem_local::throughput::{KeyDistribution, RunSettings, RunStats, WorkloadKind};
+use tandem_local::stats::{median, tenth};
+use tandem_local::throughput::{RunStats, WorkloadKind};
 use tandem_local::{ClusterSpec, Output};
 
-use crate::BenchContext;
-use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
-use crate::overhead::memory;
-use crate::recovery::bulk;
-use crate::recovery::failover;
-use crate::recovery::handover;
-use crate::systems::etcd;
-
-pub use row::{ComparisonRow, OpenLoop};
-
-/// The load of the rows that measure sequential latency.
-const SEQUENTIAL: LoadShape = LoadShape { sessions: 1, outstanding: 1 };
-
-/// The load at which peak throughput is measured. `outstanding` is also the open loop's batch size.
-const PEAK: LoadShape = LoadShape { sessions: 50, outstanding: 16 };
+use crate::harness::load::{LoadShape, LoadSpec, PEAK, SEQUENTIAL};
+use crate::harness::rounds::interleave;
+use crate::harness::sut::{Peers, System, SystemsUnderTest};
+use crate::harness::{BenchContext, Report, metrics};
+use crate::presets::{self, Scenario};
+use row::PeerNames;
 
 /// The time allowed for startup and preloading.
 const SETUP_TIME: Duration = Duration::from_secs(300);
@@ -142,41 +130,12 @@ impl RowKind {
         [RowKind::Get, RowKind::Put, RowKind::P50Get, RowKind::P50Put, RowKind::P99HalfLoad];
 
     /// The row's name in the output.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            RowKind::Get => "get",
-            RowKind::Put => "put",
-            RowKind::P50Get => "p50_get",
-            RowKind::P50Put => "p50_put",
-            RowKind::P99HalfLoad => "p99_half_load",
-            RowKind::Failover => "failover",
-            RowKind::Handover => "handover",
-            RowKind::Bulk => "bulk",
-            RowKind::Memory => "memory",
-        }
-    }
-
-    /// Whether the row is a latency, where lower is better.
-    #[must_use]
-    pub fn is_latency(self) -> bool {
-        match self {
-            RowKind::Get | RowKind::Put | RowKind::Bulk | RowKind::Memory => false,
-            RowKind::P50Get
-            | RowKind::P50Put
-            | RowKind::P99HalfLoad
-            | RowKind::Failover
-            | RowKind::Handover => true,
-        }
+    fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().replace('-', "_")
     }
 }
 
 impl Options {
-    fn plan(&self) -> ClusterSpec {
-        let (key_sets, durable) = (self.key_sets, self.durable);
-        ClusterSpec { name: "bench".to_owned(), key_sets, durable, ..ClusterSpec::default() }
-    }
-
     fn loads(&self) -> Vec<LoadShape> {
         let defaults: &[(usize, usize)] = if self.durable {
             &[(1, 1), (50, 1), (50, 16)]
@@ -194,33 +153,23 @@ impl Options {
         let systems = 6;
         let each = self.warm_up + self.length + Duration::from_secs(3);
         let with_peers = SETUP_TIME + each * rows * systems * u32::from(self.rounds);
-        let others = [
-            self.failover().time_max(),
-            self.handover().time_max(),
-            self.bulk().time_max(),
-            self.memory().time_max(),
+        with_peers + self.other_benchmarks().map(|scenario| scenario.time_max).sum::<Duration>()
+    }
+
+    /// The wanted rows that are benchmarks of their own.
+    fn other_benchmarks(&self) -> impl Iterator<Item = Scenario> {
+        let flags = [
+            (RowKind::Failover, format!("--rounds {}", self.kills)),
+            (RowKind::Handover, format!("--rounds {}", self.stops)),
+            (RowKind::Bulk, format!("--rounds {}", self.copies)),
+            (RowKind::Memory, format!("--keys {} --value {}", self.memory_keys, self.value)),
         ];
-        with_peers + others.into_iter().sum::<Duration>()
-    }
-
-    fn failover(&self) -> failover::Options {
-        failover::Options::of(self.kills, self.key_sets)
-    }
-
-    fn handover(&self) -> handover::Options {
-        handover::Options::of(self.stops, self.key_sets)
-    }
-
-    fn bulk(&self) -> bulk::Options {
-        bulk::Options::of(self.copies, self.key_sets)
-    }
-
-    fn memory(&self) -> memory::Options {
-        memory::Options::of(self.memory_keys, self.value, self.key_sets)
-    }
-
-    fn run_settings(&self, outstanding: usize, rate: Option<f64>) -> RunSettings {
-        RunSettings { outstanding, rate, warm_up: self.warm_up, length: self.length }
+        let benchmarks = presets::benchmarks();
+        flags.into_iter().filter(|(op, _)| self.wants(*op)).map(move |(op, flags)| {
+            let preset = presets::find(&benchmarks, &op.name());
+            let line = format!("{} {flags} --key-sets {}", op.name(), self.key_sets);
+            preset.scenario(&preset.command.clone().get_matches_from(line.split(' ')))
+        })
     }
 
     fn wants(&self, op: RowKind) -> bool {
@@ -240,261 +189,143 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     if RowKind::WITH_PEERS.iter().any(|&op| options.wants(op)) {
         with_peers(bench, options)?;
     }
-    if options.wants(RowKind::Failover) {
-        failover::run(bench, &options.failover())?;
-    }
-    if options.wants(RowKind::Handover) {
-        handover::run(bench, &options.handover())?;
-    }
-    if options.wants(RowKind::Bulk) {
-        bulk::run(bench, &options.bulk())?;
-    }
-    if options.wants(RowKind::Memory) {
-        memory::run(bench, &options.memory())?;
+    for scenario in options.other_benchmarks() {
+        // The previous systems must not compete with this one.
+        bench.stop()?;
+        (scenario.run)(bench)?;
     }
     Ok(())
 }
 
 /// Measures the rows that compare Tandem with Redis, etcd and the echo.
 fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
-    let peers = Peers::All { etcd: !options.no_etcd, durable: options.durable };
-    let sut = SystemsUnderTest::start(bench, &options.plan(), options.keys, options.value, peers)?;
+    let Options { key_sets, durable, .. } = *options;
+    let plan = ClusterSpec { key_sets, durable, ..ClusterSpec::default() };
+    let peers = Peers::All { etcd: !options.no_etcd, durable };
+    let sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, peers)?;
     sut.fill()?;
-    let name = sut.redis.as_ref().map(|it| it.name.clone()).unwrap_or_default();
-    let synced = if options.durable { " appendfsync always" } else { "" };
-    let peer = format!("{name} TLS{synced}");
-    let etcd = sut.etcd.as_ref().map(|it| format!("etcd {} TLS gRPC", it.version));
-    if etcd.is_none() && !options.no_etcd {
-        eprintln!("etcd is not installed (apt install {}): skipping it", etcd::PACKAGE);
-    }
-    let output = bench.output;
-    let mut comparison =
-        Comparison { sut: &sut, options, peer, etcd, output, failed: Cell::new(0) };
-    if bench.output == Output::Text {
-        row::print_header(&comparison.peer, comparison.etcd.as_deref());
-    }
-    let mut rows = Vec::new();
-    for (op, work) in [(RowKind::Get, WorkloadKind::Get), (RowKind::Put, WorkloadKind::Put)] {
-        rows.extend(comparison.of(op, work)?);
-    }
-    let (failed, false_failovers) = (comparison.failed.get(), sut.false_failovers()?);
+    let redis = &sut.redis.as_ref().context("Redis was not started")?.name;
+    let names = PeerNames {
+        redis: format!("{redis} TLS{}", if durable { " appendfsync always" } else { "" }),
+        etcd: sut.etcd.as_ref().map(|etcd| format!("etcd {} TLS gRPC", etcd.version)),
+    };
+    bench.note(row::header(&names));
+    let mut comparison = Comparison { bench, options, sut, names, rows: Vec::new(), failed: 0 };
+    comparison.add_rows(WorkloadKind::Get, RowKind::Get, RowKind::P50Get)?;
+    comparison.add_rows(WorkloadKind::Put, RowKind::Put, RowKind::P50Put)?;
+    let Comparison { sut, names, rows, failed, .. } = comparison;
+    let false_failovers = sut.false_failovers()?;
     if failed > 0 || false_failovers > 0 {
         eprintln!(
             "{failed} measurements failed and have no result; {false_failovers} servers were \
              falsely declared dead and replaced: this machine is overloaded"
         );
     }
-    if bench.output == Output::Text {
-        row::print_guarantees(&comparison.peer, comparison.etcd.as_deref(), options.durable);
-    }
-    sut.stop(bench)?;
-    draw(bench, options, &rows)
-}
-
-/// Writes the plot next to the cluster's directory, because the next cluster replaces that
-/// directory.
-fn draw(bench: &BenchContext, options: &Options, rows: &[ComparisonRow]) -> Result<()> {
-    let default_path = bench.paths.folder.with_extension("svg");
-    let path = options.picture.clone().unwrap_or(default_path);
-    std::fs::write(&path, plot::draw(rows))
-        .with_context(|| format!("writing {}", path.display()))?;
-    if bench.output == Output::Text {
-        println!("\nThe picture: {}\n", path.display());
-    }
-    Ok(())
+    bench.note(row::guarantees(&names, durable));
+    bench.write_chart(options.picture.as_deref(), &plot::draw(&rows))
 }
 
 /// The measurements of one run.
 struct Comparison<'a> {
-    sut: &'a SystemsUnderTest,
+    bench: &'a BenchContext,
     options: &'a Options,
-    peer: String,
-    /// etcd's name, if it takes part.
-    etcd: Option<String>,
-    output: Output,
+    sut: SystemsUnderTest,
+    names: PeerNames,
+    rows: Vec<Report>,
     /// Measurements that failed so far.
-    failed: Cell<u32>,
+    failed: u32,
+}
+
+/// The successful rounds of each system.
+struct Measured(Vec<(System, Vec<RunStats>)>);
+
+impl Measured {
+    fn rounds(&self, system: System) -> &[RunStats] {
+        self.0.iter().find(|(other, _)| *other == system).map_or(&[], |(_, rounds)| rounds)
+    }
+
+    fn median(&self, system: System, figure: impl Fn(&RunStats) -> f64) -> Option<f64> {
+        let rounds = self.rounds(system);
+        (!rounds.is_empty()).then(|| median(rounds.iter().map(figure).collect()))
+    }
 }
 
 impl Comparison<'_> {
-    /// All rows of reads, or all rows of writes.
-    fn of(&mut self, op: RowKind, work: WorkloadKind) -> Result<Vec<ComparisonRow>> {
-        let (mut rows, mut peak) = (Vec::new(), None);
-        for shape in self.options.loads().into_iter().filter(|_| self.options.wants(op)) {
-            let row = self.throughput(op, work, shape)?;
-            if shape == PEAK {
-                peak = Some(row.peer);
+    /// Adds the wanted rows of one workload: its throughput, its latency, and its open loop.
+    fn add_rows(&mut self, work: WorkloadKind, throughput: RowKind, p50: RowKind) -> Result<()> {
+        let options = self.options;
+        let load = |shape| LoadSpec::new(work, shape, options.warm_up, options.length);
+        let basic = [System::Tandem, System::Redis, System::Echo];
+        let etcd = Vec::from_iter(self.sut.etcd.as_ref().map(|_| System::Etcd));
+        let mut peak = None;
+        for shape in options.loads().into_iter().filter(|_| options.wants(throughput)) {
+            let mut systems = [&basic[..], &etcd].concat();
+            if !options.shared_only && !options.durable {
+                systems.extend([System::TandemDedicated, System::EchoDedicated]);
             }
-            rows.push(row);
-        }
-        let alone = if work == WorkloadKind::Get { RowKind::P50Get } else { RowKind::P50Put };
-        if self.options.wants(alone) {
-            rows.push(self.alone(alone, work)?);
-        }
-        if self.options.wants(RowKind::P99HalfLoad) {
-            let peak = peak.map_or_else(|| self.peak(op, work), Ok)?;
-            rows.push(self.half_load(op, work, peak / 2.0)?);
-        }
-        Ok(rows)
-    }
-
-    /// Measures the peer's peak throughput, if no row has done so.
-    fn peak(&self, op: RowKind, work: WorkloadKind) -> Result<f64> {
-        let run_settings = self.options.run_settings(PEAK.outstanding, None);
-        let name = format!("peak of {}", op.name());
-        let found = self.measured(&name, &[System::Redis], PEAK, work, run_settings)?;
-        median_of(&found, System::Redis, RunStats::per_second).context("Redis has no result")
-    }
-
-    /// A throughput row.
-    fn throughput(
-        &mut self,
-        op: RowKind,
-        work: WorkloadKind,
-        shape: LoadShape,
-    ) -> Result<ComparisonRow> {
-        let mut systems = vec![System::Tandem, System::Redis, System::Echo];
-        if !self.options.shared_only && !self.options.durable {
-            systems.extend([System::TandemDedicated, System::EchoDedicated]);
-        }
-        systems.extend(self.etcd.as_ref().map(|_| System::Etcd));
-        let run_settings = self.options.run_settings(shape.outstanding, None);
-        let name = format!("{} {shape}", op.name());
-        let found = self.measured(&name, &systems, shape, work, run_settings)?;
-        let syncs = self.options.durable.then(|| {
-            [System::Tandem, System::Redis, System::Etcd].map(|system| {
-                median_of(&found, system, |it| it.syncs_per_second).unwrap_or_default()
-            })
-        });
-        let mut row = self.row(op, shape.to_string(), None, |system| {
-            median_of(&found, system, RunStats::per_second)
-        });
-        row.syncs = syncs;
-        self.print(&row);
-        Ok(row)
-    }
-
-    /// A sequential latency row. Shared and dedicated connections do not differ here.
-    fn alone(&mut self, op: RowKind, work: WorkloadKind) -> Result<ComparisonRow> {
-        let mut systems = vec![System::Tandem, System::Redis, System::Echo];
-        systems.extend(self.etcd.as_ref().map(|_| System::Etcd));
-        let run_settings = self.options.run_settings(SEQUENTIAL.outstanding, None);
-        let found = self.measured(op.name(), &systems, SEQUENTIAL, work, run_settings)?;
-        let row = self.row(op, SEQUENTIAL.to_string(), None, |system| {
-            median_of(&found, system, |it| it.latency_us(0.5))
-        });
-        self.print(&row);
-        Ok(row)
-    }
-
-    /// A latency row for an open loop of `rate` operations per second.
-    fn half_load(&mut self, of: RowKind, work: WorkloadKind, rate: f64) -> Result<ComparisonRow> {
-        let systems = [System::Tandem, System::Redis, System::Echo];
-        let run_settings = self.options.run_settings(PEAK.outstanding, Some(rate));
-        let load = format!("{} at {rate:.0}/s", of.name());
-        let name = format!("p99 of {load}");
-        let found = self.measured(&name, &systems, PEAK, work, run_settings)?;
-        // The majority of the rounds decides, consistent with the median latency.
-        let kept_up = |system| {
-            let all = found.get(&system).map(Vec::as_slice).unwrap_or_default();
-            2 * all.iter().filter(|it| it.kept_up(rate)).count() > all.len()
-        };
-        let open = OpenLoop {
-            rate,
-            kept_up: kept_up(System::Tandem),
-            peer_kept_up: kept_up(System::Redis),
-            limit_kept_up: kept_up(System::Echo),
-        };
-        let row = self.row(RowKind::P99HalfLoad, load, Some(open), |system| {
-            median_of(&found, system, |it| it.latency_us(0.99))
-        });
-        self.print(&row);
-        Ok(row)
-    }
-
-    /// Measures all systems in all rounds.
-    fn measured(
-        &self,
-        name: &str,
-        systems: &[System],
-        shape: LoadShape,
-        work: WorkloadKind,
-        run_settings: RunSettings,
-    ) -> Result<BTreeMap<System, Vec<RunStats>>> {
-        let steps = systems.len() * usize::from(self.options.rounds);
-        let style = ProgressStyle::with_template("  {msg:<24} {wide_bar} {pos}/{len}")?;
-        let bar = ProgressBar::new(steps as u64).with_style(style).with_message(name.to_owned());
-        let mut all: BTreeMap<System, Vec<RunStats>> = BTreeMap::new();
-        for round in 0..usize::from(self.options.rounds) {
-            // Rotates the order in each round, so that no system always follows the same system.
-            for turn in 0..systems.len() {
-                let system = systems[(round + turn) % systems.len()];
-                let seed = (round as u64 + 1) << 32;
-
-                match self.sut.measure(
-                    system,
-                    shape,
-                    work,
-                    KeyDistribution::Uniform,
-                    run_settings,
-                    seed,
-                ) {
-                    Ok(found) => all.entry(system).or_default().push(found),
-                    Err(error) => self.on_failed(&bar, system, &error)?,
-                }
-                bar.inc(1);
+            let found = self.measure(throughput, &systems, load(shape))?;
+            let rate = |system| found.median(system, RunStats::per_second);
+            let mut row = row::build(throughput, &shape.to_string(), &self.names, rate);
+            if options.durable {
+                let syncs = |system| found.median(system, |stats| stats.syncs_per_second);
+                let [tandem, peer, etcd] = [System::Tandem, System::Redis, System::Etcd]
+                    .map(|system| tenth(syncs(system).unwrap_or_default()));
+                row =
+                    row.with(metrics! { "syncs": tandem, "peer_syncs": peer, "etcd_syncs": etcd });
             }
+            self.add(row);
+            peak = peak.or(rate(System::Redis).filter(|_| shape == PEAK));
         }
-        bar.finish_and_clear();
-        Ok(all)
-    }
-
-    /// Reports a failed measurement, which has no result, and waits until the cluster is healthy
-    /// again.
-    fn on_failed(&self, bar: &ProgressBar, system: System, error: &anyhow::Error) -> Result<()> {
-        self.failed.set(self.failed.get() + 1);
-        bar.suspend(|| eprintln!("  a measurement of {system:?} failed: {error:#}"));
-        self.sut.testbed.until_healthy()?;
+        if options.wants(p50) {
+            // Shared and dedicated connections do not differ for one session.
+            let found = self.measure(p50, &[&basic[..], &etcd].concat(), load(SEQUENTIAL))?;
+            let latency = |system| found.median(system, |stats| stats.latency_us(0.5));
+            self.add(row::build(p50, &SEQUENTIAL.to_string(), &self.names, latency));
+        }
+        if options.wants(RowKind::P99HalfLoad) {
+            if peak.is_none() {
+                let found = self.measure(throughput, &[System::Redis], load(PEAK))?;
+                peak = found.median(System::Redis, RunStats::per_second);
+            }
+            let rate = peak.context("Redis has no result")? / 2.0;
+            let open = LoadSpec { rate: Some(rate), ..load(PEAK) };
+            let found = self.measure(RowKind::P99HalfLoad, &basic, open)?;
+            // The majority of the rounds decides, consistent with the median latency.
+            let [tandem, peer, limit] = basic.map(|system| {
+                let rounds = found.rounds(system);
+                2 * rounds.iter().filter(|stats| stats.kept_up(rate)).count() > rounds.len()
+            });
+            let label = format!("{} at {rate:.0}/s", throughput.name());
+            let latency = |system| found.median(system, |stats| stats.latency_us(0.99));
+            self.add(row::build(RowKind::P99HalfLoad, &label, &self.names, latency).with(metrics! {
+                "rate": tenth(rate), "kept_up": tandem, "peer_kept_up": peer, "limit_kept_up": limit,
+            }));
+        }
         Ok(())
     }
 
-    /// Builds a row from each system's result.
-    fn row(
-        &self,
-        op: RowKind,
-        load: String,
-        open: Option<OpenLoop>,
-        result: impl Fn(System) -> Option<f64>,
-    ) -> ComparisonRow {
-        ComparisonRow {
-            op,
-            load,
-            tandem: result(System::Tandem).unwrap_or_default(),
-            tandem_own_connections: result(System::TandemDedicated),
-            peer: result(System::Redis).unwrap_or_default(),
-            peer_name: self.peer.clone(),
-            limit: result(System::Echo).unwrap_or_default(),
-            limit_own_connections: result(System::EchoDedicated),
-            etcd: result(System::Etcd),
-            etcd_name: self.etcd.clone(),
-            open,
-            syncs: None,
-        }
+    /// Measures all systems in all rounds. A failed measurement has no result, and the next one
+    /// waits until the cluster is healthy again.
+    fn measure(&mut self, op: RowKind, systems: &[System], load: LoadSpec) -> Result<Measured> {
+        let label = format!("{} {}", op.name(), load.shape);
+        let results = interleave(&label, systems, self.options.rounds, |&system, seed| {
+            let stats = self.sut.measure(system, LoadSpec { seed, ..load });
+            if let Err(error) = &stats {
+                self.failed += 1;
+                eprintln!("  a measurement of {system:?} failed: {error:#}");
+                self.sut.testbed.until_healthy()?;
+            }
+            Ok(stats.ok())
+        })?;
+        let successful = results.into_iter().map(|rounds| rounds.into_iter().flatten().collect());
+        Ok(Measured(systems.iter().copied().zip(successful).collect()))
     }
 
-    fn print(&self, row: &ComparisonRow) {
-        match self.output {
-            Output::Text => println!("{}", row.line()),
-            Output::Json => println!("{}", row.json()),
+    fn add(&mut self, row: Report) {
+        match self.bench.output {
+            Output::Text => println!("{}", row::line(&row)),
+            Output::Json => self.bench.print(&row),
         }
+        self.rows.push(row);
     }
-}
-
-/// The median result of a system, if it was measured.
-fn median_of(
-    found: &BTreeMap<System, Vec<RunStats>>,
-    system: System,
-    result: impl Fn(&RunStats) -> f64,
-) -> Option<f64> {
-    Some(median(found.get(&system)?.iter().map(result).collect()))
 }

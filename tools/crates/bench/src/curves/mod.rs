@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use serde_json::{Value, json};
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{ClusterSpec, Output, resident};
+use tandem_local::ClusterSpec;
+use tandem_local::throughput::WorkloadKind;
 
-use crate::BenchContext;
-use crate::harness::sut::{self, LoadShape, Peers, System, SystemsUnderTest};
+use crate::harness::load::{LoadShape, LoadSpec, PEAK};
+use crate::harness::sut::{self, Peers, System, SystemsUnderTest};
+use crate::harness::{BenchContext, in_memory, metrics};
 
 /// The settings of a point, except for the one on the axis.
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
-const SHAPE: LoadShape = LoadShape { sessions: 50, outstanding: 16 };
 
 /// Limits on the total bytes stored and in flight, for any value size.
 const STORED_BYTES_MAX: usize = 256 << 20;
@@ -38,7 +37,7 @@ const SETUP_TIME: Duration = Duration::from_secs(60);
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Only these axes.
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Axis::ALL)]
+    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Axis::value_variants().to_vec())]
     only: Vec<Axis>,
     /// Largest key count on the keys axis; 10000000 needs about 6 GB.
     #[arg(long, default_value_t = 1_000_000)]
@@ -66,15 +65,6 @@ pub enum Axis {
 }
 
 impl Axis {
-    const ALL: [Axis; 6] = [
-        Axis::Keys,
-        Axis::ValueBytes,
-        Axis::KeySets,
-        Axis::Connections,
-        Axis::Servers,
-        Axis::Replicas,
-    ];
-
     fn label(self) -> &'static str {
         match self {
             Axis::Keys => "keys",
@@ -86,15 +76,8 @@ impl Axis {
         }
     }
 
-    fn name(self) -> &'static str {
-        match self {
-            Axis::Keys => "keys",
-            Axis::ValueBytes => "value_bytes",
-            Axis::KeySets => "key_sets",
-            Axis::Connections => "connections",
-            Axis::Servers => "servers",
-            Axis::Replicas => "replicas",
-        }
+    fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().replace('-', "_")
     }
 
     fn values(self, options: &Options) -> Vec<u64> {
@@ -133,14 +116,10 @@ struct PointSettings {
 impl PointSettings {
     fn of(axis: Axis, at: u64) -> PointSettings {
         let mut setting = PointSettings {
-            plan: ClusterSpec {
-                name: "bench".to_owned(),
-                key_sets: KEY_SETS,
-                ..ClusterSpec::in_memory()
-            },
+            plan: in_memory(KEY_SETS, true),
             keys: KEYS,
             value_bytes: VALUE_BYTES,
-            shape: SHAPE,
+            shape: PEAK,
             system: System::Tandem,
         };
         let small = u16::try_from(at).unwrap_or(u16::MAX);
@@ -151,7 +130,7 @@ impl PointSettings {
                 setting.value_bytes = size;
                 setting.keys = KEYS.min((STORED_BYTES_MAX / size) as u64);
                 let in_flight = (IN_FLIGHT_BYTES_MAX / size).clamp(1, 800);
-                let sessions = SHAPE.sessions.min(in_flight);
+                let sessions = PEAK.sessions.min(in_flight);
                 setting.shape = LoadShape { sessions, outstanding: in_flight.div_ceil(sessions) };
             }
             Axis::KeySets => setting.plan.key_sets = small,
@@ -182,68 +161,29 @@ impl Options {
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let mut curves = Vec::new();
     for &axis in &options.only {
-        if bench.output == Output::Text {
-            println!("\n{:>22} {:>12} {:>12} {:>12}", axis.label(), "get/s", "put/s", "MiB in all");
-        }
         let mut points = Vec::new();
         for at in axis.values(options) {
             let point = measure(bench, options, axis, at)
                 .with_context(|| format!("at {at} {}", axis.label()))?;
-            match bench.output {
-                Output::Text => println!("{}", line(&point)),
-                Output::Json => println!("{}", object(axis, &point)),
-            }
+            bench.print(&metrics! {
+                "op": "curve", "axis": axis.name(), "at": at, "get_per_second": point.gets.round(),
+                "put_per_second": point.puts.round(), "resident_bytes": point.bytes,
+            });
             points.push(point);
         }
         curves.push((axis.label(), points));
     }
-    let default_path = bench.paths.folder.with_extension("svg");
-    let path = options.picture.clone().unwrap_or(default_path);
-    std::fs::write(&path, plot::draw(&curves))
-        .with_context(|| format!("writing {}", path.display()))?;
-    if bench.output == Output::Text {
-        println!("\nThe picture: {}", path.display());
-    }
-    Ok(())
+    bench.write_chart(options.picture.as_deref(), &plot::draw(&curves))
 }
 
 fn measure(bench: &BenchContext, options: &Options, axis: Axis, at: u64) -> Result<Point> {
     let PointSettings { plan, keys, value_bytes, shape, system } = PointSettings::of(axis, at);
-    let mut sut = SystemsUnderTest::start(bench, &plan, keys, value_bytes, Peers::None)?;
+    let sut = SystemsUnderTest::start(bench, &plan, keys, value_bytes, Peers::None)?;
     sut.fill()?;
-    let run_settings = RunSettings {
-        outstanding: shape.outstanding,
-        rate: None,
-        warm_up: options.warm_up,
-        length: options.length,
-    };
-    let per_second = |work| -> Result<f64> {
-        Ok(sut
-            .measure(system, shape, work, KeyDistribution::Uniform, run_settings, 1)?
-            .per_second())
-    };
-    let puts = per_second(WorkloadKind::Put)?;
-    let gets = per_second(WorkloadKind::Get)?;
-    let servers = sut.server_processes()?;
-    let bytes = resident(&servers)?;
-    sut.testbed.cluster.stop()?;
-    Ok(Point { at, gets, puts, bytes })
-}
-
-fn line(point: &Point) -> String {
-    let Point { at, gets, puts, bytes } = point;
-    format!("{at:>22} {gets:>12.0} {puts:>12.0} {:>12}", bytes >> 20)
-}
-
-fn object(axis: Axis, point: &Point) -> Value {
-    json!({
-        "op": "curve",
-        "axis": axis.name(),
-        "at": point.at,
-        "get_per_second": point.gets.round(),
-        "put_per_second": point.puts.round(),
-        "resident_bytes": point.bytes,
-    })
+    let load = |work| LoadSpec::new(work, shape, options.warm_up, options.length);
+    let puts = sut.measure(system, load(WorkloadKind::Put))?.per_second();
+    let gets = sut.measure(system, load(WorkloadKind::Get))?.per_second();
+    Ok(Point { at, gets, puts, bytes: sut.testbed.server_memory()? })
 }
 
 #[cfg(test)]
@@ -259,7 +199,7 @@ mod tests {
         assert_eq!((setting.keys, setting.value_bytes), (256, 1 << 20));
         assert_eq!(setting.shape, LoadShape { sessions: 16, outstanding: 1 });
         let setting = PointSettings::of(Axis::ValueBytes, 16);
-        assert_eq!((setting.keys, setting.shape), (KEYS, SHAPE));
+        assert_eq!((setting.keys, setting.shape), (KEYS, PEAK));
     }
 
     #[test]

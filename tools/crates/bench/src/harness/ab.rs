@@ -1,15 +1,18 @@
 //! Interleaved A/B measurements: the same load with and without a feature, in alternating order.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use tandem_local::ClusterSpec;
 use tandem_local::stats::{median, thousandth};
-use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{ClusterPaths, ClusterSpec};
+use tandem_local::throughput::WorkloadKind;
 
-use crate::BenchContext;
-use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
+use super::load::{LoadShape, LoadSpec};
+use super::rounds::interleave;
+use super::sut::{Peers, System, SystemsUnderTest};
+use super::{BenchContext, Report, metrics};
 
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
@@ -35,29 +38,18 @@ impl AbRounds {
     }
 
     /// Measures the throughput of one run.
-    ///
-    /// # Errors
-    /// An operation failed.
     pub fn measure(&self, sut: &SystemsUnderTest, work: WorkloadKind, seed: u64) -> Result<f64> {
-        let outstanding = self.load.outstanding;
-        let run_settings =
-            RunSettings { outstanding, rate: None, warm_up: self.length / 6, length: self.length };
-
-        Ok(sut
-            .measure(System::Tandem, self.load, work, KeyDistribution::Uniform, run_settings, seed)?
-            .per_second())
+        let load = LoadSpec::new(work, self.load, self.length / 6, self.length);
+        Ok(sut.measure(System::Tandem, LoadSpec { seed, ..load })?.per_second())
     }
 
-    /// The median over all rounds of the throughput `with` the feature divided by that `without`.
-    ///
-    /// # Errors
-    /// A measurement failed.
-    pub fn ratio(
-        &self,
-        with: impl Fn(u64) -> Result<f64>,
-        without: impl Fn(u64) -> Result<f64>,
-    ) -> Result<f64> {
-        ratio(self.rounds, with, without)
+    /// Reports the median over all rounds of the throughput with the feature divided by that
+    /// without. `measure` gets whether the feature is on, and a seed.
+    pub fn compare(&self, op: &str, measure: impl Fn(bool, u64) -> Result<f64>) -> Result<Report> {
+        let rates =
+            interleave(op, &[true, false], self.rounds, |&is_on, seed| measure(is_on, seed))?;
+        let ratios = rates[0].iter().zip(&rates[1]).map(|(with, without)| with / without);
+        Ok(metrics! { "op": op, "ratio": thousandth(median(ratios.collect())) })
     }
 }
 
@@ -71,30 +63,13 @@ pub fn start(bench: &BenchContext, plan: &ClusterSpec) -> Result<SystemsUnderTes
     Ok(sut)
 }
 
-/// The paths of the second cluster, if each side has its own.
-#[must_use]
-pub fn other(paths: &ClusterPaths) -> ClusterPaths {
-    ClusterPaths { binary: paths.binary.clone(), folder: paths.folder.with_extension("other") }
-}
-
-fn ratio(
-    rounds: u16,
-    with: impl Fn(u64) -> Result<f64>,
-    without: impl Fn(u64) -> Result<f64>,
-) -> Result<f64> {
-    let mut ratios = Vec::new();
-    for round in 0..u64::from(rounds) {
-        // Alternates the order to cancel warm-up effects.
-        let (with, without) = if round % 2 == 0 {
-            let with = with(round)?;
-            (with, without(round)?)
-        } else {
-            let without = without(round)?;
-            (with(round)?, without)
-        };
-        ratios.push(with / without);
-    }
-    Ok(thousandth(median(ratios)))
+/// Starts a second cluster of `binary`, if each side has its own.
+pub fn start_other(
+    bench: &BenchContext,
+    binary: &Path,
+    plan: &ClusterSpec,
+) -> Result<SystemsUnderTest> {
+    start(&bench.at(binary, &bench.paths.folder.with_extension("other")), plan)
 }
 
 #[cfg(test)]
@@ -106,7 +81,9 @@ mod tests {
 
     #[test]
     fn the_median_ratio_is_returned() {
-        let found = ratio(3, |round| Ok([1.0, 9.0, 2.0][round as usize]), |_| Ok(4.0));
-        assert_eq!(found.expect("nothing fails"), 0.5);
+        let rounds =
+            AbRounds { load: crate::harness::load::PEAK, rounds: 3, length: Duration::ZERO };
+        let rate = |is_on, seed| Ok(if is_on { [1.0, 9.0, 2.0][seed as usize - 1] } else { 4.0 });
+        assert_eq!(rounds.compare("get", rate).expect("nothing fails").number("ratio"), Some(0.5));
     }
 }

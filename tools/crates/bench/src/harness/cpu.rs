@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tandem_local::stats::hundredth;
+use tandem_local::{Process, Testbed};
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
@@ -68,6 +70,30 @@ fn time_in(stat: &str) -> Option<Duration> {
     // Field 2 is the name in parentheses, which may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     fields.get(11..15)?.iter().map(|it| Some(TICK * it.parse::<u32>().ok()?)).sum()
+}
+
+/// The usage of each process of a cluster for the next `length`, in percent of a core. An idle
+/// process uses less than a tick, so this reads `schedstat`, which counts nanoseconds.
+pub async fn percent_during(testbed: &Testbed, length: Duration) -> Result<Vec<(Process, f64)>> {
+    let processes = testbed.cluster.processes()?;
+    let before: Vec<u64> = processes.iter().map(running_ns).collect::<Result<_>>()?;
+    let begun = clock::now();
+    tokio::time::sleep(length).await;
+    let elapsed = clock::now().since(begun);
+    let usage = |(process, before): (Process, u64)| {
+        let spent = running_ns(&process)?.saturating_sub(before);
+        Ok((process, hundredth(100.0 * spent as f64 / elapsed.0 as f64)))
+    };
+    processes.into_iter().zip(before).map(usage).collect()
+}
+
+fn running_ns(process: &Process) -> Result<u64> {
+    let mut sum = 0;
+    for thread in std::fs::read_dir(format!("/proc/{}/task", process.pid))? {
+        let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
+        sum += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
+    }
+    Ok(sum)
 }
 
 #[cfg(test)]

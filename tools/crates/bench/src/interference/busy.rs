@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
+use futures_util::future::join_all;
+use rustix::process::Signal;
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{KeyDistribution, RunSettings, RunStats, WorkloadKind, YcsbMix};
-use tandem_local::{ClusterSpec, Process, Role};
+use tandem_local::throughput::{RunStats, WorkloadKind, YcsbMix};
+use tandem_local::{ClusterSpec, Process, bar, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
+use tokio::sync::Notify;
 
-use crate::BenchContext;
-use crate::harness::result::BenchResult;
-use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
+use crate::harness::load::{LoadShape, LoadSpec};
+use crate::harness::sut::{Peers, System, SystemsUnderTest};
+use crate::harness::{BenchContext, Report, metrics};
 use crate::systems::etcd::{self, Etcd};
 
 /// The time allowed for startup and preloading.
@@ -31,9 +32,9 @@ const SYSTEMS: [System; 2] = [System::Tandem, System::Etcd];
 /// Overloads this machine and compares the effect on clients of Tandem and etcd.
 ///
 /// Both systems are durable, use their default timeouts, and serve the same open loop at the same
-/// time. Latency is measured from each operation's scheduled start. Servers are also paused, as by
-/// a hypervisor or a stalled disk. No server fails, so every Tandem failover and every etcd leader
-/// change is a false positive, and is reported.
+/// time. The main figure is the p99 latency, measured from each operation's scheduled start.
+/// Servers are also paused, as by a hypervisor or a stalled disk. No server fails, so every Tandem
+/// failover and every etcd leader change is a false positive, and is reported.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[arg(long, default_value = "60m", value_parser = humantime::parse_duration)]
@@ -71,20 +72,13 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         "etcd is not installed: install {} (apt install {0})",
         etcd::PACKAGE
     );
-    let plan = ClusterSpec {
-        name: "bench".to_owned(),
-        key_sets: KEY_SETS,
-        durable: true,
-        spawn: false,
-        ..ClusterSpec::default()
-    };
+    let plan = ClusterSpec { key_sets: KEY_SETS, spawn: false, ..ClusterSpec::default() };
     let sut = SystemsUnderTest::start(bench, &plan, 1_000, 100, Peers::Etcd)?;
     sut.fill()?;
     let etcd = sut.etcd.as_ref().context("etcd was not started")?;
     let terms = etcd.terms()?;
-    let servers = sut.testbed.cluster.processes()?;
-    let pairs = servers.into_iter().filter(|it| matches!(it.role, Role::Server(_)));
-    let pairs: Vec<(Process, u32)> = pairs.zip(etcd.processes.clone()).collect();
+    let servers = sut.testbed.servers()?.into_iter();
+    let pairs: Vec<(Process, u32)> = servers.zip(etcd.processes.clone()).collect();
     let config = sut.testbed.cluster.config().path();
     let is_over = AtomicBool::new(false);
     let (results, load) = std::thread::scope(|scope| {
@@ -98,14 +92,25 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         pauses.join().expect("it does not panic")?;
         anyhow::Ok((results?, load?))
     })?;
-    let false_failovers = sut.false_failovers()?;
-    let changes = etcd.terms()? - terms;
-    to_result(options, results, load, false_failovers, changes).print(bench.output);
-    sut.stop(bench)
+    let Options { work, pauses, pause, .. } = options;
+    let load = format!(
+        "{} with {work} busy threads (load {load:.0}), {pauses} pauses of {pause:?} for each server",
+        humantime::format_duration(options.length),
+    );
+    let [tandem, peer] = &results;
+    let ms = |results: &SystemResults, quantile| results.found.latency_us(quantile) / 1e3;
+    let report = Report::comparison("busy", &load, "ms", ms(tandem, 0.99));
+    bench.print(&report.with_peer("etcd", ms(peer, 0.99)).with(metrics! {
+        "false_failovers": sut.false_failovers()?, "peer_leader_changes": etcd.terms()? - terms,
+        "tandem_failures": tandem.failures, "peer_failures": peer.failures,
+        "tandem_p50": ms(tandem, 0.5), "peer_p50": ms(peer, 0.5),
+        "tandem_longest": ms(tandem, 1.0), "peer_longest": ms(peer, 1.0),
+    }));
+    Ok(())
 }
 
 /// Keeps a core busy until `is_over`.
-fn compute(is_over: &AtomicBool) {
+pub fn compute(is_over: &AtomicBool) {
     let mut state = 1_u64;
     while !is_over.load(Ordering::Relaxed) {
         for _ in 0..10_000 {
@@ -132,9 +137,9 @@ fn pauses(
             std::thread::sleep(Duration::from_millis(50));
         }
         server.pause(config)?;
-        etcd::pause(*node)?;
+        etcd::signal(*node, Signal::STOP)?;
         std::thread::sleep(options.pause);
-        etcd::resume(*node)?;
+        etcd::signal(*node, Signal::CONT)?;
         server.resume(config)?;
     }
     Ok(())
@@ -144,34 +149,33 @@ fn pauses(
 #[derive(Debug, Default)]
 struct SystemResults {
     found: RunStats,
-    /// The errors that aborted slices.
-    failures: Vec<String>,
+    /// The slices that an error aborted.
+    failures: usize,
 }
 
 fn slices(sut: &SystemsUnderTest, options: &Options) -> Result<[SystemResults; 2]> {
     let mut results = [SystemResults::default(), SystemResults::default()];
     let count = options.length.as_secs().div_ceil(SLICE.as_secs()).max(1);
-    let style = ProgressStyle::with_template("  {msg} {wide_bar} {pos}/{len} {eta}")?;
-    let bar = ProgressBar::new(count).with_style(style).with_message("busy");
-    for number in 0..count {
-        let run_settings = RunSettings {
-            outstanding: options.load.outstanding,
-            rate: Some(options.rate),
-            warm_up: WARM_UP,
-            length: SLICE - WARM_UP,
-        };
-        let (work, choice) = (WorkloadKind::Mixed(YcsbMix::A), KeyDistribution::Uniform);
-        let both =
-            sut.measure_together(SYSTEMS, options.load, work, choice, run_settings, number)?;
-        for (results, slice) in results.iter_mut().zip(both) {
+    let progress = bar("busy", count)?;
+    let work = WorkloadKind::Mixed(YcsbMix::A);
+    let load = LoadSpec::new(work, options.load, WARM_UP, SLICE - WARM_UP);
+    for seed in 0..count {
+        let load = LoadSpec { rate: Some(options.rate), seed, ..load };
+        let connected = Notify::new();
+        let drives = SYSTEMS.map(|system| sut.drive(system, load, &connected));
+        let slices = on_this_thread(async { Ok(join_all(drives).await) })?;
+        for ((system, results), slice) in SYSTEMS.iter().zip(&mut results).zip(slices) {
             match slice {
                 Ok(found) => results.found.add(&found),
-                Err(error) => results.failures.push(format!("{error:#}")),
+                Err(error) => {
+                    progress
+                        .suspend(|| eprintln!("  an operation of {system:?} failed: {error:#}"));
+                    results.failures += 1;
+                }
             }
         }
-        bar.inc(1);
+        progress.inc(1);
     }
-    bar.finish_and_clear();
     Ok(results)
 }
 
@@ -180,55 +184,4 @@ fn load_average() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/loadavg").context("reading /proc/loadavg")?;
     let value = text.split(' ').nth(1).and_then(|it| it.parse().ok());
     value.context("/proc/loadavg holds no load")
-}
-
-fn to_result(
-    options: &Options,
-    results: [SystemResults; 2],
-    load: f64,
-    false_failovers: usize,
-    changes: usize,
-) -> BenchResult {
-    let ms = |results: &SystemResults, quantile| results.found.latency_us(quantile) / 1e3;
-    let line = |name: &str, results: &SystemResults, mistakes: String| {
-        let failure = results.failures.first().map_or(String::new(), |it| format!(" ({it})"));
-        format!(
-            "  {name:<7} {} operations; latency: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms; {} \
-             slices with a failed operation{failure}; {mistakes}",
-            results.found.count(),
-            ms(results, 0.5),
-            ms(results, 0.99),
-            ms(results, 1.0),
-            results.failures.len(),
-        )
-    };
-    let [tandem, etcd] = &results;
-    let text = [
-        line("Tandem", tandem, format!("{false_failovers} false failovers")),
-        line("etcd", etcd, format!("{changes} leader changes")),
-    ];
-    BenchResult {
-        op: "busy",
-        load: format!(
-            "{} with {} busy threads (load {load:.0}), {} pauses of {:?} for each server",
-            humantime::format_duration(options.length),
-            options.work,
-            options.pauses,
-            options.pause
-        ),
-        unit: "ms",
-        tandem: ms(tandem, 0.99),
-        peer: Some(("etcd".to_owned(), ms(etcd, 0.99))),
-        limit: None,
-        share_of_limit: None,
-        extra: vec![
-            ("false_failovers", json!(false_failovers)),
-            ("peer_leader_changes", json!(changes)),
-            ("tandem_failures", json!(tandem.failures.len())),
-            ("peer_failures", json!(etcd.failures.len())),
-            ("tandem_longest", json!(ms(tandem, 1.0))),
-            ("peer_longest", json!(ms(etcd, 1.0))),
-        ],
-        text: text.join("\n"),
-    }
 }

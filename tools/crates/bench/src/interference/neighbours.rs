@@ -6,20 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use serde_json::json;
 use tandem_client::{Client, Operation, ScanOptions, Session, block_on};
+use tandem_config::KEY_SETS;
 use tandem_local::stats::{median, thousandth};
 use tandem_local::testbed::epochs;
 use tandem_local::{ADMIN, Testbed};
 use tandem_os::clock;
 use tandem_protocol::types::KeySet;
 
-use crate::BenchContext;
+use super::busy::compute;
 use crate::harness::readers::{self, PER_SECOND, Readers, p99_us};
-use crate::harness::result::BenchResult;
-use crate::harness::series::SeriesOptions;
-
-const ROUNDS: u16 = 3;
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// The number of small records, and of deleted keys.
 const SMALL: u64 = 50_000;
@@ -40,8 +37,10 @@ const BATCH_SIZE: u64 = 1_000;
 /// read latency is compared with the period just before. No key set may change its primary.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    #[command(flatten)]
-    series: SeriesOptions,
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
+    key_sets: u16,
     /// Duration of each measurement, and of the baseline before it.
     #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
@@ -58,11 +57,8 @@ impl Options {
     #[must_use]
     pub fn time_max(&self) -> Duration {
         let each = self.length * 2 + Duration::from_secs(10);
-        Duration::from_secs(180) + each * Neighbour::ALL.len() as u32 * u32::from(self.rounds())
-    }
-
-    fn rounds(&self) -> u16 {
-        self.series.rounds(ROUNDS)
+        Duration::from_secs(180)
+            + each * Neighbour::value_variants().len() as u32 * u32::from(self.rounds)
     }
 }
 
@@ -80,16 +76,6 @@ enum Neighbour {
 }
 
 impl Neighbour {
-    const ALL: [Neighbour; 7] = [
-        Neighbour::Computes,
-        Neighbour::Small,
-        Neighbour::Deleted,
-        Neighbour::Large,
-        Neighbour::Pages,
-        Neighbour::BackUp,
-        Neighbour::Restore,
-    ];
-
     fn name(self) -> &'static str {
         match self {
             Neighbour::Computes => "computes, and asks nothing",
@@ -120,39 +106,43 @@ impl Neighbour {
     }
 }
 
-/// The p99 read latency before and during one neighbour's work, in microseconds.
-struct NeighbourResult {
-    neighbour: Neighbour,
-    before: f64,
-    during: f64,
-}
-
 /// Runs the benchmark and prints the result.
 ///
 /// # Errors
 /// An operation failed, or a key set changed its primary.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let mut plan = options.series.plan(false);
+    let mut plan = in_memory(options.key_sets, false);
     plan.durable = options.durable;
-    let mut testbed = Testbed::start(&bench.paths, &plan)?;
+    let testbed = bench.start(&plan)?;
     let client = testbed.connect()?;
     readers::fill(&client)?;
     fill(&client)?;
     back_up(&testbed, "first")?;
     let epochs_before = epochs(&testbed.until_healthy()?);
-    let mut found = Vec::new();
-    let wanted = if options.only.is_empty() { &Neighbour::ALL[..] } else { &options.only };
+    let mut rows = Vec::new();
+    let mut worst = 0.0_f64;
+    let wanted = if options.only.is_empty() { Neighbour::value_variants() } else { &options.only };
     for &neighbour in wanted {
         let rounds: Result<Vec<_>> =
-            (0..options.rounds()).map(|_| measure(&testbed, &client, neighbour, options)).collect();
+            (0..options.rounds).map(|_| measure(&testbed, &client, neighbour, options)).collect();
         let (before, during): (Vec<_>, Vec<_>) = rounds?.into_iter().unzip();
         let (before, during) = (median(before), median(during));
-        found.push(NeighbourResult { neighbour, before, during });
+        let times = thousandth(during / before);
+        if neighbour != Neighbour::Computes {
+            worst = worst.max(times);
+        }
+        let row = metrics! {
+            "neighbour": neighbour.name(), "p99_get_us": during.round(),
+            "p99_get_us_before": before.round(), "times": times,
+        };
+        bench.note(&row);
+        rows.push(row.json());
     }
     let epochs_after = epochs(&testbed.until_healthy()?);
     ensure!(epochs_before == epochs_after, "a key set changed its primary or its replicas");
-    testbed.cluster.stop()?;
-    to_result(&found, options).print(bench.output);
+    let load = format!("{PER_SECOND} reads per second with one competing client");
+    let report = Report::comparison("neighbours", &load, "times", worst);
+    bench.print(&report.with(metrics! { "durable": options.durable, "neighbours": rows }));
     Ok(())
 }
 
@@ -210,13 +200,6 @@ fn fill(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Keeps a core busy.
-fn compute(over: &AtomicBool) {
-    while !over.load(Ordering::Relaxed) {
-        std::hint::spin_loop();
-    }
-}
-
 fn scan(session: &Session, prefix: &str, over: &AtomicBool) -> Result<()> {
     let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
     let mut scan = session.scan(prefix.to_owned(), options);
@@ -264,34 +247,4 @@ fn admin(testbed: &Testbed, arguments: &[&str], directory: &Path) -> Result<()> 
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`tandem admin {}` failed: {stderr}", arguments.join(" "));
     Ok(())
-}
-
-fn to_result(found: &[NeighbourResult], options: &Options) -> BenchResult {
-    let times = |it: &NeighbourResult| thousandth(it.during / it.before);
-    let active = found.iter().filter(|it| it.neighbour != Neighbour::Computes);
-    let worst = active.map(times).fold(0.0, f64::max);
-    let rows = found.iter().map(|it| {
-        json!({
-            "neighbour": it.neighbour.name(),
-            "p99_get_us": it.during.round(),
-            "p99_get_us_before": it.before.round(),
-            "times": times(it),
-        })
-    });
-    let lines = found.iter().map(|it| {
-        let NeighbourResult { neighbour, before, during } = it;
-        let (name, times) = (neighbour.name(), times(it));
-        format!("\n  {name:<28} {during:>8.0} us, {times:>6.2} times the {before:.0} us before")
-    });
-    BenchResult {
-        op: "neighbours",
-        load: format!("{PER_SECOND} reads per second with one competing client"),
-        unit: "times",
-        tandem: worst,
-        peer: None,
-        limit: None,
-        share_of_limit: None,
-        extra: vec![("durable", json!(options.durable)), ("neighbours", rows.collect())],
-        text: format!("  p99 read latency while it{}", lines.collect::<String>()),
-    }
 }

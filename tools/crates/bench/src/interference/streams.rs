@@ -8,19 +8,17 @@
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use serde_json::json;
 use tandem_config::{ClusterConfig, KEY_SETS};
 use tandem_local::stats::hundredth;
-use tandem_local::{Cluster, ClusterSpec, Output, on_this_thread};
+use tandem_local::throughput::SplitMix;
+use tandem_local::{Cluster, ClusterSpec, on_this_thread};
 use tandem_net::{
-    CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint,
-    StreamLane, TlsCredentials,
+    CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, QuicConnection, StreamLane,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
@@ -30,12 +28,12 @@ use tandem_protocol::types::{
     ClusterId, CopyRunId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, ServerId,
 };
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
-use tandem_sim::rng::Rng;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_local;
 
-use crate::BenchContext;
 use crate::harness::readers::p99_us;
+use crate::harness::{BenchContext, metrics};
+use crate::systems::certificates::endpoint;
 
 const SENDER: Member = Member { server: ServerId(1), incarnation: Incarnation(1) };
 const RECEIVER: Member = Member { server: ServerId(2), incarnation: Incarnation(2) };
@@ -86,16 +84,9 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
             let late = delays.iter().filter(|&&it| it > LATE).count();
             let late = hundredth(100.0 * late as f64 / delays.len() as f64);
             let p99 = p99_us(delays.into_iter()).round();
-            match bench.output {
-                Output::Text => {
-                    println!("{name}, {streams} streams: p99 {p99} us; {late} % later than 1 ms");
-                }
-                Output::Json => println!(
-                    "{}",
-                    json!({ "trouble": name, "streams": streams, "p99_us": p99,
-                            "late_percent": late })
-                ),
-            }
+            bench.print(&metrics! {
+                "trouble": name, "streams": streams, "p99_us": p99, "late_percent": late,
+            });
         }
     }
     Ok(())
@@ -108,7 +99,11 @@ async fn measure(
     fault: LinkFault,
     streams: u16,
 ) -> Result<Vec<Span>> {
-    let (sender, receiver) = (endpoint(config, SENDER)?, endpoint(config, RECEIVER)?);
+    let bind = |member: Member| {
+        endpoint(config, &config.server_identity(member.server), EndpointOptions::default())
+    };
+    let sender = bind(SENDER)?;
+    let receiver = bind(RECEIVER)?;
     let mut address = receiver.address()?;
     if fault == LinkFault::Loss {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -151,13 +146,6 @@ async fn measure(
     Ok(delays.0.take())
 }
 
-fn endpoint(config: &ClusterConfig, member: Member) -> Result<QuicEndpoint> {
-    let files = config.credential_files(&config.server_identity(member.server));
-    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    Ok(QuicEndpoint::bind(address, Arc::new(credentials), EndpointOptions::default())?)
-}
-
 /// A large message of key set 0.
 fn large() -> PeerMessage {
     let value = Bytes::from(vec![0; 64 << 10]);
@@ -168,10 +156,11 @@ fn large() -> PeerMessage {
 
 /// Passes packets between two addresses, and drops one in a hundred.
 async fn relay(socket: UdpSocket, ends: [SocketAddr; 2]) -> Result<()> {
-    let (mut rng, mut packet) = (Rng::new(1), vec![0; 1 << 16]);
+    let mut random = SplitMix(1);
+    let mut packet = vec![0; 1 << 16];
     loop {
         let (length, from) = socket.recv_from(&mut packet).await?;
-        if rng.below(100) > 0 {
+        if random.below(100) > 0 {
             socket.send_to(&packet[..length], ends[usize::from(from == ends[0])]).await?;
         }
     }

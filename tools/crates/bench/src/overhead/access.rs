@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use serde_json::json;
 use tandem_client::{Client, block_on};
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{CLIENT, ClusterSpec, Output};
+use tandem_local::{CLIENT, ClusterSpec};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
 use crate::harness::sut::SystemsUnderTest;
+use crate::harness::{BenchContext, metrics};
 
 /// Keys that the measured client may not read; enough to reach every server.
 const FORBIDDEN_KEYS: usize = 64;
@@ -93,24 +92,13 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         writeln!(others, "client-{number} = {{ read = [\"all/\"], write = [\"{number}/\"] }}")?;
     }
     let rules = format!("\n[access]\n{CLIENT} = {{ write = [\"mine/\", \"key-\"] }}\n{others}");
-    let measure = |rules: &str, seed| {
-        acl.apply_rules(rules, !rules.is_empty())?;
+    let gets = options.rounds.compare("get", |has_rules, seed| {
+        acl.apply_rules(if has_rules { &rules } else { "" }, has_rules)?;
         options.rounds.measure(&acl.sut, WorkloadKind::Get, seed)
-    };
-    let ratio = options.rounds.ratio(|seed| measure(&rules, seed), |seed| measure("", seed))?;
+    })?;
+    bench.print(&gets.with(metrics! { "clients": options.clients }));
     acl.apply_rules("", false)?;
-    let out = acl.apply_rules(&format!("\n[access]\n{others}"), true)?.0 / 1_000_000;
-    let clients = options.clients;
-    match bench.output {
-        Output::Text => {
-            println!("get: {ratio} of the throughput without rules for {clients} clients");
-            println!("a revoked client is refused by every server after {out} ms");
-        }
-        Output::Json => {
-            println!("{}", json!({ "op": "get", "clients": clients, "ratio": ratio }));
-            println!("{}", json!({ "revoked_ms": out }));
-        }
-    }
-    block_on(acl.client.close());
-    acl.sut.stop(bench)
+    let revocation = acl.apply_rules(&format!("\n[access]\n{others}"), true)?;
+    bench.print(&metrics! { "revoked_ms": revocation.as_millis() });
+    Ok(())
 }

@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use serde_json::json;
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::WorkloadKind;
-use tandem_local::{ClusterPaths, ClusterSpec, Output};
 
-use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
+use crate::harness::load::GET_AND_PUT;
+use crate::harness::{BenchContext, in_memory};
 
 /// Compares gets and puts on servers of this build and of another build.
 ///
@@ -39,18 +37,13 @@ impl Options {
 /// # Errors
 /// A cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
-    let paths = ClusterPaths { binary: options.program.clone(), ..ab::other(&bench.paths) };
-    let other = ab::start(&BenchContext { paths, ..bench.clone() }, &plan)?;
+    let plan = in_memory(options.key_sets, true);
+    let other = ab::start_other(bench, &options.program, &plan)?;
     let own = ab::start(bench, &plan)?;
-    for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
-        let once = |sut, seed| options.rounds.measure(sut, work, seed);
-        let ratio = options.rounds.ratio(|seed| once(&own, seed), |seed| once(&other, seed))?;
-        match bench.output {
-            Output::Text => println!("{name}: {ratio} of the other build's throughput"),
-            Output::Json => println!("{}", json!({ "op": name, "ratio": ratio })),
-        }
+    for (op, work) in GET_AND_PUT {
+        let measure =
+            |is_own, seed| options.rounds.measure(if is_own { &own } else { &other }, work, seed);
+        bench.print(&options.rounds.compare(op, measure)?);
     }
-    own.stop(bench)?;
-    other.stop(bench)
+    Ok(())
 }

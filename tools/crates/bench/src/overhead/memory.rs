@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use serde_json::json;
 use tandem_config::KEY_SETS;
+use tandem_local::resident;
 use tandem_local::throughput::KEY_BYTES;
-use tandem_local::{ClusterSpec, resident};
 
-use crate::BenchContext;
-use crate::harness::result::BenchResult;
 use crate::harness::sut::{self, Peers, SystemsUnderTest};
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// Idle time before memory is measured, in which the load's buffers are freed.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -33,12 +31,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// The options for `compare`.
-    #[must_use]
-    pub fn of(keys: u64, value: usize, key_sets: u16) -> Options {
-        Options { keys, value, key_sets }
-    }
-
     /// Time limit of the measurement.
     pub fn time_max(&self) -> Duration {
         Duration::from_secs(120) + sut::fill_time_max(2 * self.keys)
@@ -50,49 +42,31 @@ impl Options {
 /// # Errors
 /// Redis is missing, a system does not start, or a write failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = ClusterSpec {
-        name: "bench".to_owned(),
-        key_sets: options.key_sets,
-        ..ClusterSpec::in_memory()
-    };
+    let plan = in_memory(options.key_sets, true);
     let replicas = u64::from(plan.replicas);
     let sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, Peers::Redis)?;
     let redis = sut.redis.as_ref().context("Redis was started")?;
-    let servers = sut.server_processes()?;
     std::thread::sleep(SETTLE_TIME);
-    let empty = [resident(&servers)?, resident(&redis.processes)?];
+    let empty = [sut.testbed.server_memory()?, resident(&redis.processes)?];
     sut.fill()?;
     std::thread::sleep(SETTLE_TIME);
-    let full = [resident(&servers)?, resident(&redis.processes)?];
+    let full = [sut.testbed.server_memory()?, resident(&redis.processes)?];
     let payload = (KEY_BYTES + options.value) as f64;
     // Redis has two replicas too: the master and its replica.
     let overhead = |system: usize, replicas: u64| {
         full[system].saturating_sub(empty[system]) as f64 / (options.keys * replicas) as f64
             - payload
     };
-    let (tandem, peer) = (overhead(0, replicas), overhead(1, 2));
     let load = format!(
         "{} keys of {KEY_BYTES} bytes, values of {}, {replicas} replicas",
         options.keys, options.value
     );
-    let name = &redis.name;
-    let to_result = BenchResult {
-        op: "memory",
-        load,
-        unit: "bytes over key and value, a copy",
-        tandem,
-        peer: Some((format!("{name} TLS"), peer)),
-        limit: Some(0.0),
-        share_of_limit: None,
-        extra: vec![("resident_empty_bytes", json!(empty)), ("resident_full_bytes", json!(full))],
-        text: format!(
-            "  overhead per key and replica: Tandem {tandem:.1} bytes, {name} {peer:.1} \
-             bytes\n  resident memory of all replicas: Tandem {} MiB, {name} {} MiB",
-            full[0] >> 20,
-            full[1] >> 20
-        ),
-    };
-    sut.stop(bench)?;
-    to_result.print(bench.output);
+    let unit = "bytes over key and value, a copy";
+    let report = Report::comparison("memory", &load, unit, overhead(0, replicas))
+        .with_peer(&format!("{} TLS", redis.name), overhead(1, 2))
+        .with(
+            metrics! { "limit": 0.0, "resident_empty_bytes": empty, "resident_full_bytes": full },
+        );
+    bench.print(&report);
     Ok(())
 }

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use serde_json::json;
-use tandem_local::throughput::WorkloadKind;
-use tandem_local::{ClusterSpec, Output, ports};
+use tandem_local::{ClusterSpec, ports};
 
-use crate::BenchContext;
+use crate::harness::BenchContext;
 use crate::harness::ab::{self, AbRounds};
+use crate::harness::load::GET_AND_PUT;
 
 /// Compares gets and puts with a Prometheus scrape every second and without scraping.
 ///
@@ -54,7 +53,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{first}\"");
     let plan = ClusterSpec { durable: false, settings: vec![section], ..ClusterSpec::default() };
     let sut = ab::start(bench, &plan)?;
-    for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
+    for (name, work) in GET_AND_PUT {
         let once = |seed| options.rounds.measure(&sut, work, seed);
         let with = |round| {
             let over = AtomicBool::new(false);
@@ -75,11 +74,8 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
                 found
             })
         };
-        let ratio = options.rounds.ratio(with, once)?;
-        match bench.output {
-            Output::Text => println!("{name}: {ratio} of the throughput without scraping"),
-            Output::Json => println!("{}", json!({ "op": name, "ratio": ratio })),
-        }
+        let measure = |is_scraped, seed| if is_scraped { with(seed) } else { once(seed) };
+        bench.print(&options.rounds.compare(name, measure)?);
     }
-    sut.stop(bench)
+    Ok(())
 }

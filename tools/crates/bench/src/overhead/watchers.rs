@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
-use serde_json::json;
 use tandem_client::{Client, WatchEvent, WatchFrom};
+use tandem_local::ClusterSpec;
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{ClusterSpec, Output};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
+use crate::harness::{BenchContext, metrics};
 
 /// The timeout for all watches to start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,10 +43,7 @@ impl Options {
 /// A cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let watched = ab::start(bench, &ClusterSpec::in_memory())?;
-    let other = ab::start(
-        &BenchContext { paths: ab::other(&bench.paths), ..bench.clone() },
-        &ClusterSpec::in_memory(),
-    )?;
+    let other = ab::start_other(bench, &bench.paths.binary, &ClusterSpec::in_memory())?;
     let client = watched.testbed.connect()?;
     let (over, is_over) = oneshot::channel();
     let (ready, begun) = oneshot::channel();
@@ -56,19 +52,16 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         tandem_local::on_this_thread(keep_watching(client, count, ready, is_over))
     });
     let ratio = begun.blocking_recv().map_err(|_| anyhow!("the watches ended")).and_then(|()| {
-        let once = |sut, seed| options.rounds.measure(sut, WorkloadKind::Put, seed);
-        options.rounds.ratio(|seed| once(&watched, seed), |seed| once(&other, seed))
+        options.rounds.compare("put", |is_watched, seed| {
+            let sut = if is_watched { &watched } else { &other };
+            options.rounds.measure(sut, WorkloadKind::Put, seed)
+        })
     });
     // If the thread has already exited, `join` reports why.
     let _ = over.send(());
     watching.join().map_err(|_| anyhow!("the watches' thread panicked"))??;
-    let ratio = ratio?;
-    match bench.output {
-        Output::Text => println!("put: {ratio} of the throughput without {count} watches"),
-        Output::Json => println!("{}", json!({ "op": "put", "watches": count, "ratio": ratio })),
-    }
-    watched.stop(bench)?;
-    other.stop(bench)
+    bench.print(&ratio?.with(metrics! { "watches": count }));
+    Ok(())
 }
 
 /// Keeps `count` watches open until `is_over`. Signals `ready` once each has delivered a change.

@@ -1,167 +1,133 @@
-//! Measures failover time: servers are killed under load, one at a time.
+//! Kills servers under load, one at a time, and measures the failover: `bench failover` and
+//! `drill kill`.
+//!
+//! If the metaserver spawned the servers, the kernel reports an exit immediately. Otherwise the
+//! failure detector has to time out first.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use serde_json::json;
-use tandem_local::stats::{MedianMax, ms};
+use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{KillResult, Load, Testbed, bar, kill};
+use tandem_local::{KillResult, kill};
 use tandem_protocol::time::Span;
 
-use crate::BenchContext;
-use crate::harness::result::BenchResult;
-use crate::harness::series::SeriesOptions;
+use crate::harness::fixture::{Fixture, Scale, median_and_worst};
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
-/// The default number of kills per detection method.
-const KILLS: u16 = 50;
-
-/// The delay between two kills of spawned servers. It avoids the metaserver's restart backoff for
-/// servers that crash soon after they start.
+/// The benchmark's delay between two kills of spawned servers. It avoids the metaserver's restart
+/// backoff for servers that crash soon after they start.
 const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Kills servers under load (kill -9) and measures failover time with the default settings.
 ///
 /// Each round waits for full replication and kills another server. It measures the time to the
-/// first acknowledged write on a key set that lost its primary, and to a write on all probed key
-/// sets. There are two detection modes: the metaserver spawned the servers and the kernel reports
-/// their exit, or heartbeats time out. Every read is checked: a lost write or a stale read fails
-/// the run.
-#[derive(Args, Clone, Debug)]
+/// first acknowledged write on a key set that lost its primary (`tandem`), to a write on all probed
+/// key sets (`all_sets`), and to full replication (`whole`). There are two detection modes: the
+/// metaserver spawned the servers and the kernel reports their exit, or heartbeats time out. Every
+/// read is checked: a lost write or a stale read fails the run.
+#[derive(Args, Debug)]
 pub struct Options {
+    /// Number of kills per detection mode.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
     #[command(flatten)]
-    series: SeriesOptions,
-    /// Load clients, each with a writer and a reader.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
-    clients: u16,
+    scale: Scale,
 }
 
 impl Options {
-    /// The options for `compare`: the default load, and the given kills per detection method.
-    #[must_use]
-    pub fn of(kills: u16, key_sets: u16) -> Options {
-        Options { series: SeriesOptions::of(kills, key_sets), clients: 8 }
-    }
-
-    /// Time limit of the measurement.
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(120) + (HEALTH_TIMEOUT * 2 + KILL_INTERVAL) * u32::from(self.kills())
-    }
-
-    fn kills(&self) -> u16 {
-        self.series.rounds(KILLS)
+        HEALTH_TIMEOUT + (HEALTH_TIMEOUT * 2 + KILL_INTERVAL) * u32::from(self.rounds)
     }
 }
 
-/// How the metaserver detects a failure.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Detection {
-    ProcessExit,
-    HeartbeatTimeout,
+/// Repeatedly kill a server under load: no acknowledged write is lost and no read is stale.
+/// Measures the time to the first write on the key sets that lost their primary.
+#[derive(Args, Debug)]
+pub struct DrillOptions {
+    /// Number of kills.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    #[command(flatten)]
+    scale: Scale,
+    /// Start and restart the servers from the drill, so that the metaserver detects a crash by
+    /// heartbeat timeout instead of by process exit.
+    #[arg(long)]
+    no_spawn: bool,
 }
 
-impl Detection {
-    fn label(self) -> &'static str {
-        match self {
-            Detection::ProcessExit => "death seen by the kernel",
-            Detection::HeartbeatTimeout => "death told by silence",
-        }
+impl DrillOptions {
+    pub fn time_max(&self) -> Duration {
+        HEALTH_TIMEOUT * u32::from(self.rounds)
     }
 }
 
-/// Measures both detection methods and prints the results.
-///
-/// # Errors
-/// A guarantee was violated, or the cluster does not recover.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    for detection in [Detection::ProcessExit, Detection::HeartbeatTimeout] {
-        let kills = series(bench, options, detection)?;
-        FailoverTimes::of(&kills, detection, options).into_result().print(bench.output);
+    let modes =
+        [("process exit", true, KILL_INTERVAL), ("heartbeat timeout", false, Duration::ZERO)];
+    for (detection, spawn, interval) in modes {
+        let (kills, drill) = series(bench, options, spawn, interval)?;
+        let Options { rounds, scale } = options;
+        let load = format!("{rounds} kills, detected by {detection}, {} clients", scale.clients);
+        let first = drill.number("first_write_median_ms").unwrap_or_default();
+        let invalidate =
+            |kill: &KillResult| Span::from_millis(kill.recovery.took_ms[0].unwrap_or_default());
+        bench.print(&Report::comparison("failover", &load, "ms", first).with(metrics! {
+            "tandem_worst": drill.get("first_write_worst_ms"),
+            "all_sets_median": drill.get("all_probed_sets_median_ms"),
+            "all_sets_worst": drill.get("all_probed_sets_worst_ms"),
+            "invalidate_median": median_and_worst(&kills, invalidate).0,
+            "whole_median": drill.get("whole_median_ms"),
+            "whole_worst": drill.get("whole_worst_ms"),
+        }));
     }
     Ok(())
 }
 
+pub fn drill(bench: &BenchContext, options: &DrillOptions) -> Result<Report> {
+    let DrillOptions { rounds, scale, no_spawn } = *options;
+    Ok(series(bench, &Options { rounds, scale }, !no_spawn, Duration::ZERO)?.1)
+}
+
+/// Runs all rounds on a new cluster, `interval` apart. Fails if a guarantee is violated.
 fn series(
     bench: &BenchContext,
     options: &Options,
-    detection: Detection,
-) -> Result<Vec<KillResult>> {
-    let spawn = detection == Detection::ProcessExit;
-    let plan = options.series.plan(spawn);
-
-    let mut testbed = Testbed::start(&bench.paths, &plan)?;
-    let load: Load = testbed.load(usize::from(options.clients))?;
-    let bar = bar(detection.label(), options.kills().into())?;
-    let mut kills = Vec::new();
-    for round in 0..options.kills() {
-        kills.push(kill(&mut testbed, &load, round, spawn)?);
-        bar.inc(1);
-        if spawn {
-            std::thread::sleep(KILL_INTERVAL);
-        }
-    }
-    bar.finish_and_clear();
-    load.finish(&testbed.client)?;
-    testbed.cluster.stop()?;
-    Ok(kills)
-}
-
-/// The results of a series.
-struct FailoverTimes {
-    load: String,
-    first: MedianMax,
-    all: MedianMax,
-    invalidate: MedianMax,
-    recovery_time: MedianMax,
-}
-
-impl FailoverTimes {
-    fn of(kills: &[KillResult], detection: Detection, options: &Options) -> FailoverTimes {
-        let step =
-            |kill: &KillResult| Span::from_millis(kill.recovery.took_ms[0].unwrap_or_default());
-        FailoverTimes {
-            load: format!(
-                "{} kills, {}, {} clients",
-                kills.len(),
-                detection.label(),
-                options.clients
-            ),
-            first: MedianMax::of(kills.iter().map(KillResult::first)),
-            all: MedianMax::of(kills.iter().map(KillResult::last)),
-            invalidate: MedianMax::of(kills.iter().map(step)),
-            recovery_time: MedianMax::of(kills.iter().map(|it| it.recovery_time)),
-        }
-    }
-
-    fn into_result(self) -> BenchResult {
-        let spread = |it: &MedianMax| {
-            format!("median {:.1} ms, worst {:.1} ms", ms(it.median), ms(it.worst))
-        };
-        let lines = [
-            ("to the first write on a lost key set", &self.first),
-            ("to a write on all probed key sets", &self.all),
-            ("of it the metaserver's invalidate", &self.invalidate),
-            ("until nothing is missing", &self.recovery_time),
-        ];
-        let lines = lines.map(|(label, it)| format!("  {label:<38} {}", spread(it)));
-        BenchResult {
-            op: "failover",
-            load: self.load,
-            unit: "ms",
-            tandem: ms(self.first.median),
-            peer: None,
-            limit: None,
-            share_of_limit: None,
-            extra: vec![
-                ("tandem_worst", json!(ms(self.first.worst))),
-                ("all_sets_median", json!(ms(self.all.median))),
-                ("all_sets_worst", json!(ms(self.all.worst))),
-                ("invalidate_median", json!(ms(self.invalidate.median))),
-                ("whole_median", json!(ms(self.recovery_time.median))),
-                ("whole_worst", json!(ms(self.recovery_time.worst))),
-            ],
-            text: lines.join("\n"),
-        }
-    }
+    spawn: bool,
+    interval: Duration,
+) -> Result<(Vec<KillResult>, Report)> {
+    let plan = in_memory(options.scale.key_sets, spawn);
+    let mut fixture = Fixture::start(bench, &plan, options.scale.clients)?;
+    let kills = fixture.rounds(0..options.rounds, |fixture, round| {
+        let killed = kill(&mut fixture.testbed, &fixture.load, round, spawn)?;
+        let description = format!(
+            "server {} primary of {}; first write {:>6.1} ms, on all {} probed sets {:>6.1} ms; \
+             steps {:?} ms; healthy after {:>7.1} ms",
+            killed.victim.id.0,
+            killed.victim.primary_of,
+            ms(killed.first()),
+            killed.latencies.len(),
+            ms(killed.last()),
+            killed.recovery.took_ms.map(Option::unwrap_or_default),
+            ms(killed.recovery_time)
+        );
+        std::thread::sleep(interval);
+        Ok((killed, description))
+    })?;
+    let failure = fixture.load.first_failure().unwrap_or_default();
+    let tally = fixture.load.finish(&fixture.testbed.client)?;
+    let first = median_and_worst(&kills, KillResult::first);
+    let all = median_and_worst(&kills, KillResult::last);
+    let whole = median_and_worst(&kills, |kill| kill.recovery_time);
+    let report = metrics! {
+        "rounds": options.rounds, "servers_started_by_metaserver": spawn,
+        "first_write_median_ms": first.0, "first_write_worst_ms": first.1,
+        "all_probed_sets_median_ms": all.0, "all_probed_sets_worst_ms": all.1,
+        "whole_median_ms": whole.0, "whole_worst_ms": whole.1,
+        "reads": tally.reads, "writes": tally.writes,
+        "requests_not_done": tally.not_done, "requests_unknown": tally.unknown,
+        "first_failed_request": failure, "writes_lost_or_reads_stale": 0,
+    };
+    Ok((kills, report))
 }

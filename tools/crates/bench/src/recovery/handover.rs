@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use serde_json::json;
 use tandem_client::{Session, block_on};
-use tandem_local::stats::MedianMax;
+use tandem_config::KEY_SETS;
+use tandem_local::stats::{MedianMax, hundredth};
 use tandem_local::testbed::HEALTH_TIMEOUT;
 use tandem_local::{Role, Testbed, keys_led_by};
 use tandem_os::clock;
@@ -15,11 +15,7 @@ use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Epoch;
 
-use crate::BenchContext;
-use crate::harness::result::BenchResult;
-use crate::harness::series::SeriesOptions;
-
-const ROUNDS: u16 = 10;
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// How long the baseline latency is measured before SIGTERM.
 const BASELINE: Duration = Duration::from_secs(1);
@@ -33,27 +29,19 @@ const BASELINE: Duration = Duration::from_secs(1);
 /// saturated machine any operation can be slow.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    #[command(flatten)]
-    series: SeriesOptions,
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
+    key_sets: u16,
     /// Key sets of the stopping server to write to, with one writer each.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     writers: u16,
 }
 
 impl Options {
-    /// The options for `compare`: the default load, and the given rounds.
-    #[must_use]
-    pub fn of(rounds: u16, key_sets: u16) -> Options {
-        Options { series: SeriesOptions::of(rounds, key_sets), writers: 8 }
-    }
-
     /// Time limit of the measurement.
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(120) + HEALTH_TIMEOUT * 3 * u32::from(self.rounds())
-    }
-
-    fn rounds(&self) -> u16 {
-        self.series.rounds(ROUNDS)
+        Duration::from_secs(120) + HEALTH_TIMEOUT * 3 * u32::from(self.rounds)
     }
 }
 
@@ -62,9 +50,9 @@ impl Options {
 /// # Errors
 /// A write failed, or the cluster does not regain full redundancy.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let mut testbed = Testbed::start(&bench.paths, &options.series.plan(false))?;
+    let mut testbed = bench.start(&in_memory(options.key_sets, false))?;
     let mut latencies = Vec::new();
-    for round in 0..options.rounds() {
+    for round in 0..options.rounds {
         let status = testbed.until_healthy()?;
         let leaving = status.servers[usize::from(round) % status.servers.len()].clone();
         let keys = keys_led_by(&leaving, &status, "handover", options.writers.into())?;
@@ -72,45 +60,21 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         testbed.cluster.start_server(leaving.id)?;
     }
     testbed.until_healthy()?;
-    testbed.cluster.stop()?;
-    to_result(options, &latencies).print(bench.output);
+    let spread = |span: fn(&WriterLatencies) -> Span| {
+        let MedianMax { median, worst } = MedianMax::of(latencies.iter().map(span));
+        [median, worst].map(|span| hundredth(span.0 as f64 / 1e6))
+    };
+    let pause = spread(|writer| writer.pause);
+    let longest = spread(|writer| writer.longest);
+    let before = spread(|writer| writer.before);
+    let load =
+        format!("{} servers stopped gracefully, {} writers", options.rounds, options.writers);
+    bench.print(&Report::comparison("handover", &load, "ms", pause[0]).with(metrics! {
+        "tandem_worst": pause[1],
+        "longest_median": longest[0], "longest_worst": longest[1],
+        "longest_before_median": before[0], "longest_before_worst": before[1],
+    }));
     Ok(())
-}
-
-fn to_result(options: &Options, latencies: &[WriterLatencies]) -> BenchResult {
-    let [pause, longest, before] =
-        [WriterLatencies::pause, WriterLatencies::longest, WriterLatencies::before].map(|of| {
-            let spread = MedianMax::of(latencies.iter().map(of));
-            let ms = |it: Span| (it.0 as f64 / 1e4).round() / 100.0;
-            (ms(spread.median), ms(spread.worst))
-        });
-    let (rounds, writers) = (options.rounds(), options.writers);
-    let describe =
-        |(median, worst): (f64, f64)| format!("median {median:.2} ms, worst {worst:.2} ms");
-    BenchResult {
-        op: "handover",
-        load: format!("{rounds} servers stopped gracefully, {writers} writers"),
-        unit: "ms",
-        tandem: pause.0,
-        peer: None,
-        limit: None,
-        share_of_limit: None,
-        extra: vec![
-            ("tandem_worst", json!(pause.1)),
-            ("longest_median", json!(longest.0)),
-            ("longest_worst", json!(longest.1)),
-            ("longest_before_median", json!(before.0)),
-            ("longest_before_worst", json!(before.1)),
-        ],
-        text: format!(
-            "  pause of a key set's writes:         {}\n  \
-             longest wait while the server stops: {}\n  \
-             longest wait in the second before:   {}",
-            describe(pause),
-            describe(longest),
-            describe(before)
-        ),
-    }
 }
 
 /// The latencies of one writer.
@@ -126,18 +90,6 @@ struct WriterLatencies {
 }
 
 impl WriterLatencies {
-    fn pause(&self) -> Span {
-        self.pause
-    }
-
-    fn longest(&self) -> Span {
-        self.longest
-    }
-
-    fn before(&self) -> Span {
-        self.before
-    }
-
     /// Records a write that was answered in `epoch`.
     fn count(&mut self, epoch: Epoch, latency: Span, stopping: bool) {
         let longest = if stopping { &mut self.longest } else { &mut self.before };

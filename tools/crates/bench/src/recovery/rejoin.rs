@@ -1,12 +1,10 @@
 //! Measures incremental catch-up: how much data a restarted server receives, and how long that
 //! takes.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use serde_json::json;
 use tandem_client::{Operation, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::testbed::member;
@@ -17,9 +15,8 @@ use tandem_protocol::placement;
 use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::time::Span;
 
-use crate::BenchContext;
-use crate::harness::result::BenchResult;
 use crate::harness::sut::{self, Peers, SystemsUnderTest};
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// The timeout of the rejoin. Replaying the log of a large server takes a while.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -69,12 +66,9 @@ struct DataVolume {
 /// The cluster does not start, or a write failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let plan = ClusterSpec {
-        name: "bench".to_owned(),
-        key_sets: options.key_sets,
         durable: true,
-        spawn: false,
         logs_each_key_set: true,
-        ..ClusterSpec::default()
+        ..in_memory(options.key_sets, false)
     };
     let mut sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, Peers::None)?;
     sut.fill()?;
@@ -84,12 +78,21 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let missed = write(&sut, options, &status, &away)?;
     let begun = clock::now();
     sut.testbed.cluster.start_server(away.id)?;
-    let Range { start: registered, end: recovery_time } =
-        sut.testbed.until_rejoined(&away, REJOIN_TIMEOUT)?;
+    let resync = sut.testbed.until_rejoined(&away, REJOIN_TIMEOUT)?;
     let copied = copied(&sut.testbed, &away)?;
-    sut.stop(bench)?;
-    to_result(options, missed, copied, registered.since(begun), recovery_time.since(begun))
-        .print(bench.output);
+    let Options { keys, value, .. } = *options;
+    let megabytes = keys * (KEY_BYTES + value) as u64 / 1_000_000;
+    let downtime = humantime::format_duration(options.away);
+    let load = format!("{keys} keys, {megabytes} MB per replica, down for {downtime}");
+    let times = copied.bytes as f64 / missed.bytes.max(1) as f64;
+    let report = Report::comparison("rejoin", &load, "bytes sent over bytes missed", times);
+    bench.print(&report.with(metrics! {
+        "limit": 1.0,
+        "missed_keys": missed.keys, "missed_bytes": missed.bytes,
+        "sent_keys": copied.keys, "sent_bytes": copied.bytes,
+        "restart_s": Duration::from(resync.start.since(begun)).as_secs_f64(),
+        "whole_s": Duration::from(resync.end.since(begun)).as_secs_f64(),
+    }));
     Ok(())
 }
 
@@ -152,49 +155,6 @@ fn copied(testbed: &Testbed, away: &ServerStatus) -> Result<DataVolume> {
 
 fn number(line: &str, name: &str) -> Option<u64> {
     line.split_whitespace().find_map(|word| word.strip_prefix(name))?.parse().ok()
-}
-
-fn to_result(
-    options: &Options,
-    missed: DataVolume,
-    copied: DataVolume,
-    restart: Span,
-    recovery_time: Span,
-) -> BenchResult {
-    let [restart, recovery_time] =
-        [restart, recovery_time].map(|it| Duration::from(it).as_secs_f64());
-    let times = copied.bytes as f64 / (missed.bytes as f64).max(1.0);
-    let held = options.keys * (KEY_BYTES + options.value) as u64;
-    BenchResult {
-        op: "rejoin",
-        load: format!(
-            "{} keys, {} MB per replica, down for {}",
-            options.keys,
-            held / 1_000_000,
-            humantime::format_duration(options.away)
-        ),
-        unit: "bytes sent over bytes missed",
-        tandem: times,
-        peer: None,
-        limit: Some(1.0),
-        share_of_limit: None,
-        extra: vec![
-            ("missed_keys", json!(missed.keys)),
-            ("missed_bytes", json!(missed.bytes)),
-            ("sent_keys", json!(copied.keys)),
-            ("sent_bytes", json!(copied.bytes)),
-            ("restart_s", json!(restart)),
-            ("whole_s", json!(recovery_time)),
-        ],
-        text: format!(
-            "  missed {} keys, {} KB; sent {} keys, {} KB: {times:.2} times\n  registered \
-             {restart:.2} s after its start, fully replicated after {recovery_time:.2} s",
-            missed.keys,
-            missed.bytes / 1_000,
-            copied.keys,
-            copied.bytes / 1_000
-        ),
-    }
 }
 
 #[cfg(test)]

@@ -2,27 +2,27 @@
 
 use anyhow::{Context, Result, ensure};
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{ClusterSpec, bar};
+use tandem_local::ClusterSpec;
+use tandem_local::throughput::WorkloadKind;
 
-use super::rounds::{Sample, interleave};
+use super::sample::Sample;
 use super::table::{Column, Metric, Row, Side, Table};
 use super::{Options, TableKind, Topology};
-use crate::BenchContext;
+use crate::harness::BenchContext;
 use crate::harness::cpu::CpuMeter;
-use crate::harness::sut::{LoadShape, Measurement, Peers, System, SystemsUnderTest};
-use crate::systems::etcd::{self, Etcd};
+use crate::harness::load::{GET_AND_PUT, LoadShape, LoadSpec, SEQUENTIAL};
+use crate::harness::rounds::interleave;
+use crate::harness::sut::{Peers, System, SystemsUnderTest};
+use crate::sidecar::start_both;
 use crate::systems::redis::programs::RedisTools;
-use crate::systems::redis::{PlainRedis, RedisCluster};
-
-const SEQUENTIAL: LoadShape = LoadShape { sessions: 1, outstanding: 1 };
+use crate::systems::redis::{Redis, RedisCluster};
 
 /// The length of `redis-benchmark`'s warm-up, in commands per command in flight, and its minimum.
 const WARM_UP_BATCHES: u64 = 20;
 const WARM_UP_COMMANDS_MIN: u64 = 4_000;
 
 /// Measures the tables of one run.
-pub struct Report<'a> {
+pub struct Comparisons<'a> {
     pub bench: &'a BenchContext,
     pub options: &'a Options,
     /// The peer's product and version.
@@ -43,8 +43,7 @@ impl Topology {
             Topology::OnePrimary => (2, 1),
             Topology::ThreeServers => (3, KEY_SETS),
         };
-        let name = "bench".to_owned();
-        ClusterSpec { name, servers, key_sets, replicas: 2, durable, ..ClusterSpec::default() }
+        ClusterSpec { servers, key_sets, replicas: 2, durable, ..ClusterSpec::default() }
     }
 
     fn describe(self, durable: bool) -> String {
@@ -63,8 +62,8 @@ impl Topology {
     }
 }
 
-impl Report<'_> {
-    /// Starts the systems of a table, measures them, and stops them.
+impl Comparisons<'_> {
+    /// Starts the systems of a table, and measures them.
     pub fn measure(&self, kind: TableKind) -> Result<Table> {
         let table = match kind {
             TableKind::OnePrimary => self.one_primary(kind),
@@ -90,11 +89,7 @@ impl Report<'_> {
     }
 
     fn three_servers(&self, kind: TableKind) -> Result<Table> {
-        let has_etcd = !self.options.no_etcd && Etcd::version()?.is_some();
-        if !has_etcd && !self.options.no_etcd {
-            eprintln!("etcd is not installed (apt install {}): skipping it", etcd::PACKAGE);
-        }
-        let peers = if has_etcd { Peers::Etcd } else { Peers::None };
+        let peers = if self.options.no_etcd { Peers::None } else { Peers::Etcd };
         let mut sut = self.start(&Topology::ThreeServers.plan(false), peers)?;
         let directory = self.bench.paths.folder.join("redis-cluster");
         sut.redis_cluster = Some(RedisCluster::start(&self.bench.children, &directory)?);
@@ -130,20 +125,18 @@ impl Report<'_> {
     }
 
     fn sidecar(&self, kind: TableKind, durable: bool) -> Result<Table> {
-        let Report { bench, options, .. } = self;
+        let Comparisons { bench, options, .. } = self;
         let tools = RedisTools::find(options.keys, options.value)?;
         let sut = self.start(&options.sidecar_cluster.plan(durable), Peers::None)?;
         let mut servers = Vec::new();
-        for flags in [&["--resp-unordered"][..], &[]] {
-            let sidecar = sut.spawn_sidecar(bench, flags)?;
+        for sidecar in start_both(&sut, &tools)?.into_iter().rev() {
             let processes = [sut.cluster_processes()?, vec![sidecar.pid]].concat();
             servers.push(RespServer { port: sidecar.port, processes });
         }
-        let peer = PlainRedis::start(&bench.children, &bench.paths.folder.join("redis"), durable)?;
-        servers.push(RespServer { port: peer.port, processes: peer.processes.to_vec() });
-        // This stores every key, and connects both sidecars to all servers.
-        let fill = tools.sets(options.keys);
-        servers.iter().try_for_each(|it| tools.pipe(it.port, &fill))?;
+        let peer =
+            Redis::start(&bench.children, &bench.paths.folder.join("redis"), durable, false)?;
+        servers.push(RespServer { port: peer.primary.port, processes: peer.processes.to_vec() });
+        tools.pipe(peer.primary.port, &tools.sets(options.keys))?;
         let caption = format!(
             "`{}` connects to the sidecar and to {product} without TLS. {} Replication is \
              synchronous and encrypted, and CPU time includes the sidecar. {product} has one \
@@ -162,7 +155,7 @@ impl Report<'_> {
         self.add_rows(&mut table, |index, work, shape, _| {
             self.benchmark(&tools, &servers[index], work, shape)
         })?;
-        self.stop(sut)?;
+        Self::check_no_failover(&sut)?;
         Ok(table)
     }
 
@@ -185,7 +178,7 @@ impl Report<'_> {
         Sample::new(per_second, commands as f64, meter.stop()?)
     }
 
-    /// Measures `systems` with this crate's load generator, and stops them.
+    /// Measures `systems` with this crate's load generator.
     fn drive(
         &self,
         sut: SystemsUnderTest,
@@ -195,68 +188,54 @@ impl Report<'_> {
         let (columns, systems): (Vec<Column>, Vec<System>) = systems.into_iter().unzip();
         table.columns = columns;
         sut.fill()?;
-        self.add_rows(&mut table, |index, work, shape, round| {
-            let (stats, cpu) = sut.measure_with_cpu(Measurement {
-                system: systems[index],
-                shape,
-                work,
-                choice: KeyDistribution::Uniform,
-                run_settings: self.run_settings(shape),
-                seed: (u64::from(round) + 1) << 32,
-            })?;
+        self.add_rows(&mut table, |index, work, shape, seed| {
+            let load = LoadSpec::new(work, shape, self.options.warm_up(), self.options.length);
+            let (stats, cpu) = sut.measure_with_cpu(systems[index], LoadSpec { seed, ..load })?;
             let per_second = stats.per_second();
             let sample = Sample::new(per_second, per_second * cpu.elapsed.as_secs_f64(), cpu)?;
             let (p50_us, p99_us) = (Some(stats.latency_us(0.5)), Some(stats.latency_us(0.99)));
             Ok(Sample { p50_us, p99_us, ..sample })
         })?;
-        self.stop(sut)?;
+        Self::check_no_failover(&sut)?;
         Ok(table)
     }
 
-    /// Adds a row for each load. `measure` takes the column, the operation, the load and the round.
+    /// Adds a row for each load. `measure` takes the column, the operation, the load and a seed.
     fn add_rows(
         &self,
         table: &mut Table,
-        measure: impl Fn(usize, WorkloadKind, LoadShape, u16) -> Result<Sample>,
+        measure: impl Fn(usize, WorkloadKind, LoadShape, u64) -> Result<Sample>,
     ) -> Result<()> {
         let loads = match table.metric {
             Metric::Throughput => &self.options.loads[..],
             Metric::Latency => &[SEQUENTIAL],
         };
-        let (columns, rounds) = (&table.columns, self.options.rounds);
-        let steps = 2 * loads.len() * columns.len() * usize::from(rounds);
-        let progress = bar(&table.name, steps as u64)?;
-        for (op, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
+        let columns: Vec<_> = table.columns.iter().enumerate().collect();
+        for (op, work) in GET_AND_PUT {
             for &load in loads {
-                let samples = interleave(columns.len(), rounds, |index, round| {
-                    let sample = measure(index, work, load, round);
-                    progress.inc(1);
-                    sample.with_context(|| format!("{op} {load} on {}", columns[index].title))
+                let label = format!("{}: {op} {load}", table.name);
+                let samples = interleave(&label, &columns, self.options.rounds, |column, seed| {
+                    let sample = measure(column.0, work, load, seed);
+                    sample.with_context(|| format!("{op} {load} on {}", column.1.title))
                 })?;
                 table.rows.push(Row { op, load, samples });
             }
         }
-        progress.finish_and_clear();
         Ok(())
-    }
-
-    fn run_settings(&self, shape: LoadShape) -> RunSettings {
-        let (warm_up, length) = (self.options.warm_up(), self.options.length);
-        RunSettings { outstanding: shape.outstanding, rate: None, warm_up, length }
     }
 
     fn start(&self, plan: &ClusterSpec, peers: Peers) -> Result<SystemsUnderTest> {
         SystemsUnderTest::start(self.bench, plan, self.options.keys, self.options.value, peers)
     }
 
-    /// Stops the systems. After a failover, some writes may have had only one replica.
-    fn stop(&self, sut: SystemsUnderTest) -> Result<()> {
+    /// After a failover, some writes may have had only one replica.
+    fn check_no_failover(sut: &SystemsUnderTest) -> Result<()> {
         let failovers = sut.false_failovers()?;
         ensure!(
             failovers == 0,
             "{failovers} failovers invalidate the results: the machine is busy"
         );
-        sut.stop(self.bench)
+        Ok(())
     }
 
     /// "Valkey" or "Redis".

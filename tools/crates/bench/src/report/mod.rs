@@ -1,7 +1,7 @@
 //! Generates the comparison tables of `docs/performance.md`, from one run on one machine.
 //!
 //! ```text
-//!   comparisons: start the systems of a table --> rounds: measure them in turn --> Table
+//!   comparisons: start the systems of a table --> measure them in turn --> Table
 //!   Table --> Markdown or JSON on standard output, and a marked section of a document
 //! ```
 //!
@@ -10,8 +10,8 @@
 mod comparisons;
 mod document;
 mod origin;
-mod rounds;
-mod table;
+mod sample;
+pub mod table;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,9 +20,10 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use tandem_local::Output;
 
-use crate::BenchContext;
-use crate::harness::sut::{LoadShape, fill_time_max};
-use comparisons::Report;
+use crate::harness::BenchContext;
+use crate::harness::load::LoadShape;
+use crate::harness::sut::fill_time_max;
+use comparisons::Comparisons;
 use origin::Origin;
 
 /// The time allowed for starting the systems of a table.
@@ -143,9 +144,10 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         tables.iter().try_for_each(|it| document::check(path, &it.name()))?;
     }
     let origin = Origin::detect(&bench.paths.binary, options)?;
-    let report = Report { bench, options, peer: &origin.peer };
+    let report = Comparisons { bench, options, peer: &origin.peer };
     for kind in tables {
         let table = report.measure(kind)?;
+        bench.stop()?;
         let markdown = table.markdown(&origin);
         match bench.output {
             Output::Text => println!("{}", document::section(&table.name, &markdown)),

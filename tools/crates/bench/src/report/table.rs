@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use tandem_local::stats::{hundredth, median, thousandth};
 
 use super::origin::Origin;
-use super::rounds::Sample;
-use crate::harness::sut::LoadShape;
+use super::sample::Sample;
+use crate::harness::load::LoadShape;
 
 /// The line length of the documentation's prose.
 const COLUMNS: usize = 120;

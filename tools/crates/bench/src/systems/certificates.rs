@@ -1,9 +1,10 @@
-//! Certificates for a peer system: a CA, and one leaf that all its processes share.
+//! TLS settings: those of a cluster's identities, and a CA and one shared leaf for a peer system.
 //!
 //! Peers get P-256 keys, because Redis's TLS library does not read every encoding of Ed25519 keys.
 //! The key type does not matter once a connection is established.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,7 +16,9 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
-use tokio_rustls::TlsConnector;
+use tandem_config::ClusterConfig;
+use tandem_net::{EndpointOptions, QuicEndpoint, TlsCredentials};
+use tandem_protocol::identity::Identity;
 
 /// The name in the leaf.
 pub const NAME: &str = "peer";
@@ -70,7 +73,7 @@ pub fn make(directory: &Path) -> Result<CertificateFiles> {
 ///
 /// # Errors
 /// The files cannot be read.
-pub fn connector(files: &CertificateFiles, protocols: &[&[u8]]) -> Result<TlsConnector> {
+pub fn client_config(files: &CertificateFiles, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&files.authority)?)?;
     let chain = CertificateDer::pem_file_iter(&files.certificate)?.collect::<Result<_, _>>()?;
@@ -81,5 +84,21 @@ pub fn connector(files: &CertificateFiles, protocols: &[&[u8]]) -> Result<TlsCon
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
     tls.alpn_protocols = protocols.iter().map(|it| it.to_vec()).collect();
-    Ok(TlsConnector::from(Arc::new(tls)))
+    Ok(Arc::new(tls))
+}
+
+/// The credentials of one of a cluster's identities.
+pub fn credentials(config: &ClusterConfig, identity: &Identity) -> Result<TlsCredentials> {
+    let files = config.credential_files(identity);
+    Ok(TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?)
+}
+
+/// A QUIC endpoint of `identity`, on a free loopback port.
+pub fn endpoint(
+    config: &ClusterConfig,
+    identity: &Identity,
+    options: EndpointOptions,
+) -> Result<QuicEndpoint> {
+    let credentials = Arc::new(credentials(config, identity)?);
+    Ok(QuicEndpoint::bind((Ipv4Addr::LOCALHOST, 0).into(), credentials, options)?)
 }

@@ -6,24 +6,22 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::Command;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::{Buf, Bytes, BytesMut};
+use clap::Parser;
 use quinn::{RecvStream, SendStream, VarInt};
-use tandem_config::{ClusterConfig, CredentialFiles};
+use tandem_config::ClusterConfig;
 use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{CLIENT, on_this_thread};
-use tandem_net::{
-    ConnectionHandler, EndpointOptions, QuicConnection, QuicEndpoint, TlsCredentials,
-};
+use tandem_net::{ConnectionHandler, EndpointOptions, QuicConnection, QuicEndpoint};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck};
@@ -33,7 +31,11 @@ use tandem_protocol::wire::{self, AcceptingNode, HelloRefusal};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
+use super::certificates::endpoint;
 use super::children::Children;
+
+/// The first argument with which this program becomes the echo process.
+pub const SUBCOMMAND: &str = "echo";
 
 /// Chunks of a stream that are sent back in one write.
 const CHUNKS_MAX: usize = 45;
@@ -51,26 +53,11 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Starts the echo process with the certificates of a cluster.
-    ///
-    /// # Errors
-    /// The process does not start.
-    pub fn start(children: &Children, config: &ClusterConfig) -> Result<Echo> {
-        Echo::start_as(children, config, &[])
-    }
-
-    /// Starts the echo process as a sink.
-    ///
-    /// # Errors
-    /// The process does not start.
-    pub fn start_sink(children: &Children, config: &ClusterConfig) -> Result<Echo> {
-        Echo::start_as(children, config, &["--sink"])
-    }
-
-    fn start_as(children: &Children, config: &ClusterConfig, how: &[&str]) -> Result<Echo> {
+    /// Starts the echo process with the certificates of a cluster, and the flags of `Options`.
+    pub fn start(children: &Children, config: &ClusterConfig, flags: &[&str]) -> Result<Echo> {
         let program = std::env::current_exe().context("locating this executable")?;
         let mut command = Command::new(program);
-        command.arg("echo").arg(config.path()).args(how);
+        command.arg(SUBCOMMAND).arg(config.path()).args(flags);
         let output = children.start_piped(&mut command)?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line).context("reading from the echo server")?;
@@ -84,12 +71,7 @@ impl Echo {
     /// # Errors
     /// The sink does not respond.
     pub async fn bandwidth(&self, length: Duration) -> Result<f64> {
-        let (_, credentials) = party(&self.config, EchoSide::Client)?;
-        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let endpoint = QuicEndpoint::bind(any, credentials, EndpointOptions::default())?;
-        let (expected, _) = identity(&self.config, EchoSide::Server)?;
-        let connection = endpoint.dial(self.address, &expected, wire::client_hello(None)).await?;
-        let (mut send, mut recv) = connection.quic().open_bi().await?;
+        let EchoPipeline { send, recv, .. } = &mut self.connect(1, 1).await?.remove(0);
         let chunk = Bytes::from(vec![b'b'; BULK_BYTES]);
         let begun = clock::now();
         while clock::now().since(begun) < Span::from(length) {
@@ -106,10 +88,9 @@ impl Echo {
     /// # Errors
     /// The other process does not answer.
     pub async fn connect(&self, count: usize, frame_bytes: usize) -> Result<Vec<EchoPipeline>> {
-        let (_, credentials) = party(&self.config, EchoSide::Client)?;
-        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let endpoint = Rc::new(QuicEndpoint::bind(any, credentials, EndpointOptions::default())?);
-        let (expected, _) = identity(&self.config, EchoSide::Server)?;
+        let client = self.config.client_or_admin(CLIENT).context("every plan lists this client")?;
+        let endpoint = Rc::new(endpoint(&self.config, &client, EndpointOptions::default())?);
+        let expected = identity(&self.config);
         let mut pipelines = Vec::with_capacity(count);
         for _ in 0..count {
             let connection =
@@ -131,37 +112,25 @@ impl Echo {
     }
 }
 
-#[derive(Clone, Copy)]
-enum EchoSide {
-    Client,
-    Server,
+/// The echo process poses as the cluster's first server.
+fn identity(config: &ClusterConfig) -> Identity {
+    config.server_identity(config.servers()[0].id)
 }
 
-fn identity(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, CredentialFiles)> {
-    let identity = match side {
-        EchoSide::Client => {
-            config.client_or_admin(CLIENT).context("every plan lists this client")?
-        }
-        EchoSide::Server => {
-            let server = config.servers().first().context("a cluster has servers")?;
-            config.server_identity(server.id)
-        }
-    };
-    let files = config.credential_files(&identity);
-    Ok((identity, files))
-}
-
-fn party(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, Arc<TlsCredentials>)> {
-    let (identity, files) = identity(config, side)?;
-    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
-    Ok((identity, Arc::new(credentials)))
+#[derive(Parser)]
+struct Options {
+    config: PathBuf,
+    /// Count received bytes without echoing them.
+    #[arg(long)]
+    sink: bool,
 }
 
 /// The echo process: prints its address, then echoes or counts until its standard input closes.
 ///
 /// # Errors
 /// The process cannot listen.
-pub fn serve(config: &Path, sink: bool) -> Result<()> {
+pub fn serve() -> Result<()> {
+    let Options { config, sink } = Options::parse_from(std::env::args_os().skip(1));
     let config = ClusterConfig::load(config)?;
     let (over, input_ended) = oneshot::channel();
     std::thread::spawn(|| {
@@ -170,10 +139,8 @@ pub fn serve(config: &Path, sink: bool) -> Result<()> {
         let _ = over.send(());
     });
     on_this_thread(async {
-        let (_, credentials) = party(&config, EchoSide::Server)?;
-        let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let options = EndpointOptions { handshakes_max: 1_024, ..EndpointOptions::default() };
-        let endpoint = QuicEndpoint::bind(local, credentials, options)?;
+        let endpoint = endpoint(&config, &identity(&config), options)?;
         let mut output = std::io::stdout();
         writeln!(output, "{}", endpoint.address()?).context("printing the address")?;
         output.flush().context("printing the address")?;

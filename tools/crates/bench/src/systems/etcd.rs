@@ -95,7 +95,7 @@ impl Etcd {
         }
         let addresses =
             given[..NODES].iter().map(|&port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-        let tls = certificates::connector(&files, &[b"h2"])?;
+        let tls = certificates::client_config(&files, &[b"h2"])?.into();
         let logs = nodes.iter().map(EtcdNode::log).collect();
         let etcd = Etcd { addresses, tls, version, processes: processes.clone(), logs };
         wait::until("etcd's nodes", STARTUP_TIMEOUT, || {
@@ -166,24 +166,8 @@ impl Etcd {
     }
 }
 
-/// Sends SIGSTOP to a node.
-///
-/// # Errors
-/// The process has exited.
-pub fn pause(process: u32) -> Result<()> {
-    signal(process, Signal::STOP)
-}
-
-/// Sends SIGCONT to a node.
-///
-/// # Errors
-/// The process has exited.
-pub fn resume(process: u32) -> Result<()> {
-    signal(process, Signal::CONT)
-}
-
-/// The PID cannot have been reused, because the node is a child that has not been reaped.
-fn signal(process: u32, signal: Signal) -> Result<()> {
+/// Signals a node. The PID cannot have been reused, because the node is an unreaped child.
+pub fn signal(process: u32, signal: Signal) -> Result<()> {
     let number = i32::try_from(process).ok().and_then(Pid::from_raw);
     let number = number.context("a process number is positive")?;
     kill_process(number, signal).context("signalling a node of etcd")

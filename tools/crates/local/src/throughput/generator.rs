@@ -217,7 +217,7 @@ fn write_key(to: &mut BytesMut, number: u64) {
 
 /// Steele, Lea and Flood's SplitMix64: small, fast, and good enough to choose keys.
 #[derive(Clone, Debug)]
-struct SplitMix(u64);
+pub struct SplitMix(pub u64);
 
 impl SplitMix {
     fn next(&mut self) -> u64 {
@@ -229,7 +229,7 @@ impl SplitMix {
     }
 
     /// A number below `limit`.
-    fn below(&mut self, limit: u64) -> u64 {
+    pub fn below(&mut self, limit: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(limit)) >> 64) as u64
     }
 

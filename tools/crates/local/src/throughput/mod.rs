@@ -28,7 +28,9 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-pub use generator::{KEY_BYTES, KeyDistribution, OpGenerator, WorkloadKind, YcsbMix, key};
+pub use generator::{
+    KEY_BYTES, KeyDistribution, OpGenerator, SplitMix, WorkloadKind, YcsbMix, key,
+};
 pub use open::IN_FLIGHT_MAX;
 pub use session::pipeline;
 pub use stats::RunStats;
@@ -72,6 +74,16 @@ pub trait Pipeline {
     /// # Errors
     /// An operation failed, or its response is wrong.
     fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>>;
+}
+
+impl Pipeline for Box<dyn Pipeline> {
+    fn submit(&mut self, request: Request, ticket: OpTicket) {
+        (**self).submit(request, ticket);
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
+        (**self).poll(context, done)
+    }
 }
 
 /// The length and the intensity of a run.

@@ -75,12 +75,6 @@ impl RunStats {
     }
 
     #[must_use]
-    pub fn with_syncs(mut self, per_second: f64) -> RunStats {
-        self.syncs_per_second = per_second;
-        self
-    }
-
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.latencies.values().map(Histogram::len).sum()
     }

@@ -11,9 +11,6 @@ use bytes::{BufMut, BytesMut};
 use indicatif::ProgressBar;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError};
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tandem_config::ClusterConfig;
 use tandem_net::ALPN;
 use tandem_protocol::identity::NODE_NAME;
@@ -21,6 +18,7 @@ use tandem_protocol::wire::{self, Limits};
 
 use super::AttackResults;
 use super::handshakes::{AttackKind, AttackTarget};
+use crate::systems::certificates::{CertificateFiles, client_config};
 
 /// Deadline for the other side to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,15 +114,9 @@ fn bytes(kind: AttackKind, target: &AttackTarget) -> Result<BytesMut> {
 /// The TLS configuration of a peer that `target` accepts.
 fn good_tls(config: &ClusterConfig, target: &AttackTarget) -> Result<quinn::ClientConfig> {
     let files = config.credential_files(&target.good_party(config)?);
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(config.ca_file())?)?;
-    let chain = CertificateDer::pem_file_iter(&files.certificate)?.collect::<Result<_, _>>()?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(&files.key)?)?;
-    tls.alpn_protocols = vec![ALPN.to_vec()];
+    let authority = config.ca_file();
+    let files = CertificateFiles { authority, certificate: files.certificate, key: files.key };
+    let tls = client_config(&files, &[ALPN])?;
     Ok(quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?)))
 }
 

@@ -237,10 +237,7 @@ fn credentials(
 ) -> Result<TlsCredentials> {
     let server = config.server_identity(ATTACKER.server);
     let client = config.client_or_admin(CLIENT).context("every plan lists this client")?;
-    let own = |identity: &Identity| {
-        let files = config.credential_files(identity);
-        Ok(TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?)
-    };
+    let own = |identity| crate::systems::certificates::credentials(config, identity);
     let pem = match kind {
         AttackKind::ForeignAuthority => {
             let day = Validity::from_now(Duration::from_secs(86_400))?;

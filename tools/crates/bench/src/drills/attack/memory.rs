@@ -3,7 +3,7 @@
 use anyhow::Result;
 use tandem_local::{Process, resident};
 
-use crate::report::DrillReport;
+use crate::harness::Report;
 
 /// The resident set size of each process: at the start, and the peak.
 pub struct MemoryGrowth {
@@ -35,7 +35,7 @@ impl MemoryGrowth {
     ///
     /// # Errors
     /// A process has exited.
-    pub fn add_to(&self, report: &mut DrillReport, growth_max: u64) -> Result<()> {
+    pub fn add_to(&self, report: &mut Report, growth_max: u64) -> Result<()> {
         for (process, start, peak) in &self.processes {
             let end = bytes_of(process)?;
             let growth = end.max(*peak).saturating_sub(*start);

@@ -17,15 +17,16 @@ use clap::Args;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_local::testbed::epochs;
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, on_this_thread};
+use tandem_local::{ClusterSpec, bar, on_this_thread};
 
 use self::handshakes::{AttackKind, AttackTarget};
 use self::memory::MemoryGrowth;
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 /// The most that a process may grow during all attempts.
 const GROWTH_BYTES_MAX: u64 = 16 << 20;
 
+/// Attack server and metaserver: everything is refused, and memory does not grow.
 #[derive(Args, Debug)]
 pub struct Options {
     /// Total number of attempts.
@@ -74,14 +75,14 @@ impl AttackResults {
 ///
 /// # Errors
 /// The cluster does not come up, or does not serve afterwards.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let testbed = Testbed::start(paths, &ClusterSpec::in_memory())?;
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let testbed = bench.start(&ClusterSpec::in_memory())?;
     let session = testbed.client.session();
     block_on(session.put("before", "here"))?;
     let before = testbed.until_healthy()?;
     let processes = testbed.cluster.processes()?;
     let mut memory = MemoryGrowth::start(&processes)?;
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     let bar = bar("attack", options.attempts)?;
     let targets = AttackTarget::all(&testbed.cluster, &before)?;
     let garbage = options.attempts.saturating_sub(KINDS * options.handshakes);
@@ -132,7 +133,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
 }
 
 fn report_results(
-    report: &mut DrillReport,
+    report: &mut Report,
     kind: AttackKind,
     target: &AttackTarget,
     results: &AttackResults,

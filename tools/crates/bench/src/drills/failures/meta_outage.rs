@@ -4,21 +4,22 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use indicatif::ProgressBar;
 use tandem_client::block_on;
 use tandem_local::stats::ms;
 use tandem_local::testbed::member;
-use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed, bar};
+use tandem_local::{ClusterSpec, Role, bar};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use crate::fixture::{Fixture, busiest_server};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, busiest_server};
+use crate::harness::{BenchContext, Report};
 
 /// The interval between two client starts during the outage.
 const CLIENT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Stop the metaserver under load: no request fails, and new clients can connect.
 #[derive(Args, Debug)]
+#[command(alias = "absence")]
 pub struct Options {
     /// Duration of the metaserver outage.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
@@ -31,21 +32,25 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn length(&self) -> Duration {
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(180) + self.length()
+    }
+
+    fn length(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
 }
 
 /// # Errors
 /// A guarantee was violated, a client cannot connect, or the cluster does not recover afterwards.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
-    let Fixture { mut testbed, mut load } = Fixture::start(paths, &plan, options.clients)?;
-    let servers = servers(&testbed)?;
+    let Fixture { mut testbed, mut load, .. } = Fixture::start(bench, &plan, options.clients)?;
+    let servers = testbed.servers()?;
     let _ = load.take_slowest();
     testbed.cluster.kill(Role::Meta)?;
     let begun = clock::now();
-    let bar = bar("absence", options.length().as_millis() as u64)?;
+    let bar = bar(&bench.name, options.seconds.into())?;
     let (mut joined, mut join_max) = (0_u32, Span::ZERO);
     while clock::now().since(begun) < Span::from(options.length()) {
         let started = clock::now();
@@ -58,7 +63,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         load.join(&client, &format!("joined-{joined}"), 1);
         joined += 1;
         let left = Span::from(options.length()).0.saturating_sub(clock::now().since(begun).0);
-        sleep_with_progress(CLIENT_INTERVAL.min(Duration::from_nanos(left)), &bar);
+        std::thread::sleep(CLIENT_INTERVAL.min(Duration::from_nanos(left)));
+        bar.set_position(clock::now().since(begun).as_millis() / 1_000);
         load.check()?;
     }
     bar.finish_and_clear();
@@ -76,7 +82,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         during_outage.failed(),
         ms(join_max)
     );
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.check(
         during_outage.failed() == 0,
         format!(
@@ -86,7 +92,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         ),
     );
     report.check(
-        servers == self::servers(&testbed)?,
+        servers == testbed.servers()?,
         "servers were failed over when the metaserver returned",
     );
     let victim = busiest_server(&status)?;
@@ -105,20 +111,4 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     report.metric("whole_after_return_ms", ms(back));
     report.metric("recovery_of_a_server_after_ms", ms(recovered));
     Ok(report)
-}
-
-/// Sleeps for `length`, and advances the bar in milliseconds.
-fn sleep_with_progress(length: Duration, bar: &ProgressBar) {
-    const TICK: Duration = Duration::from_millis(200);
-    let ticks = length.as_millis().div_ceil(TICK.as_millis());
-    for _ in 0..ticks {
-        std::thread::sleep(TICK);
-        bar.inc(TICK.as_millis() as u64);
-    }
-}
-
-/// The servers' processes.
-fn servers(testbed: &Testbed) -> Result<Vec<tandem_local::Process>> {
-    let processes = testbed.cluster.processes()?.into_iter();
-    Ok(processes.filter(|it| matches!(it.role, Role::Server(_))).collect())
 }

@@ -1,6 +1,5 @@
 //! Drills that kill processes under load.
 
-pub mod kill;
 pub mod meta_outage;
 pub mod pairs;
 pub mod primary_only;

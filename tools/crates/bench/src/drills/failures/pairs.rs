@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
-use tandem_local::stats::{MedianMax, ms};
+use tandem_local::ClusterSpec;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, ClusterSpec, bar};
 use tandem_os::clock;
 use tandem_protocol::types::ServerId;
 
-use crate::fixture::{Fixture, Scale};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, Impact, Scale, median_and_worst, server};
+use crate::harness::{BenchContext, Report, metrics};
 
+/// Kill each pair of servers in turn: with three replicas nothing is lost, and no request
+/// fails.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
@@ -34,52 +35,27 @@ impl Options {
 
 /// # Errors
 /// A guarantee was violated, or key sets do not become available again.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = ClusterSpec { replicas: 3, ..options.scale.plan(options.servers) };
-    let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
-    let pairs = options.pairs();
-    let bar = bar("pairs", pairs.len() as u64)?;
-    let (mut pauses, mut spans) = (Vec::new(), Vec::new());
-    for pair in &pairs {
-        testbed.until_progress(&load, 20)?;
-        let status = testbed.until_healthy()?;
+    let mut fixture = Fixture::start(bench, &plan, options.scale.clients)?;
+    let impacts = fixture.rounds(options.pairs(), |fixture, pair| {
+        let status = fixture.settle()?;
+        let Fixture { testbed, load, .. } = fixture;
         let _ = load.take_slowest();
-        for victim in pair {
-            let found = status.servers.iter().find(|it| it.id == *victim);
-            testbed.kill(found.context("a cluster has its servers")?)?;
-        }
+        pair.iter().try_for_each(|&victim| testbed.kill(server(&status, victim)?))?;
         // Waits for writes on the remaining servers.
-        testbed.until_progress(&load, 20 * u64::from(options.scale.clients))?;
-        let pause = load.take_slowest().latency;
-        let begun = clock::now();
-        for victim in pair {
-            testbed.cluster.start_server(*victim)?;
-        }
+        testbed.until_progress(load, 20 * u64::from(options.scale.clients))?;
+        let latency_max = load.take_slowest().latency;
+        let restarted = clock::now();
+        pair.iter().try_for_each(|&victim| testbed.cluster.start_server(victim))?;
         testbed.until_healthy()?;
-        let span = clock::now().since(begun);
-        load.check()?;
-        bar.suspend(|| {
-            println!(
-                "  servers {} and {} killed: longest wait {:.1} ms; healthy {:.1} s after \
-                 their restart; {} requests failed",
-                pair[0].0,
-                pair[1].0,
-                ms(pause),
-                ms(span) / 1_000.0,
-                load.tally().failed()
-            );
-        });
-        pauses.push(pause);
-        spans.push(span);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    let mut report = DrillReport::default();
-    report.finish_load(load, &testbed.client)?;
-    report.metric("pairs", pairs.len() as u64);
-    let (pauses, spans) = (MedianMax::of(pauses), MedianMax::of(spans));
-    report.metric("longest_wait_median_ms", ms(pauses.median));
-    report.metric("longest_wait_ms", ms(pauses.worst));
-    report.metric("whole_after_median_s", ms(spans.median) / 1_000.0);
-    Ok(report)
+        let impact = Impact { duration: clock::now().since(restarted), latency_max };
+        Ok(impact
+            .described(&format!("servers {} and {} killed and restarted", pair[0].0, pair[1].0)))
+    })?;
+    let (median, worst) = median_and_worst(&impacts, |impact| impact.latency_max);
+    Ok(fixture.finish()?.with(metrics! {
+        "pairs": impacts.len(), "longest_wait_median_ms": median, "longest_wait_ms": worst,
+        "whole_after_median_s": median_and_worst(&impacts, |impact| impact.duration).0 / 1_000.0,
+    }))
 }

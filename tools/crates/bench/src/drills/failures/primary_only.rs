@@ -7,11 +7,11 @@ use anyhow::{Result, bail};
 use clap::Args;
 use tandem_client::{Answer, Fate, Operation, Session, WriteTo, block_on};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, wait};
+use tandem_local::{ClusterSpec, bar, wait};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::Position;
 
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 /// Writes in one batch, and the batches before each kill.
 const BATCH_SIZE: u64 = 32;
@@ -20,7 +20,9 @@ const BATCHES: u64 = 4;
 /// A large value, so that replication takes longer than the acknowledgement.
 static VALUE: [u8; 128 << 10] = [0; 128 << 10];
 
+/// Kill servers during primary-only writes, and check the status of each write.
 #[derive(Args, Debug)]
+#[command(alias = "early")]
 pub struct Options {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     kills: u16,
@@ -41,11 +43,9 @@ struct WriterState {
 
 /// # Errors
 /// The cluster does not recover, or an operation failed.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let mut testbed = Testbed::start(
-        paths,
-        &ClusterSpec { durable: false, spawn: false, ..ClusterSpec::default() },
-    )?;
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let mut testbed =
+        bench.start(&ClusterSpec { durable: false, spawn: false, ..ClusterSpec::default() })?;
     let reader = testbed.client.session();
     let writer = testbed.client.session().with_writes(WriteTo::Primary);
     let progress = bar("kills", options.kills.into())?;
@@ -92,7 +92,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
             other => Err(format!("{other:?}")),
         }
     })?;
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("answered", answered);
     report.metric("lost", absent);
     report.metric("lost_in_status", counted);

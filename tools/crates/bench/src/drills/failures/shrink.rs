@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, ClusterSpec, bar, status, wait};
+use tandem_local::{ClusterSpec, status, wait};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
-use crate::fixture::{Fixture, Scale, busiest_server};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, Impact, Scale, busiest_server, median_and_worst};
+use crate::harness::{BenchContext, Report, metrics};
 
 /// The delay after which a missing server's replicas are recreated elsewhere.
 const REPLACE_AFTER: &str = "replace_after = \"1s\"";
 
+/// Permanently kill one server after another: the rest restore full replication, and no request
+/// fails.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(2..))]
@@ -36,17 +37,14 @@ impl Options {
 
 /// # Errors
 /// A guarantee was violated, or replicas are not recreated.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = ClusterSpec {
         replicas: options.replicas,
         settings: vec![REPLACE_AFTER.to_owned()],
         ..options.scale.plan(options.servers)
     };
-    let mut fixture = Fixture::start(paths, &plan, options.scale.clients)?;
-    let deaths = options.servers.saturating_sub(options.replicas);
-    let bar = bar("shrink", deaths.into())?;
-    let (mut spans, mut pauses) = (Vec::new(), Vec::new());
-    for left in (options.replicas..options.servers).rev() {
+    let mut fixture = Fixture::start(bench, &plan, options.scale.clients)?;
+    let impacts = fixture.rounds((options.replicas..options.servers).rev(), |fixture, left| {
         let status = fixture.settle()?;
         let victim = busiest_server(&status)?;
         let impact = fixture.measure(|testbed| {
@@ -57,27 +55,13 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
                 is_over.then_some(()).ok_or_else(|| format!("{:?}", status.servers))
             })
         })?;
-        bar.suspend(|| {
-            println!(
-                "  server {} killed, {left} left: fully replicated after {:.1} s; longest wait \
-                 {:.1} ms; {} requests failed",
-                victim.id.0,
-                ms(impact.duration) / 1_000.0,
-                ms(impact.latency_max),
-                fixture.load.tally().failed()
-            );
-        });
-        spans.push(ms(impact.duration) / 1_000.0);
-        pauses.push(impact.latency_max);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    let mut report = DrillReport::default();
-    fixture.finish(&mut report)?;
-    report.metric("servers_killed", deaths);
-    report.metric("redundant_after_s", spans);
-    report.metric("longest_wait_ms", ms(MedianMax::of(pauses).worst));
-    Ok(report)
+        Ok(impact.described(&format!("server {} killed, {left} left", victim.id.0)))
+    })?;
+    Ok(fixture.finish()?.with(metrics! {
+        "servers_killed": impacts.len(),
+        "redundant_after_s": Vec::from_iter(impacts.iter().map(Impact::seconds)),
+        "longest_wait_ms": median_and_worst(&impacts, |impact| impact.latency_max).1,
+    }))
 }
 
 /// Whether any key set has a replica on `server`.

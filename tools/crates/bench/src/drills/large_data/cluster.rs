@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use tandem_client::block_on;
 use tandem_local::stats::{hundredth, ms};
 use tandem_local::throughput::{self, KEY_BYTES};
-use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Testbed, wait};
+use tandem_local::{CLIENT, ClusterSpec, Testbed, on_this_thread, wait};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -17,7 +17,8 @@ use super::data_set::DataSet;
 use super::peak_memory::PeakMemory;
 use super::step_timeout;
 use super::table::{Column, Figure};
-use crate::usage::CpuMeter;
+use crate::harness::BenchContext;
+use crate::harness::cpu::percent_during;
 
 pub const KEY_SETS: u16 = 64;
 
@@ -44,14 +45,14 @@ pub struct LoadedCluster {
 impl LoadedCluster {
     /// Starts three empty servers with two replicas of each key set.
     pub fn start(
-        paths: &ClusterPaths,
+        bench: &BenchContext,
         data: DataSet,
         budget: Option<u64>,
     ) -> Result<LoadedCluster> {
         let settings = Vec::from_iter(budget.map(|it| format!("memory_budget = \"{it}B\"")));
         let plan =
             ClusterSpec { settings, key_sets: KEY_SETS, spawn: false, ..ClusterSpec::default() };
-        let testbed = Testbed::start(paths, &plan)?;
+        let testbed = bench.start(&plan)?;
         let memory = PeakMemory::start(&testbed.cluster);
         let mut cluster =
             LoadedCluster { testbed, data, plan, memory, peak: 0, figures: Vec::new() };
@@ -140,9 +141,8 @@ impl LoadedCluster {
     /// Waits for the end of checkpoints and compactions, which would disturb the next measurement.
     pub fn until_quiet(&self) -> Result<()> {
         let usage = || {
-            let meter = CpuMeter::start(&self.testbed.cluster.processes()?)?;
-            std::thread::sleep(Duration::from_secs(1));
-            anyhow::Ok(meter.percent()?.iter().map(|it| it.1).sum::<f64>())
+            let usage = on_this_thread(percent_during(&self.testbed, Duration::from_secs(1)))?;
+            anyhow::Ok(usage.iter().map(|(_, percent)| percent).sum::<f64>())
         };
         wait::until("the end of background work", step_timeout(self.data.keys), || match usage() {
             Ok(percent) if percent < QUIET_PERCENT => Ok(()),

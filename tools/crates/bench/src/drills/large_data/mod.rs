@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use tandem_local::ClusterPaths;
 
 use self::cluster::LoadedCluster;
 use self::data_set::{DataSet, KEYS_MAX};
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
+/// Load durable clusters with data sets of several sizes: values and counts are exact. Measures
+/// import, random reads, restart, drain, failover and memory.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The sizes of the data sets. A key has 16 bytes. With the default values, a million keys need
@@ -84,15 +85,6 @@ impl Options {
         self.keys.iter().map(of_size).sum()
     }
 
-    /// The directory of each size's cluster.
-    pub fn clusters(&self, paths: &ClusterPaths) -> Vec<ClusterPaths> {
-        let of_size = |keys: &u64| ClusterPaths {
-            binary: paths.binary.clone(),
-            folder: paths.folder.join(format!("{keys}-keys")),
-        };
-        self.keys.iter().map(of_size).collect()
-    }
-
     fn includes(&self, step: Step) -> bool {
         self.only.is_empty() || self.only.contains(&step)
     }
@@ -106,12 +98,13 @@ fn step_timeout(keys: u64) -> Duration {
 /// # Errors
 /// A request failed, a value or the count is wrong, a step did not complete, or a server exceeded
 /// its memory budget.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     ensure!(options.keys.is_sorted_by(|a, b| a < b), "--keys must be in ascending order");
     let mut clusters = Vec::new();
-    for (paths, &keys) in options.clusters(paths).iter().zip(&options.keys) {
+    for &keys in &options.keys {
+        let bench = bench.at(&bench.paths.binary, &bench.paths.folder.join(format!("{keys}-keys")));
         let data = DataSet::new(keys, options.value_bytes as usize);
-        let mut cluster = LoadedCluster::start(paths, data, options.memory_budget)?;
+        let mut cluster = LoadedCluster::start(&bench, data, options.memory_budget)?;
         cluster.import(options.shuffle).with_context(|| format!("importing {keys} keys"))?;
         cluster.until_quiet()?;
         cluster.check_sample()?;
@@ -133,7 +126,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     if let Some(budget) = options.memory_budget {
         ensure!(peak <= budget, "a server used {} MiB, which exceeds its budget", peak >> 20);
     }
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     for column in &columns {
         report.metric(&format!("{}_keys", column.keys), table::json(column, &columns[0]));
     }

@@ -12,8 +12,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tandem_local::{Cluster, Process, Role};
 
-use crate::usage::anonymous_rss;
-
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A sampling thread, which ends when this is dropped.
@@ -62,4 +60,13 @@ fn sample(process: &Process, peak: &AtomicU64) -> bool {
     let Some(bytes) = anonymous_rss(process.pid) else { return false };
     peak.fetch_max(bytes, Ordering::Relaxed);
     true
+}
+
+/// The resident bytes of a process that no file backs, which excludes the page cache. `None` if the
+/// process has exited.
+fn anonymous_rss(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|it| it.strip_prefix("RssAnon:"))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kib << 10)
 }

@@ -6,15 +6,12 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use tandem_local::on_this_thread;
 use tandem_local::stats::{median, tenth};
-use tandem_local::throughput::{
-    self, KeyDistribution, OpGenerator, RunSettings, RunStats, WorkloadKind,
-};
+use tandem_local::throughput::{RunStats, WorkloadKind};
 
 use super::Options;
 use super::cluster::{LoadedCluster, REQUEST_TIMEOUT};
-
-const SESSIONS: usize = 50;
-const OUTSTANDING: usize = 16;
+use crate::harness::load::{LoadSpec, PEAK, pipelines};
+use crate::harness::rounds::interleave;
 
 pub const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -27,17 +24,14 @@ pub fn measure(clusters: &mut [LoadedCluster], options: &Options) -> Result<()> 
         cluster.record("warm_up_reads_per_s", label, stats.per_second().round());
     }
     let length = Duration::from_secs(options.seconds.into());
-    let mut rounds = vec![Vec::new(); clusters.len()];
-    for seed in 0..u64::from(options.rounds) {
-        for (cluster, rounds) in clusters.iter().zip(&mut rounds) {
-            let keys = cluster.data.keys;
-            let stats = on_this_thread(read(cluster, length, seed))
-                .with_context(|| format!("reading from {keys} keys"))?;
-            let (rate, p99_ms) = (stats.per_second(), stats.latency_us(0.99) / 1e3);
-            println!("  {keys} keys: {rate:.0} reads per second, p99 {p99_ms:.1} ms");
-            rounds.push((rate, p99_ms));
-        }
-    }
+    let rounds = interleave("reads", clusters, options.rounds, |cluster, seed| {
+        let keys = cluster.data.keys;
+        let stats = on_this_thread(read(cluster, length, seed))
+            .with_context(|| format!("reading from {keys} keys"))?;
+        let p99_ms = stats.latency_us(0.99) / 1e3;
+        println!("  {keys} keys: {:.0} reads per second, p99 {p99_ms:.1} ms", stats.per_second());
+        Ok((stats.per_second(), p99_ms))
+    })?;
     for (cluster, rounds) in clusters.iter_mut().zip(rounds) {
         let (rates, p99s) = rounds.into_iter().unzip();
         cluster.record("reads_per_s", "Random reads per second", median(rates).round());
@@ -49,13 +43,10 @@ pub fn measure(clusters: &mut [LoadedCluster], options: &Options) -> Result<()> 
 /// One round. A missing key, or a value of another length, fails it.
 async fn read(cluster: &LoadedCluster, length: Duration, seed: u64) -> Result<RunStats> {
     let client = cluster.testbed.connect_local(1)?;
-    let sessions = (0..SESSIONS).map(|_| client.session().with_timeout(REQUEST_TIMEOUT));
-    let pipelines = sessions.map(|it| throughput::pipeline(it, cluster.data.value_bytes)).collect();
-    let keys = cluster.data.keys;
-    let all = OpGenerator::new(WorkloadKind::Get, KeyDistribution::Uniform, keys, Bytes::new());
-    let settings = RunSettings { outstanding: OUTSTANDING, rate: None, warm_up: WARM_UP, length };
-    let source = |number| all.of_session(number, SESSIONS, seed);
-    let stats = throughput::drive(pipelines, source, settings).await;
+    let sessions = (0..PEAK.sessions).map(|_| client.session().with_timeout(REQUEST_TIMEOUT));
+    let pipelines = pipelines(sessions, cluster.data.value_bytes);
+    let load = LoadSpec { seed, ..LoadSpec::new(WorkloadKind::Get, PEAK, WARM_UP, length) };
+    let stats = load.drive(pipelines, cluster.data.keys, Bytes::new()).await;
     client.close().await;
     stats
 }

@@ -16,9 +16,9 @@ use tandem_protocol::types::ServerId;
 
 use super::cluster::{KEY_SETS, LoadedCluster, REQUEST_TIMEOUT};
 use super::step_timeout;
-use crate::failures::shrink::has_replica_on;
-use crate::fixture::busiest_server;
-use crate::operations::elastic::run_admin;
+use crate::drills::failures::shrink::has_replica_on;
+use crate::harness::fixture::busiest_server;
+use crate::harness::fixture::run_admin;
 
 const DRAINED_SERVER: ServerId = ServerId(3);
 
@@ -70,8 +70,7 @@ pub fn undrain(cluster: &mut LoadedCluster) -> Result<()> {
 
 fn admin(cluster: &mut LoadedCluster, command: &str) -> Result<()> {
     let timeout = format!("--timeout={}s", step_timeout(cluster.data.keys).as_secs());
-    let arguments = [command.to_owned(), DRAINED_SERVER.0.to_string(), timeout];
-    run_admin(&mut cluster.testbed, &arguments, None)?;
+    run_admin(&mut cluster.testbed, &[command, &DRAINED_SERVER.0.to_string(), &timeout], None)?;
     until_healthy(cluster, |_| true).map(drop)
 }
 

@@ -7,11 +7,11 @@ use clap::Args;
 use tandem_client::{Operation, Session, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::svg::{Font, Page};
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar};
+use tandem_local::{ClusterSpec, bar};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 /// The request rate of each phase, and the number of servers that must be in use at its end.
 const PHASES: [(u64, usize); 3] = [(1_000, 3), (10_000, 6), (1_000, 3)];
@@ -24,7 +24,10 @@ const SERVERS: u16 = 7;
 const KEYS: u64 = 20_000;
 const BATCHES_PER_SECOND: u64 = 20;
 
+/// Let the load rise tenfold and fall again: the number of servers follows it without
+/// oscillation, and no request fails.
 #[derive(Args, Debug)]
+#[command(alias = "tide")]
 pub struct Options {
     /// Duration of each of the three phases.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration)]
@@ -45,13 +48,13 @@ struct Sample {
 
 /// # Errors
 /// The cluster does not start, or a request failed.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let settings = vec![ELASTIC.to_owned()];
     let plan =
         ClusterSpec { servers: SERVERS, key_sets: KEY_SETS, settings, ..ClusterSpec::in_memory() };
-    let testbed = Testbed::start(paths, &plan)?;
+    let testbed = bench.start(&plan)?;
     let session = testbed.client.session();
-    let (mut report, mut samples, mut sent) = (DrillReport::default(), Vec::new(), 0);
+    let (mut report, mut samples, mut sent) = (Report::default(), Vec::new(), 0);
     let progress = bar("seconds", options.phase.as_secs() * PHASES.len() as u64)?;
     for (rate, expected) in PHASES {
         let mut servers = 0;
@@ -75,7 +78,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         .check(steps == [3, 4, 5, 6, 5, 4, 3], "servers were not added and removed one at a time");
     report.metric("servers", steps);
     report.metric("requests", sent);
-    let path = paths.folder.join("tide.svg");
+    let path = bench.paths.folder.join("tide.svg");
     std::fs::write(&path, plot(&samples)).context("writing the chart")?;
     report.metric("picture", path.display().to_string());
     Ok(report)

@@ -8,12 +8,12 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, ClusterSpec, ports, status, wait};
+use tandem_local::{ClusterSpec, ports, status, wait};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::fixture::{Fixture, Scale};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, Scale};
+use crate::harness::{BenchContext, Report};
 
 /// The replication factor.
 const REPLICAS: u16 = 2;
@@ -24,6 +24,8 @@ const SPREAD_MAX: usize = 2;
 /// The limit on replicas created, as a multiple of the minimum.
 const MOVEMENT_MAX: f64 = 1.2;
 
+/// Add and remove servers under load: no request fails, and data movement is close to the
+/// minimum.
 #[derive(Args, Debug)]
 pub struct Options {
     /// Initial and final number of servers.
@@ -61,15 +63,16 @@ fn shares(placement: &Placement, servers: u16) -> (usize, usize) {
 
 /// # Errors
 /// A guarantee was violated, or key sets do not move.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let Options { from, to, scale } = options;
     let plan = ClusterSpec { replicas: REPLICAS, spawn: true, ..scale.plan(*from) };
-    let mut fixture = Fixture::start(paths, &plan, scale.clients)?;
+    let mut fixture = Fixture::start(bench, &plan, scale.clients)?;
     let few = std::fs::read_to_string(fixture.testbed.cluster.config().path())?;
     let all = few.clone() + &sections(from + 1..=*to)?;
 
-    let mut report = DrillReport::default();
-    for (name, text, servers) in [("grow", &all, *to), ("shrink", &few, *from)] {
+    let mut report = Report::default();
+    let steps = [("grow", &all, *to), ("shrink", &few, *from)];
+    fixture.rounds(steps, |fixture, (name, text, servers)| {
         let (mut known, mut made) = (placement(&fixture.settle()?), 0);
         let impact = fixture.measure(|testbed| {
             testbed.cluster.rewrite(text)?;
@@ -87,14 +90,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         // The minimum is the share of all replicas that belongs to the added or removed servers.
         let fewest = f64::from(scale.key_sets * REPLICAS) * f64::from(to - from) / f64::from(*to);
         let times = made as f64 / fewest;
-        println!(
-            "  {name} to {servers} servers: {:.1} s; {made} replicas created, {times:.2} times \
-             the minimum; longest wait {:.1} ms; {} requests failed",
-            ms(impact.duration) / 1_000.0,
-            ms(impact.latency_max),
-            fixture.load.tally().failed()
-        );
-        report.metric(&format!("{name}_s"), ms(impact.duration) / 1_000.0);
+        report.metric(&format!("{name}_s"), impact.seconds());
         report.metric(&format!("{name}_copies"), made as u64);
         report.metric(&format!("{name}_copies_times_fewest"), times);
         report.metric(&format!("{name}_longest_wait_ms"), ms(impact.latency_max));
@@ -102,9 +98,9 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
             times <= MOVEMENT_MAX,
             format!("{name}: {times:.2} times the minimum number of replica transfers"),
         );
-    }
-    fixture.finish(&mut report)?;
-    Ok(report)
+        Ok(impact.described(&format!("{name} to {servers} servers, {made} replicas created")))
+    })?;
+    Ok(report.with(fixture.finish()?))
 }
 
 /// The configuration sections of additional servers, which the metaserver spawns.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tandem_local::stats::{MedianMax, ms};
+use tandem_local::Role;
+use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Role, bar};
 use tandem_os::clock;
 
-use crate::fixture::{Fixture, Scale};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, Scale, median_and_worst};
+use crate::harness::{BenchContext, Report, metrics};
 
 /// The shortest default grace period of Docker, systemd and Kubernetes.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -19,6 +19,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Acknowledged writes before each stop.
 const PROGRESS: u64 = 100;
 
+/// Stop all servers at once and restart them: all exit in time, and no acknowledged write is
+/// lost.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
@@ -37,13 +39,11 @@ impl Options {
 
 /// # Errors
 /// A process does not exit in time, or the cluster restarts without all its data.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = options.scale.plan(options.servers);
-    let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
-    let bar = bar("halt", options.rounds.into())?;
-    let (mut ends, mut returns) = (Vec::new(), Vec::new());
-    for round in 1..=options.rounds {
-        testbed.until_progress(&load, PROGRESS)?;
+    let mut fixture = Fixture::start(bench, &plan, options.scale.clients)?;
+    let halts = fixture.rounds(1..=options.rounds, |Fixture { testbed, load, .. }, round| {
+        testbed.until_progress(load, PROGRESS)?;
         let with_meta = round % 2 == 0;
         let begun = clock::now();
         testbed.cluster.terminate_matching(|it| it != Role::Meta || with_meta, GRACE_PERIOD)?;
@@ -56,29 +56,20 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         }
         testbed.until_healthy()?;
         let recovery_time = clock::now().since(ended);
-        load.check()?;
-        let (end, meta) = (ended.since(begun), if with_meta { "with" } else { "without" });
-        bar.suspend(|| {
-            println!(
-                "  round {round:>2}, {meta} the metaserver: the last exited after {:.1} ms; \
-                 healthy {:.1} ms after the restart",
-                ms(end),
-                ms(recovery_time)
-            );
-        });
-        ends.push(end);
-        returns.push(recovery_time);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    let tally = load.finish(&testbed.client)?;
-    let end = MedianMax::of(ends);
-    let mut report = DrillReport::default();
-    report.metric("rounds", options.rounds);
-    report.metric("slowest_end_ms", ms(end.worst));
-    report.metric("end_median_ms", ms(end.median));
-    report.metric("slowest_return_ms", ms(MedianMax::of(returns).worst));
-    report.metric("reads", tally.reads);
-    report.metric("writes", tally.writes);
-    Ok(report)
+        let exit_time = ended.since(begun);
+        let description = format!(
+            "{} the metaserver: the last exited after {} ms; healthy {} ms after the restart",
+            if with_meta { "with" } else { "without" },
+            ms(exit_time),
+            ms(recovery_time)
+        );
+        Ok(((exit_time, recovery_time), description))
+    })?;
+    let tally = fixture.load.finish(&fixture.testbed.client)?;
+    let (median, worst) = median_and_worst(&halts, |(exit_time, _)| *exit_time);
+    Ok(metrics! {
+        "rounds": options.rounds, "slowest_end_ms": worst, "end_median_ms": median,
+        "slowest_return_ms": median_and_worst(&halts, |(_, recovery_time)| *recovery_time).1,
+        "reads": tally.reads, "writes": tally.writes,
+    })
 }

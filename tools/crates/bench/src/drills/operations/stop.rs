@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tandem_local::stats::{MedianMax, ms};
+use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, ClusterSpec, RestartResult, Role, bar, restart};
+use tandem_local::{Role, restart};
 use tandem_protocol::placement;
 
-use crate::fixture::{Fixture, Scale, busiest_server};
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, Scale, busiest_server, median_and_worst};
+use crate::harness::{BenchContext, Report, in_memory, metrics};
 
+/// Stop a server gracefully under load: no request fails.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
@@ -29,46 +30,34 @@ impl Options {
 
 /// # Errors
 /// A guarantee was violated, or the cluster does not regain full redundancy.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan =
-        ClusterSpec { key_sets: options.scale.key_sets, spawn: false, ..ClusterSpec::in_memory() };
-    let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
-    let bar = bar("stop", u64::from(options.rounds))?;
-    let (mut disturbed, mut undisturbed, mut stopping) = (Vec::new(), Vec::new(), Vec::new());
-    for round in 1..=options.rounds {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let Scale { clients, key_sets } = options.scale;
+    let mut fixture = Fixture::start(bench, &in_memory(key_sets, false), clients)?;
+    let stops = fixture.rounds(0..options.rounds, |Fixture { testbed, load, .. }, _| {
         let status = testbed.until_healthy()?;
         let leaving = busiest_server(&status)?;
-        let RestartResult { stopped, recovery_time, slowest } =
-            restart(&mut testbed, &load, Role::Server(leaving.id))?;
-        std::thread::sleep(Duration::from(recovery_time));
-        let without = load.take_slowest();
-        load.check()?;
-        bar.suspend(|| {
-            println!(
-                "  round {round:>2}: server {} primary of {} stopped in {:.1} ms, healthy after \
-                 {:.1} ms; longest wait {:.1} ms, baseline {:.1} ms; {} requests failed",
-                leaving.id.0,
-                leaving.primary_of,
-                ms(stopped),
-                ms(recovery_time),
-                ms(slowest.latency),
-                ms(without.latency),
-                load.tally().failed()
-            );
-            let set = placement::key_set(slowest.key.as_bytes(), options.scale.key_sets);
-            println!("            the longest: {} in key set {set}", slowest.description);
-        });
-        disturbed.push(slowest.latency);
-        undisturbed.push(without.latency);
-        stopping.push(stopped);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    let mut report = DrillReport::default();
-    report.finish_load(load, &testbed.client)?;
-    report.metric("rounds", options.rounds);
-    report.metric("longest_wait_ms", ms(MedianMax::of(disturbed).worst));
-    report.metric("longest_wait_undisturbed_ms", ms(MedianMax::of(undisturbed).worst));
-    report.metric("stop_median_ms", ms(MedianMax::of(stopping).median));
-    Ok(report)
+        let stop = restart(testbed, load, Role::Server(leaving.id))?;
+        // The baseline is an undisturbed period of the same length.
+        std::thread::sleep(Duration::from(stop.recovery_time));
+        let baseline = load.take_slowest().latency;
+        let description = format!(
+            "server {} primary of {} stopped in {} ms, healthy after {} ms; longest wait {} ms \
+             ({} in key set {}), baseline {} ms",
+            leaving.id.0,
+            leaving.primary_of,
+            ms(stop.stopped),
+            ms(stop.recovery_time),
+            ms(stop.slowest.latency),
+            stop.slowest.description,
+            placement::key_set(stop.slowest.key.as_bytes(), key_sets),
+            ms(baseline),
+        );
+        Ok(((stop, baseline), description))
+    })?;
+    Ok(fixture.finish()?.with(metrics! {
+        "rounds": options.rounds,
+        "longest_wait_ms": median_and_worst(&stops, |(stop, _)| stop.slowest.latency).1,
+        "longest_wait_undisturbed_ms": median_and_worst(&stops, |(_, baseline)| *baseline).1,
+        "stop_median_ms": median_and_worst(&stops, |(stop, _)| stop.stopped).0,
+    }))
 }

@@ -7,11 +7,11 @@ use clap::Args;
 use tandem_client::{Operation, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::stats::{median, tenth};
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, resident};
+use tandem_local::{ClusterSpec, Testbed, bar, resident};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 const KEYS: u64 = 10_000;
 
@@ -25,6 +25,7 @@ const PARTS: usize = 12;
 /// The limit on the peak memory of the last third of the run, relative to the second third.
 const GROWTH_MAX: f64 = 1.05;
 
+/// Connect many short-lived clients: each server's memory usage levels off.
 #[derive(Args, Debug)]
 pub struct Options {
     /// Duration of the run. A short run fails, because deduplication tables and caches are still
@@ -44,9 +45,9 @@ impl Options {
 
 /// # Errors
 /// The cluster does not start, a server exited, or an operation failed.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = ClusterSpec { key_sets: KEY_SETS, durable: true, ..ClusterSpec::default() };
-    let testbed = Testbed::start(paths, &plan)?;
+    let testbed = bench.start(&plan)?;
     let servers = testbed.until_healthy()?.servers;
     let progress = bar("clients connect and disconnect", options.length.as_secs())?;
     let (begun, mut clients) = (clock::now(), 0);
@@ -69,7 +70,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         parts.iter_mut().zip(mib).for_each(|(parts, mib)| parts.push(mib));
     }
     progress.finish_and_clear();
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("clients", clients);
     report.metric("operations", clients * BATCHES * BATCH_OPERATIONS);
     for (server, parts) in servers.iter().zip(parts) {

@@ -12,12 +12,12 @@ use clap::Args;
 use tandem_client::{Client, Session, block_on};
 use tandem_disk::durable::runs_on_disk;
 use tandem_local::stats::ms;
-use tandem_local::testbed::epochs;
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, on_this_thread};
+use tandem_local::{ClusterSpec, Testbed, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-use crate::report::DrillReport;
+use crate::harness::fixture::epochs_changed;
+use crate::harness::{BenchContext, Report};
 
 /// The highest accepted number of runs.
 const RUNS_BOUND: usize = 64;
@@ -29,7 +29,10 @@ const POLLS_PER_LINE: u64 = 25;
 /// Timeout of one write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Write to a durable cluster at full speed, kill all processes, and restart them: compaction
+/// keeps up, no server is suspected, and nothing is lost.
 #[derive(Args, Debug)]
+#[command(alias = "merges")]
 pub struct Options {
     /// Duration of the write load.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
@@ -39,7 +42,7 @@ pub struct Options {
     checkpoint_log: Option<String>,
     /// A directory on the disk that the cluster should use (`tools/slow-disk` creates one).
     #[arg(long, value_name = "FOLDER")]
-    pub on: Option<PathBuf>,
+    on: Option<PathBuf>,
     /// Concurrent writes.
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..))]
     writers: u16,
@@ -54,7 +57,11 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn length(&self) -> Duration {
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(240) + self.length()
+    }
+
+    fn length(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
 }
@@ -79,7 +86,7 @@ struct WriterStats {
 
 /// # Errors
 /// A guarantee was violated, or the cluster does not regain full redundancy.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let checkpoint_log =
         options.checkpoint_log.iter().map(|it| format!("checkpoint_log = \"{it}\""));
     let plan = ClusterSpec {
@@ -90,15 +97,15 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         settings: checkpoint_log.collect(),
         ..ClusterSpec::default()
     };
-    let mut testbed = Testbed::start(paths, &plan)?;
-    let before = epochs(&testbed.until_healthy()?);
+    let folder = options.on.as_ref().map_or(bench.paths.folder.clone(), |on| on.join(&bench.name));
+    let mut testbed = bench.at(&bench.paths.binary, &folder).start(&plan)?;
+    let before = testbed.until_healthy()?;
     let written = Rc::new(WriterStats::default());
     let begun = clock::now();
     let runs_max = write(&testbed, options, &written)?;
     let seconds = clock::now().since(begun).0 as f64 / 1e9;
     let status = testbed.status().map_err(anyhow::Error::msg)?;
-    let changed = epochs(&status).into_iter().filter(|(set, epoch)| before.get(set) != Some(epoch));
-    let changed = changed.count();
+    let changed = epochs_changed(&before, &status);
 
     println!("  every process is killed at once, and started again");
     testbed.cluster.kill_all()?;
@@ -108,7 +115,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let back = clock::now().since(cut);
     let keys = check(&testbed.client.session().with_timeout(TIMEOUT), &written.keys.borrow())?;
 
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("seconds", seconds.round());
     report.metric("writes_per_s", (written.count.get() as f64 / seconds).round());
     report.metric("longest_wait_ms", ms(written.longest.get()));

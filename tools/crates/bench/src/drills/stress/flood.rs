@@ -4,9 +4,8 @@
 //! send `Hello` and disconnect. A small load runs meanwhile, and no server may be suspected.
 
 use std::cell::Cell;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,18 +13,17 @@ use clap::Args;
 use indicatif::ProgressBar;
 use tandem_config::ClusterConfig;
 use tandem_local::stats::ms;
-use tandem_local::testbed::epochs;
-use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, bar, on_this_thread};
+use tandem_local::{CLIENT, ClusterSpec, bar, on_this_thread};
 use tandem_net::{
     CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
-    TlsCredentials,
 };
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::wire::{self, Frame};
 use tokio::task::spawn_local;
 
-use crate::fixture::Fixture;
-use crate::report::DrillReport;
+use crate::harness::fixture::{Fixture, epochs_changed};
+use crate::harness::{BenchContext, Report};
+use crate::systems::certificates::endpoint;
 
 /// View requests that each polling client keeps in flight.
 const REQUESTS_IN_FLIGHT: u64 = 4;
@@ -36,6 +34,7 @@ const PORTS: usize = 8;
 /// Interval between two checks of the time.
 const TICK: Duration = Duration::from_millis(200);
 
+/// Flood the metaserver with view requests and handshakes: no server is suspected.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(2..))]
@@ -47,16 +46,20 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn length(&self) -> Duration {
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(60) + self.length()
+    }
+
+    fn length(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
 }
 
 /// # Errors
 /// The cluster does not start, or a guarantee was violated.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
-    let Fixture { testbed, load } = Fixture::start(paths, &plan, 2)?;
+    let Fixture { testbed, load, .. } = Fixture::start(bench, &plan, 2)?;
     let before = testbed.until_healthy()?;
     let _ = load.take_slowest();
     let bar = bar("flood", options.length().as_millis() as u64)?;
@@ -66,7 +69,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let (latency_max, failure) = (load.take_slowest().latency, load.first_failure());
     let after = testbed.until_healthy()?;
     let tally = load.finish(&testbed.client)?;
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("clients", options.clients);
     report.metric("seconds", options.seconds);
     report.metric("views_answered", counts.views.get());
@@ -77,8 +80,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     report.metric("load_writes", tally.writes);
     report.metric("load_longest_wait_ms", ms(latency_max));
     report.metric("load_requests_failed", tally.failed());
-    let (old, new) = (epochs(&before), epochs(&after));
-    let changed = new.iter().filter(|(set, epoch)| old.get(set) != Some(epoch)).count();
+    let changed = epochs_changed(&before, &after);
     report.metric("epochs_changed", changed);
     report.check(changed == 0, format!("the epoch of {changed} key sets changed"));
     report.check(
@@ -113,12 +115,9 @@ async fn flood(
     bar: &ProgressBar,
 ) -> Result<Rc<FloodCounts>> {
     let identity = config.client_or_admin(CLIENT).context("every plan lists this client")?;
-    let files = config.credential_files(&identity);
-    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
-    let credentials = Arc::new(credentials);
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let options_of_port = || EndpointOptions { connections_max: 100_000, ..Default::default() };
     let endpoints = (0..PORTS)
-        .map(|_| Ok(Rc::new(QuicEndpoint::bind(any, credentials.clone(), endpoint_options())?)))
+        .map(|_| endpoint(config, &identity, options_of_port()).map(Rc::new))
         .collect::<Result<Vec<_>>>()?;
     let counts = Rc::new(FloodCounts::default());
     let target =
@@ -144,10 +143,6 @@ async fn flood(
     counts.over.set(true);
     clients.iter().for_each(tokio::task::JoinHandle::abort);
     Ok(counts)
-}
-
-fn endpoint_options() -> EndpointOptions {
-    EndpointOptions { connections_max: 100_000, ..EndpointOptions::default() }
 }
 
 struct FloodTarget {

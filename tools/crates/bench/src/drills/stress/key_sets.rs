@@ -7,17 +7,19 @@ use clap::Args;
 use serde_json::json;
 use tandem_local::stats::{hundredth, median, ms};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
-use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed};
+use tandem_local::{ClusterSpec, Role, Testbed, on_this_thread};
 use tandem_os::clock;
 
-use crate::report::DrillReport;
-use crate::usage::CpuMeter;
+use crate::harness::cpu::percent_during;
+use crate::harness::{BenchContext, Report, in_memory};
 
 /// The delay before the measurement, in addition to `idle_after`, and the length of the
 /// measurement.
 const SETTLE: Duration = Duration::from_secs(2);
 const MEASUREMENT: Duration = Duration::from_secs(4);
 
+/// Kill a server of idle clusters with up to 4,096 key sets: no other server is suspected.
+/// Measures idle CPU time and the time to full replication.
 #[derive(Args, Debug)]
 pub struct Options {
     #[arg(long, default_value = "3,9", value_delimiter = ',',
@@ -36,14 +38,11 @@ impl Options {
 
 /// # Errors
 /// A cluster does not start, or does not recover.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let mut report = DrillReport::default();
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let mut report = Report::default();
     for &servers in &options.servers {
         for &key_sets in &options.key_sets {
-            let mut testbed = Testbed::start(
-                paths,
-                &ClusterSpec { servers, key_sets, ..ClusterSpec::in_memory() },
-            )?;
+            let testbed = bench.start(&ClusterSpec { servers, ..in_memory(key_sets, true) })?;
             let (metaserver, server) = idle_cpu(&testbed)?;
             let victim = testbed.until_healthy()?.servers.swap_remove(0);
             let killed = clock::now();
@@ -65,7 +64,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
             report.metric(&name, results);
             report
                 .check(false_failovers == 0, format!("{name}: {false_failovers} false failovers"));
-            testbed.cluster.stop()?;
+            bench.stop()?;
         }
     }
     Ok(report)
@@ -74,9 +73,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
 /// The idle CPU usage of the metaserver and of the median server, in percent of a core.
 fn idle_cpu(testbed: &Testbed) -> Result<(f64, f64)> {
     std::thread::sleep(SETTLE + Duration::from(testbed.cluster.config().idle_after()));
-    let meter = CpuMeter::start(&testbed.cluster.processes()?)?;
-    std::thread::sleep(MEASUREMENT);
-    let usage = meter.percent()?;
+    let usage = on_this_thread(percent_during(testbed, MEASUREMENT))?;
     let percent = |of_servers: bool| {
         let chosen =
             usage.iter().filter(|(it, _)| matches!(it.role, Role::Server(_)) == of_servers);

@@ -11,13 +11,13 @@ use clap::Args;
 use futures_util::future::try_join;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tandem_client::{Key, KeySet, Lease, Session, Watch, WatchEvent, WatchFrom, block_on};
+use tandem_local::ClusterSpec;
 use tandem_local::stats::{ms, thousandth};
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed};
 use tandem_os::clock;
 use tandem_protocol::message::Command;
 use tandem_protocol::time::{Span, Time};
 
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 /// The number of leases on which the drill works concurrently.
 const CONCURRENCY: usize = 128;
@@ -31,6 +31,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Transaction records are deleted twice a second, so a log that is quiet this long has settled.
 const QUIET: Duration = Duration::from_millis(1_500);
 
+/// Renew, revoke and expire 10,000 leases with 10 keys each, and one lease with 100,000 keys: a
+/// renewal is one write, and wakes no watcher.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The number of small leases.
@@ -61,16 +63,16 @@ struct LeaseShape {
 struct LeaseDrill<'a> {
     session: &'a Session,
     shape: LeaseShape,
-    report: &'a mut DrillReport,
+    report: &'a mut Report,
 }
 
 /// # Errors
 /// A request failed, a lease was lost, or the watcher received an event that is not a delete.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let testbed = Testbed::start(paths, &ClusterSpec::default())?;
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let testbed = bench.start(&ClusterSpec::default())?;
     let session = testbed.connect()?.session().with_timeout(TIMEOUT);
     let (leases, keys_each) = (options.leases as usize, options.keys as usize);
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     for shape in [
         LeaseShape { name: "small", leases, keys_each },
         LeaseShape { name: "large", leases: 1, keys_each: leases * keys_each },

@@ -7,10 +7,10 @@ use clap::Args;
 use serde_json::json;
 use tandem_client::{Session, WatchEvent, WatchFrom};
 use tandem_local::testbed::{HEALTH_TIMEOUT, epochs};
-use tandem_local::{ClusterPaths, ClusterSpec, Process, Role, Testbed, on_this_thread};
+use tandem_local::{ClusterSpec, Process, Role, Testbed, on_this_thread};
 
-use crate::report::DrillReport;
-use crate::usage::CpuMeter;
+use crate::harness::cpu::percent_during;
+use crate::harness::{BenchContext, Report};
 
 /// The delay before a measurement, in addition to `idle_after`.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -19,6 +19,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 const PREFIX: &str = "light/";
 
+/// Measure the CPU usage of a cluster without load, with one request per second, and with one
+/// idle watch.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The number of key sets of each cluster.
@@ -45,13 +47,13 @@ impl Options {
 
 /// # Errors
 /// A request failed, or the watch did not deliver a write.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let mut report = DrillReport::default();
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
+    let mut report = Report::default();
     println!("| Key sets | Load | Each server, % of a core | Metaserver, % of a core |");
     println!("|---|---|---|---|");
     for &key_sets in &options.key_sets {
         let plan = ClusterSpec { key_sets, durable: !options.in_memory, ..ClusterSpec::default() };
-        let mut testbed = Testbed::start(paths, &plan)?;
+        let mut testbed = bench.start(&plan)?;
         let epochs_before = epochs(&testbed.until_healthy()?);
         let mut record = |name: &str, label: &str, usage: Vec<(Process, f64)>| {
             let (meta, servers): (Vec<_>, Vec<_>) =
@@ -87,9 +89,7 @@ async fn measure(
 ) -> Result<Vec<(Process, f64)>> {
     let measurement = async {
         tokio::time::sleep(SETTLE + Duration::from(testbed.cluster.config().idle_after())).await;
-        let meter = CpuMeter::start(&testbed.cluster.processes()?)?;
-        tokio::time::sleep(options.length()).await;
-        meter.percent()
+        percent_during(testbed, options.length()).await
     };
     tokio::select! {
         usage = measurement => usage,

@@ -9,4 +9,3 @@ pub mod leases;
 pub mod light_load;
 pub mod partition;
 pub mod reconnect_storm;
-pub mod throughput;

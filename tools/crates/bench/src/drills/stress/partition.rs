@@ -3,13 +3,11 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use tandem_local::netns::{REMEDY, ip};
 
 /// The environment variable that names the original namespace.
 const ORIGINAL_NAMESPACE: &str = "TANDEM_DRILL_LEFT";
-
-const REMEDY: &str =
-    "a partition needs `ip` (apt install iproute2), `unshare`, and user namespaces";
 
 /// Proof that this process runs in its own network namespace.
 pub struct IsolatedNetwork(());
@@ -45,10 +43,4 @@ impl IsolatedNetwork {
         wait();
         ip("rule del pref 20")
     }
-}
-
-fn ip(arguments: &str) -> Result<()> {
-    let status = Command::new("ip").args(arguments.split(' ')).status().context(REMEDY)?;
-    ensure!(status.success(), "`ip {arguments}` failed: {REMEDY}");
-    Ok(())
 }

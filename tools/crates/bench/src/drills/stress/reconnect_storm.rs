@@ -10,15 +10,15 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tandem_client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
 use tandem_local::stats::{median, ms, tenth};
-use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Role, Testbed, wait};
+use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::process::open_files;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::{JoinSet, spawn_local};
 
-use crate::report::DrillReport;
-use crate::stress::partition::IsolatedNetwork;
+use crate::drills::stress::partition::IsolatedNetwork;
+use crate::harness::{BenchContext, Report};
 
 /// The timeout for all clients to connect, initially and after the interruption.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,7 +33,10 @@ const UNREAD: Span = Span::from_millis(1_000);
 /// The highest latency of a settled system.
 const SETTLED: Span = Span::from_millis(2_000);
 
+/// Restart all servers under many clients with separate connections: all reconnect promptly, no
+/// request fails, and no server is suspected.
 #[derive(Args, Debug)]
+#[command(alias = "crowd")]
 pub struct Options {
     /// Sessions, each with a connection to each server.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u16).range(1..))]
@@ -65,7 +68,7 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        RECONNECT_TIMEOUT * 4
+        RECONNECT_TIMEOUT * 9 / 2
     }
 }
 
@@ -105,7 +108,7 @@ impl ClientPopulation {
 
     /// Waits until no slow operation has completed for `SETTLED`.
     fn settle(&self) -> Result<()> {
-        wait::until("a settled crowd", RECONNECT_TIMEOUT, || {
+        wait::until("low latency for all clients", RECONNECT_TIMEOUT, || {
             let calm = clock::now().since(Time(self.last_slow.load(Ordering::Relaxed)));
             if calm > SETTLED { Ok(()) } else { Err("operations are still pending".to_owned()) }
         })
@@ -122,21 +125,16 @@ impl ClientPopulation {
 
 /// # Errors
 /// The cluster does not start, or a client does not reconnect.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let network = options.cut.then(IsolatedNetwork::enter).transpose()?;
     open_files::raise();
-    let plan = ClusterSpec {
-        key_sets: options.key_sets,
-        spawn: false,
-        durable: true,
-        ..ClusterSpec::default()
-    };
-    let mut testbed = Testbed::start(paths, &plan)?;
+    let plan = ClusterSpec { key_sets: options.key_sets, spawn: false, ..ClusterSpec::default() };
+    let mut testbed = bench.start(&plan)?;
     let settings = ClientOptions::from_config(testbed.cluster.config(), CLIENT)?;
     let settings = ClientOptions { timeout: options.patience, ..settings };
     let back = (0..options.clients).map(|_| AtomicU64::default()).collect();
     let population = Arc::new(ClientPopulation { back, ..ClientPopulation::default() });
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     std::thread::scope(|scope| {
         for thread in 0..options.threads {
             let (population, settings) = (&population, &settings);
@@ -162,7 +160,7 @@ fn interrupt(
     settings: &ClientOptions,
     options: &Options,
     population: &ClientPopulation,
-    report: &mut DrillReport,
+    report: &mut Report,
 ) -> Result<()> {
     let begun = clock::now();
     let gathered = population.all_back()?;

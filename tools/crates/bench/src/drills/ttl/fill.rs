@@ -11,7 +11,7 @@ use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::{Span, Time};
 
 use super::{Options, TIMEOUT};
-use crate::report::DrillReport;
+use crate::harness::Report;
 
 pub const PREFIX: &str = "ttl/";
 
@@ -23,7 +23,7 @@ const PIPELINE: u32 = 256;
 const MARGIN: Span = Span::from_millis(15_000);
 
 /// Stores all keys, and returns their deadline.
-pub async fn fill(client: &Client, options: &Options, report: &mut DrillReport) -> Result<Time> {
+pub async fn fill(client: &Client, options: &Options, report: &mut Report) -> Result<Time> {
     let lead = match options.deadline {
         Some(seconds) => Span::from_millis(u64::from(seconds) * 1_000),
         None => {

@@ -12,20 +12,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use tandem_client::{Client, ScanOptions};
 use tandem_local::stats::{ms, tenth};
 use tandem_local::testbed::epochs;
-use tandem_local::throughput::{
-    self, KeyDistribution, OpGenerator, RunSettings, RunStats, WorkloadKind,
-};
-use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed, on_this_thread, resident};
+use tandem_local::throughput::{self, KeyDistribution, RunStats, WorkloadKind};
+use tandem_local::{ClusterSpec, Testbed, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::{Span, Time};
 
-use crate::report::DrillReport;
+use crate::harness::load::{LoadSpec, SEQUENTIAL, pipelines};
+use crate::harness::{BenchContext, Report};
 
 /// The highest accepted p99 of other requests during the mass expiry.
 const P99_MS_MAX: f64 = 50.0;
@@ -41,6 +39,8 @@ const BASELINE_WINDOWS: u32 = 3;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Let many keys expire at the same time: other requests keep a p99 under 50 ms. Measures
+/// memory and disk space per key, and how late a single key expires.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The number of keys with a TTL. Each has 16 bytes.
@@ -73,13 +73,13 @@ impl Options {
 
 /// # Errors
 /// A request failed, or the keys were not stored before their deadline.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let durable = options.engine == Engine::Durable;
     let plan = ClusterSpec { durable, key_sets: 64, spawn: false, ..ClusterSpec::default() };
-    let testbed = Testbed::start(paths, &plan)?;
+    let testbed = bench.start(&plan)?;
     let epochs_before = epochs(&testbed.until_healthy()?);
-    let (client, memory_before) = (testbed.connect()?, memory(&testbed)?);
-    let mut report = DrillReport::default();
+    let (client, memory_before) = (testbed.connect()?, testbed.server_memory()?);
+    let mut report = Report::default();
     report.metric("keys", options.keys);
     on_this_thread(async {
         for number in 0..PROBE_KEYS {
@@ -87,7 +87,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         }
         let deadline = fill::fill(&client, options, &mut report).await?;
         let stored = f64::from(options.keys) * f64::from(plan.replicas);
-        let grown = memory(&testbed)?.saturating_sub(memory_before);
+        let grown = testbed.server_memory()?.saturating_sub(memory_before);
         report.metric("memory_per_replica_of_key_bytes", tenth(grown as f64 / stored));
         if durable {
             let bytes = store_bytes(&testbed)? as f64;
@@ -106,7 +106,7 @@ async fn expire(
     client: &Client,
     options: &Options,
     deadline: Time,
-    report: &mut DrillReport,
+    report: &mut Report,
 ) -> Result<()> {
     sleep_until(deadline - Span::from(PROBE_WINDOW * (BASELINE_WINDOWS + 1))).await;
     let (mut before, mut during, mut worst) = (RunStats::default(), RunStats::default(), 0.0_f64);
@@ -147,13 +147,10 @@ async fn expire(
 /// Runs gets and puts in an open loop for one window.
 async fn probe(client: &Client) -> Result<RunStats> {
     let run = async |work| {
-        let value = Bytes::from_static(PROBE_VALUE);
-        let pipelines = vec![throughput::pipeline(client.session(), value.len())];
-        let all = OpGenerator::new(work, KeyDistribution::Sequential, PROBE_KEYS, value);
-        let rate = Some(PROBE_RATE);
-        let settings =
-            RunSettings { outstanding: 1, rate, warm_up: Duration::ZERO, length: PROBE_WINDOW };
-        throughput::drive(pipelines, |number| all.of_session(number, 1, 0), settings).await
+        let load = LoadSpec::new(work, SEQUENTIAL, Duration::ZERO, PROBE_WINDOW);
+        let load = LoadSpec { choice: KeyDistribution::Sequential, rate: Some(PROBE_RATE), ..load };
+        let pipelines = pipelines([client.session()], PROBE_VALUE.len());
+        load.drive(pipelines, PROBE_KEYS, PROBE_VALUE.into()).await
     };
     let (mut puts, gets) = tokio::try_join!(run(WorkloadKind::Put), run(WorkloadKind::Get))?;
     puts.add(&gets);
@@ -174,13 +171,6 @@ async fn key_count(client: &Client) -> Result<u64> {
         ClusterAnswer::Overview(overview) => Ok(overview.sizes.iter().map(|(_, it)| it.keys).sum()),
         other => bail!("unexpected response to a status request: {other:?}"),
     }
-}
-
-/// The resident memory of all servers.
-fn memory(testbed: &Testbed) -> Result<u64> {
-    let processes = testbed.cluster.processes()?;
-    let servers = processes.iter().filter(|it| matches!(it.role, Role::Server(_)));
-    resident(&servers.map(|it| it.pid.unsigned_abs()).collect::<Vec<_>>())
 }
 
 /// The size of all stores. It excludes the logs, and so the writes since the last checkpoints.

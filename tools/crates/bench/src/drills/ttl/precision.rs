@@ -12,7 +12,7 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
 use super::{TIMEOUT, sleep_until};
-use crate::report::DrillReport;
+use crate::harness::Report;
 
 const PREFIX: &str = "single/";
 const SAMPLES: u64 = 50;
@@ -24,7 +24,7 @@ const LATE_MS_MAX: f64 = 10.0;
 const READ_AHEAD: Span = Span::from_millis(5);
 
 /// Reports how late a watch delivers an expiry, and how long a key stays readable.
-pub async fn measure(session: &Session, report: &mut DrillReport) -> Result<()> {
+pub async fn measure(session: &Session, report: &mut Report) -> Result<()> {
     let mut watch = session.watch(PREFIX, WatchFrom::Now);
     watch.ready().await?;
     let (mut watched, mut readable) = (Vec::new(), Vec::new());

@@ -16,11 +16,11 @@ use anyhow::{Context, Result, bail, ensure};
 use tandem_client::{Client, WatchEvent, WatchFrom, block_on};
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, keys_led_by};
+use tandem_local::{ClusterSpec, bar, keys_led_by};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 /// The highest acceptable median.
 const LATENCY_MAX: Span = Span::from_millis(100);
@@ -33,9 +33,9 @@ type Events = Receiver<(tandem_client::Result<WatchEvent>, Time)>;
 
 /// # Errors
 /// A write failed, or its event was not the next event.
-pub fn run(paths: &ClusterPaths, key_sets: u16, rounds: u16) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, key_sets: u16, rounds: u16) -> Result<Report> {
     let mut testbed =
-        Testbed::start(paths, &ClusterSpec { key_sets, spawn: false, ..ClusterSpec::in_memory() })?;
+        bench.start(&ClusterSpec { key_sets, spawn: false, ..ClusterSpec::in_memory() })?;
     let (writer, watcher) = (testbed.connect()?, testbed.connect()?);
     let events = watch(&watcher)?;
     let (mut latencies, mut failovers) = (Vec::new(), Vec::new());
@@ -59,7 +59,7 @@ pub fn run(paths: &ClusterPaths, key_sets: u16, rounds: u16) -> Result<DrillRepo
     bar.finish_and_clear();
     block_on(watcher.close());
     let MedianMax { median, worst } = MedianMax::of(latencies);
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("kills", rounds);
     report.metric("kill_to_ack_median_ms", ms(MedianMax::of(failovers).median));
     report.metric("ack_to_event_median_ms", ms(median));

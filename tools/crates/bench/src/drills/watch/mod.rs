@@ -16,16 +16,16 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use tandem_client::{Client, ClientOptions, Operation, WatchEvent, WatchFrom, block_on};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Testbed, bar, on_this_thread};
+use tandem_local::{CLIENT, ClusterSpec, Testbed, bar, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::Scale;
-use crate::operations::elastic::run_admin;
-use crate::report::DrillReport;
+use crate::harness::fixture::Scale;
+use crate::harness::fixture::run_admin;
+use crate::harness::{BenchContext, Report};
 
 /// The number of counters. Each has at most one write in flight.
 const KEYS: usize = 20_000;
@@ -41,6 +41,8 @@ const UPTIME_MIN: Span = Span::from_millis(5_500);
 /// The number of changes after which a new watch takes over.
 const CHANGES_MAX: u64 = 50_000;
 
+/// Watch all keys while servers are killed and drained: every change is delivered once, and in
+/// order. With --latency, measure how soon the first write after a failover is delivered.
 #[derive(Args, Debug)]
 pub struct Options {
     /// Number of kills. A server is drained or refilled after every fifth kill. With --latency the
@@ -78,13 +80,13 @@ struct WatchProgress {
 
 /// # Errors
 /// A write failed, or a change was not delivered exactly once and in order.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     if options.latency {
-        return latency::run(paths, options.scale.key_sets, options.rounds);
+        return latency::run(bench, options.scale.key_sets, options.rounds);
     }
     let plan =
         ClusterSpec { key_sets: options.scale.key_sets, durable: false, ..ClusterSpec::default() };
-    let mut testbed = Testbed::start(paths, &plan)?;
+    let mut testbed = bench.start(&plan)?;
     let shared = Arc::new(WatchProgress::default());
     let watching = watch(&testbed, &shared)?;
     let writing = write(testbed.connect()?, u64::from(options.rate), &shared);
@@ -108,7 +110,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         testbed.until_rejoined(victim, HEALTH_TIMEOUT)?;
         if round % 5 == 0 {
             let command = if round % 10 == 5 { "drain" } else { "undrain" };
-            run_admin(&mut testbed, &[command.to_owned(), "1".to_owned()], None)?;
+            run_admin(&mut testbed, &[command, "1"], None)?;
             drains += 1;
         }
         bar.inc(1);
@@ -122,7 +124,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let missing =
         written.iter().zip(&delivered).filter(|(written, delivered)| written != delivered).count();
     let changes = written.iter().sum::<u64>();
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     report.metric("kills", options.rounds);
     report.metric("drains_and_refills", drains);
     report.metric("changes", changes);

@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | `Redis` | a primary and a replica | mutual TLS | after `WAIT 1` |
 //! | `RedisCluster` | three of each | mutual TLS | after `WAIT 1` on its shard |
-//! | `PlainRedis` | a primary and a replica | unencrypted | when the primary replies |
+//! | `Redis` without TLS | a primary and a replica | unencrypted | when the primary replies |
 
 mod cluster;
 mod node;
@@ -24,9 +24,9 @@ use pipeline::RedisPipeline;
 
 pub use cluster::RedisCluster;
 
-/// A primary and its replica, with mutual TLS.
+/// A primary and its replica.
 pub struct Redis {
-    primary: Node,
+    pub primary: Node,
     /// The product and its version, such as "Valkey 9.1.0".
     pub name: String,
     /// The PIDs of the primary and the replica.
@@ -34,14 +34,18 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts both in `directory`, with their own certificates, and waits for them. If `durable`,
-    /// they sync before every reply.
+    /// Starts both in `directory`, and waits until writes reach the replica. If `durable`, they
+    /// sync before every reply. With `tls`, they get their own certificates.
     ///
     /// # Errors
     /// The server is not installed, or does not start.
-    pub fn start(children: &Children, directory: &Path, durable: bool) -> Result<Redis> {
-        let launcher = Launcher::new(children, directory, durable)?.with_tls()?;
-        let [primary, replica] = start_pair(&launcher)?;
+    pub fn start(children: &Children, directory: &Path, durable: bool, tls: bool) -> Result<Redis> {
+        let launcher = Launcher::new(children, directory, durable)?;
+        let launcher = if tls { launcher.with_tls()? } else { launcher };
+        let primary = launcher.start("primary", &[])?;
+        let address = format!("127.0.0.1 {}", primary.port);
+        let replica = launcher.start("replica", &["--replicaof", &address])?;
+        primary.until_replicated("probe")?;
         let processes = [primary.pid, replica.pid];
         Ok(Redis { primary, name: programs::server_name()?, processes })
     }
@@ -61,35 +65,6 @@ impl Redis {
         }
         Ok(pipelines)
     }
-}
-
-/// A primary and its asynchronous replica, without TLS.
-pub struct PlainRedis {
-    /// The primary's port on 127.0.0.1.
-    pub port: u16,
-    /// The PIDs of the primary and the replica.
-    pub processes: [u32; 2],
-}
-
-impl PlainRedis {
-    /// Starts both in `directory`, and waits for them. If `durable`, they have `appendfsync
-    /// always`.
-    ///
-    /// # Errors
-    /// The server is not installed, or does not start.
-    pub fn start(children: &Children, directory: &Path, durable: bool) -> Result<PlainRedis> {
-        let [primary, replica] = start_pair(&Launcher::new(children, directory, durable)?)?;
-        Ok(PlainRedis { port: primary.port, processes: [primary.pid, replica.pid] })
-    }
-}
-
-/// Starts a primary and a replica, and waits until writes reach the replica.
-fn start_pair(launcher: &Launcher<'_>) -> Result<[Node; 2]> {
-    let primary = launcher.start("primary", &[])?;
-    let address = format!("127.0.0.1 {}", primary.port);
-    let replica = launcher.start("replica", &["--replicaof", &address])?;
-    primary.until_replicated("probe")?;
-    Ok([primary, replica])
 }
 
 /// Connects to a Tandem sidecar. Its `SET`s need no `WAIT`, because all replicas have the value

@@ -1,14 +1,17 @@
 //! One server process of the Redis peer: its command line, and the commands that set it up.
 
+use std::io::{Read, Write};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use bytes::{Buf, BytesMut};
+use anyhow::{Context, Result, bail};
 use rustls::pki_types::ServerName;
-use tandem_local::{on_this_thread, ports, wait};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use tandem_local::resp::{OwnedFrame, RespConnection};
+use tandem_local::{ports, wait};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -16,7 +19,6 @@ use tokio_rustls::client::TlsStream;
 use super::programs;
 use crate::systems::certificates::{self, CertificateFiles};
 use crate::systems::children::Children;
-use crate::systems::resp::{self, Reply};
 
 /// The timeout of each step of a start, such as the synchronization of a replica.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,7 +53,7 @@ impl<'a> Launcher<'a> {
         let (port, log) = (ports::free(1)?[0], directory.join("server.log"));
         let mut command = self.command(port);
         command.arg("--dir").arg(&directory).arg("--logfile").arg(&log).args(arguments);
-        let tls = self.certificates.as_ref().map(|it| certificates::connector(it, &[]));
+        let tls = self.certificates.as_ref().map(|it| certificates::client_config(it, &[]));
         let tls = tls.transpose()?;
         let pid = self.children.start(&mut command)?;
         let node = Node { port, pid, tls, log, children: self.children.clone() };
@@ -87,14 +89,14 @@ impl<'a> Launcher<'a> {
 pub struct Node {
     pub port: u16,
     pub pid: u32,
-    tls: Option<TlsConnector>,
+    tls: Option<Arc<ClientConfig>>,
     log: PathBuf,
     children: Children,
 }
 
 impl Node {
     pub async fn dial_tls(&self) -> Result<TlsStream<TcpStream>> {
-        let tls = self.tls.as_ref().context("the node has no TLS port")?;
+        let tls = TlsConnector::from(self.tls.clone().context("the node has no TLS port")?);
         let name = ServerName::try_from(certificates::NAME)?;
         tls.connect(name, super::dial(self.port).await?).await.context("the TLS handshake")
     }
@@ -103,12 +105,10 @@ impl Node {
     /// the arguments of a command. Any error reply fails the call.
     pub fn call(&self, commands: &[&str]) -> Result<String> {
         self.children.check(self.pid)?;
-        on_this_thread(async {
-            match self.tls {
-                Some(_) => exchange(self.dial_tls().await?, commands).await,
-                None => exchange(super::dial(self.port).await?, commands).await,
-            }
-        })
+        let stream = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
+        let Some(tls) = self.tls.clone() else { return exchange(stream, commands) };
+        let session = ClientConnection::new(tls, ServerName::try_from(certificates::NAME)?)?;
+        exchange(StreamOwned::new(session, stream), commands)
     }
 
     /// Repeats `commands` until the last reply is `expected`.
@@ -127,35 +127,17 @@ impl Node {
     }
 }
 
-async fn exchange(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    commands: &[&str],
-) -> Result<String> {
-    let mut out = BytesMut::new();
-    for command in commands {
-        resp::command(&mut out, &command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    }
-    stream.write_all_buf(&mut out).await?;
-    stream.flush().await?;
-    let (mut received, mut last) = (BytesMut::new(), String::new());
-    for command in commands {
-        let (reply, length) = loop {
-            if let Some(parsed) = resp::parse(&received)? {
-                break parsed;
-            }
-            ensure!(stream.read_buf(&mut received).await? > 0, "the server closed the connection");
-        };
+fn exchange(stream: impl Read + Write, commands: &[&str]) -> Result<String> {
+    let words: Vec<Vec<&str>> = commands.iter().map(|line| line.split(' ').collect()).collect();
+    let mut last = String::new();
+    for (command, reply) in commands.iter().zip(RespConnection::new(stream).pipeline(&words)?) {
         last = match reply {
-            Reply::Error(error) => bail!("{command} failed: {error}"),
-            Reply::Simple(text) => text,
-            Reply::Integer(number) => number.to_string(),
-            Reply::Nil => String::new(),
-            Reply::Bulk { bytes } => {
-                let end = length - "\r\n".len();
-                String::from_utf8_lossy(&received[end - bytes..end]).into_owned()
-            }
+            OwnedFrame::SimpleString(text) | OwnedFrame::BulkString(text) => text.try_into()?,
+            OwnedFrame::Integer(number) => number.to_string(),
+            OwnedFrame::Null => String::new(),
+            OwnedFrame::Error(error) => bail!("{command} failed: {error}"),
+            OwnedFrame::Array(_) => bail!("{command} returned an array"),
         };
-        received.advance(length);
     }
     Ok(last)
 }
@@ -168,11 +150,7 @@ mod tests {
     use super::*;
 
     fn call(commands: &[&str], replies: &str) -> Result<String> {
-        on_this_thread(async {
-            let (client, mut server) = tokio::io::duplex(1 << 10);
-            server.write_all(replies.as_bytes()).await?;
-            exchange(client, commands).await
-        })
+        exchange(std::collections::VecDeque::from_iter(replies.bytes()), commands)
     }
 
     #[test]

@@ -10,13 +10,14 @@ use std::task::{Context, Poll};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::{Buf, BytesMut};
+use redis_protocol::resp2::decode::decode_range;
+use redis_protocol::resp2::types::RangeFrame;
+use tandem_local::resp;
 use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::systems::resp::{self, Reply};
-
 /// How long a batch may wait for the replica; the run fails if this is exceeded.
-const WAIT_MS: &[u8] = b"5000";
+const WAIT_MS: &str = "5000";
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -50,11 +51,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pipeline for RedisPipeline<S> {
     fn submit(&mut self, request: Request, ticket: OpTicket) {
         match request {
             Request::Get { key } => {
-                resp::command(&mut self.out, &[b"GET", &key]);
+                resp::encode(&mut self.out, &[&b"GET"[..], &key]);
                 self.pending.push_back(PendingCommand::Get(ticket));
             }
             Request::Put { key, value } => {
-                resp::command(&mut self.out, &[b"SET", &key, &value]);
+                resp::encode(&mut self.out, &[&b"SET"[..], &key, &value]);
                 self.pending.push_back(PendingCommand::Set(ticket));
                 self.must_wait = self.waits;
             }
@@ -63,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pipeline for RedisPipeline<S> {
 
     fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         if std::mem::take(&mut self.must_wait) {
-            resp::command(&mut self.out, &[b"WAIT", b"1", WAIT_MS]);
+            resp::encode(&mut self.out, &["WAIT", "1", WAIT_MS]);
             self.pending.push_back(PendingCommand::Replica);
         }
         if let Poll::Ready(Err(error)) = self.write(context) {
@@ -131,27 +132,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RedisPipeline<S> {
     }
 
     fn take_replies(&mut self, done: &mut Vec<OpTicket>) -> Result<()> {
-        while let Some((reply, length)) = resp::parse(&self.received)? {
-            self.received.advance(length);
+        // A `RangeFrame` refers to the buffer, so no value is copied.
+        while let Some((reply, length)) = decode_range(&self.received)? {
             let pending = self.pending.pop_front();
+            let text = || self.received[..length].escape_ascii();
             match (pending.context("the server sent an unsolicited reply")?, reply) {
-                (PendingCommand::Get(ticket), Reply::Bulk { bytes })
-                    if bytes == self.value_bytes =>
+                (PendingCommand::Get(ticket), RangeFrame::BulkString((start, end)))
+                    if end - start == self.value_bytes =>
                 {
                     done.push(ticket);
                 }
-                (PendingCommand::Set(ticket), Reply::Simple(status)) if status == "OK" => {
+                (PendingCommand::Set(ticket), _) if self.received[..length] == *b"+OK\r\n" => {
                     let done = if self.waits { &mut self.unconfirmed } else { &mut *done };
                     done.push(ticket);
                 }
-                (PendingCommand::Replica, Reply::Integer(1..)) => {
+                (PendingCommand::Replica, RangeFrame::Integer(1..)) => {
                     done.append(&mut self.unconfirmed)
                 }
-                (PendingCommand::Replica, reply) => bail!("the replica did not confirm: {reply:?}"),
-                (PendingCommand::Get(_) | PendingCommand::Set(_), reply) => {
-                    bail!("a wrong reply: {reply:?}")
-                }
+                (PendingCommand::Replica, _) => bail!("the replica did not confirm: {}", text()),
+                _ => bail!("a wrong reply: {}", text()),
             }
+            self.received.advance(length);
         }
         Ok(())
     }

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
+use tandem_local::resp;
 
-use crate::harness::sut::LoadShape;
-use crate::systems::resp;
+use crate::harness::load::LoadShape;
 
 /// The path of `valkey-server` or `redis-server`.
 ///
@@ -99,7 +99,7 @@ impl RedisTools {
         let (mut input, value) = (BytesMut::new(), vec![b'v'; self.value_bytes]);
         for number in 0..count {
             let key = format!("key:{:012}", number % self.keys.max(1));
-            resp::command(&mut input, &[b"SET", key.as_bytes(), &value]);
+            resp::encode(&mut input, &[&b"SET"[..], key.as_bytes(), &value]);
         }
         input
     }

@@ -21,9 +21,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tandem_client::Session;
-use tandem_local::stats::{MedianMax, ms};
+use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ADMIN, CLIENT, ClusterPaths, Load, RestartResult, Role, Testbed, bar, restart};
+use tandem_local::{ADMIN, CLIENT, Load, RestartResult, Role, Testbed, bar, restart};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
@@ -33,8 +33,8 @@ use self::cross_shard::CrossShardLoad;
 use self::holders::Holder;
 use self::stored::StoredKeys;
 use self::transactional_load::{TransactionalLoad, Writer};
-use crate::fixture::Scale;
-use crate::report::DrillReport;
+use crate::harness::fixture::{Scale, finish_load, median_and_worst};
+use crate::harness::{BenchContext, Report};
 
 /// Writes that have to be acknowledged after the last restart.
 const PROGRESS: u64 = 50;
@@ -42,6 +42,7 @@ const PROGRESS: u64 = 50;
 /// The most rolling restarts in one run.
 const ROLLING_RESTARTS_MAX: u32 = 3;
 
+/// Run a rolling upgrade from an older binary under load, and finalize it: no request fails.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The older `tandem` binary that the cluster starts with [default: the current binary].
@@ -55,20 +56,20 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        HEALTH_TIMEOUT * 3 * (ROLLING_RESTARTS_MAX * (u32::from(self.servers) + 1) + 3)
+        HEALTH_TIMEOUT * 3 * (ROLLING_RESTARTS_MAX * (u32::from(self.servers) + 1) + 4)
     }
 }
 
 /// # Errors
 /// A guarantee was violated, or the cluster does not regain full redundancy.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let find = |it: &Path| it.canonicalize().with_context(|| format!("finding {}", it.display()));
-    let (old, new) = (find(options.from.as_ref().unwrap_or(&paths.binary))?, find(&paths.binary)?);
+    let (old, new) =
+        (find(options.from.as_ref().unwrap_or(&bench.paths.binary))?, find(&bench.paths.binary)?);
     let is_older = !has_command(&old, &["admin", "finalize-format"])?;
     let plan = options.scale.plan(options.servers);
     let plan = if is_older { plan } else { plan.at_format_1() };
-    let first = ClusterPaths { binary: old.clone(), folder: paths.folder.clone() };
-    let testbed = Testbed::start(&first, &plan)?;
+    let testbed = bench.at(&old, &bench.paths.folder).start(&plan)?;
     let stored = StoredKeys::store(&testbed.client.session())?;
     if is_older {
         reserved::store(&testbed.client.session())?;
@@ -83,7 +84,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     if is_older {
         reserved::check_and_delete(&drill.session, &cli(&drill.testbed, &new, ADMIN))?;
     }
-    let mut report = DrillReport::default();
+    let mut report = Report::default();
     drill.finalize(&new, &mut report)?;
     let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
     drill.restart("format 2", Role::Server(ServerId(1)))?;
@@ -189,7 +190,7 @@ impl UpgradeDrill {
     }
 
     /// Finalizes the format, and waits until the holders have outlived their TTL at format 2.
-    fn finalize(&mut self, new: &Path, report: &mut DrillReport) -> Result<()> {
+    fn finalize(&mut self, new: &Path, report: &mut Report) -> Result<()> {
         cross_shard::check_refused(&self.session)?;
         holders::put_canary(&self.session, "canary-of-format-1")?;
         let _ = self.load.take_slowest();
@@ -206,7 +207,7 @@ impl UpgradeDrill {
     }
 
     /// Stops all clients, and returns the cluster.
-    fn finish(self, report: &mut DrillReport) -> Result<Testbed> {
+    fn finish(self, report: &mut Report) -> Result<Testbed> {
         let UpgradeDrill { load, workloads, holders, session, restarts, testbed } = self;
         testbed.until_progress(&load, PROGRESS)?;
         let transactions: Result<u64> = workloads.into_iter().map(TransactionalLoad::finish).sum();
@@ -214,9 +215,8 @@ impl UpgradeDrill {
         report.metric("locks_kept", holders.len());
         report.metric("leases_kept", holders.len());
         holders.into_iter().try_for_each(|it| it.finish(&session))?;
-        report.finish_load(load, &testbed.client)?;
-        let worst =
-            |of: fn(&RestartResult) -> Span| ms(MedianMax::of(restarts.iter().map(of)).worst);
+        *report = std::mem::take(report).with(finish_load(load, &testbed)?);
+        let worst = |of: fn(&RestartResult) -> Span| median_and_worst(&restarts, of).1;
         report.metric("processes_restarted", restarts.len());
         report.metric("longest_wait_ms", worst(|it| it.slowest.latency));
         report.metric("longest_stop_ms", worst(|it| it.stopped));

@@ -1,4 +1,4 @@
-//! Measures several systems in interleaved rounds, so that background noise affects all alike.
+//! The figures of one measurement.
 
 use std::time::Duration;
 
@@ -29,40 +29,12 @@ impl Sample {
     }
 }
 
-/// Calls `measure` with the index of each system and the round. Returns each system's results.
-pub fn interleave<T>(
-    systems: usize,
-    rounds: u16,
-    mut measure: impl FnMut(usize, u16) -> Result<T>,
-) -> Result<Vec<Vec<T>>> {
-    let mut results: Vec<Vec<T>> = (0..systems).map(|_| Vec::new()).collect();
-    for round in 0..rounds {
-        // A system can leave background work behind, such as a checkpoint. Reversing the order in
-        // every other round changes which system that work delays.
-        for turn in 0..systems {
-            let system = if round % 2 == 0 { turn } else { systems - 1 - turn };
-            results[system].push(measure(system, round)?);
-        }
-    }
-    Ok(results)
-}
-
 #[cfg(test)]
 mod tests {
-    //! Goal: every round measures every system, and CPU time is divided by the operations.
-    //! Method: measurements that return their position in the run, and round numbers.
+    //! Goal: CPU time is divided by the operations.
+    //! Method: round numbers.
 
     use super::*;
-
-    #[test]
-    fn rounds_alternate_their_order() {
-        let mut position = 0;
-        let results = interleave(3, 2, |_, _| {
-            position += 1;
-            Ok(position)
-        });
-        assert_eq!(results.expect("nothing fails"), [[1, 6], [2, 5], [3, 4]]);
-    }
 
     #[test]
     fn cpu_time_is_per_operation() {

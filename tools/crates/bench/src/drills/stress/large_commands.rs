@@ -1,23 +1,24 @@
 //! Runs Redis commands with tens of thousands of elements, while other clients read another key of
 //! the same key set: one through the same sidecar, and one through a second sidecar.
 
-mod sidecar;
-
+use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use bytes::BytesMut;
 use clap::Args;
 use serde_json::json;
+use tandem_local::resp::{self, RespConnection};
 use tandem_local::stats::ms;
 use tandem_local::testbed::epochs;
-use tandem_local::{ClusterPaths, ClusterSpec, Testbed, key_in};
+use tandem_local::{CLIENT, ClusterSpec, Sidecar, Testbed, key_in};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
-use self::sidecar::{Connection, Sidecar, encode};
-use crate::report::DrillReport;
+use crate::harness::{BenchContext, Report};
 
 const KEY_SETS: u16 = 64;
 const GET_INTERVAL: Duration = Duration::from_millis(1);
@@ -25,9 +26,16 @@ const GET_INTERVAL: Duration = Duration::from_millis(1);
 /// The reads continue for this long after the reply, while the secondary applies the entry.
 const AFTERMATH: Duration = Duration::from_millis(300);
 
+/// The commands of a pipeline that are in flight at once.
+const PIPELINE_DEPTH: usize = 200;
+
+type Connection = RespConnection<UnixStream>;
+
 /// A log has one of these words if a server was suspected or has lost a lease.
 const ALARMS: [&str; 3] = ["suspected", "promoted", "paused"];
 
+/// Run Redis commands with up to 300,000 elements: no server is suspected, and GETs of another
+/// key in the same key set stay under 50 ms.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The longest time that a GET may take, in milliseconds.
@@ -48,25 +56,30 @@ struct LargeCommand {
 }
 
 impl Options {
-    pub const TIME_MAX: Duration = Duration::from_secs(600);
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(540)
+    }
 }
 
 /// # Errors
 /// A sidecar does not start, or a small command fails.
-pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let durable = !options.in_memory;
     let plan = ClusterSpec { key_sets: KEY_SETS, durable, spawn: false, ..ClusterSpec::default() };
-    let testbed = Testbed::start(paths, &plan)?;
-    let sidecars = [Sidecar::start(&testbed.cluster, 1)?, Sidecar::start(&testbed.cluster, 2)?];
-    let (mut client, mut report) = (sidecars[0].connect()?, DrillReport::default());
+    let testbed = bench.start(&plan)?;
+    let start = |name| {
+        Sidecar::start(&mut testbed.cluster.client(CLIENT), testbed.cluster.directory().join(name))
+    };
+    let sidecars = [start("redis-1.sock")?, start("redis-2.sock")?];
+    let (mut client, mut report) = (sidecars[0].connect()?, Report::default());
     let mut readers = [sidecars[0].connect()?, sidecars[1].connect()?];
     for reader in &mut readers {
-        reader.pipeline(&[encode(["SET", &key("other"), "value"])])?;
+        prepare(reader, &[encode(["SET", &key("other"), "value"])])?;
     }
     println!("| Command | Reply | ms | Longest GET, same sidecar | Other sidecar | Alarms |");
     println!("|---|---|---|---|---|---|");
     for LargeCommand { name, setup, request, may_be_refused } in commands() {
-        client.pipeline(&setup)?;
+        prepare(&mut client, &setup)?;
         let before = (epochs(&testbed.until_healthy()?), alarms(&testbed)?);
         let (reply, took, [same, other]) = measure(&mut client, &request, &mut readers)?;
         let has_failed_over = epochs(&testbed.until_healthy()?) != before.0;
@@ -99,7 +112,7 @@ fn measure(
         let (get, mut longest) = (encode(["GET", &key("other")]), Span::ZERO);
         while !is_done.load(Ordering::Relaxed) {
             let begun = clock::now();
-            let reply = reader.call(&get)?;
+            let reply = call(reader, &get)?;
             longest = longest.max(clock::now().since(begun));
             ensure!(reply == "$5", "a GET has failed: {reply}");
             std::thread::sleep(GET_INTERVAL);
@@ -109,13 +122,39 @@ fn measure(
     std::thread::scope(|scope| {
         let threads = readers.each_mut().map(|reader| scope.spawn(move || read(reader)));
         let begun = clock::now();
-        let reply = client.call(request);
+        let reply = call(client, request);
         let took = clock::now().since(begun);
         std::thread::sleep(AFTERMATH);
         is_done.store(true, Ordering::Relaxed);
         let [same, other] = threads.map(|it| it.join().map_err(|_| anyhow!("a reader panicked")));
         Ok((reply?, took, [same??, other??]))
     })
+}
+
+/// Returns the first line of the reply. Decoding a large reply would compete with the readers.
+fn call(connection: &mut Connection, request: &[u8]) -> Result<String> {
+    connection.stream.write_all(request)?;
+    let reply = connection.receive_raw()?;
+    let line = reply[..].split(|&byte| byte == b'\r').next().unwrap_or_default();
+    Ok(String::from_utf8_lossy(line).into_owned())
+}
+
+/// Sends commands that must all succeed.
+fn prepare(connection: &mut Connection, requests: &[Vec<u8>]) -> Result<()> {
+    for requests in requests.chunks(PIPELINE_DEPTH) {
+        connection.stream.write_all(&requests.concat())?;
+        for _ in requests {
+            let reply = connection.receive_raw()?;
+            ensure!(!reply.starts_with(b"-"), "the sidecar replied {}", reply.escape_ascii());
+        }
+    }
+    Ok(())
+}
+
+fn encode<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
+    let mut request = BytesMut::new();
+    resp::encode(&mut request, &Vec::from_iter(words));
+    request.into()
 }
 
 fn alarms(testbed: &Testbed) -> Result<usize> {
