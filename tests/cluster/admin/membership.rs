@@ -10,7 +10,8 @@ use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy, until_progress,
+    wait,
 };
 
 const NEW: ServerId = ServerId(4);
@@ -67,8 +68,7 @@ fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
         assert!(printed.contains(expected), "{command}: {printed}");
     }
     assert_eq!(until_healthy(&client).servers.len(), 3);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
 }
 
 #[test]
@@ -86,6 +86,5 @@ fn servers_join_and_leave_when_the_file_changes() {
     cluster.rewrite(&before).expect("a valid configuration");
     until_replica_count(&client, |count| count == 0);
     until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
 }

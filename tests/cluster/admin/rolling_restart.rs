@@ -5,7 +5,7 @@
 //! a new binary with `admin restart --rolling`. A ledger checks the clients' reads throughout.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use tandem::client::{Client, ClientOptions, block_on};
@@ -15,7 +15,8 @@ use tandem_protocol::status::ServerState;
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 
 use crate::cluster::harness::{
-    BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    BINARY, RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy,
+    until_progress, wait,
 };
 
 fn incarnation(client: &Client, server: ServerId) -> Result<Incarnation, String> {
@@ -56,9 +57,7 @@ fn check_rolling_restart(plan: &ClusterSpec) {
     cluster.start_meta().expect("the binary starts");
     until_healthy(&client);
     until_progress(&load, 100);
-    let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
+    finish_without_failures(load, &client);
 }
 
 #[test]
@@ -78,6 +77,16 @@ fn install(path: &Path) {
     fs::rename(&next, path).expect("the same directory");
 }
 
+/// Starts a cluster from its own copy of the binary, and returns the path of that copy.
+fn start_from_copy(plan: &ClusterSpec) -> (TestCluster, PathBuf) {
+    let mut cluster = TestCluster::create(plan);
+    let program = cluster.directory().join("tandem");
+    install(&program);
+    cluster.set_binary(&program);
+    cluster.start_all().expect("the cluster starts");
+    (cluster, program)
+}
+
 fn restart(cluster: &TestCluster, arguments: &[&str]) -> Output {
     let mut command = cluster.client(ADMIN);
     command.args(["admin", "restart"]).args(arguments).output().expect("the binary runs")
@@ -91,11 +100,7 @@ fn executables(cluster: &TestCluster) -> Vec<(Role, String)> {
 }
 
 fn one_command_restarts_all(plan: &ClusterSpec) {
-    let mut cluster = TestCluster::create(plan);
-    let program = cluster.directory().join("tandem");
-    install(&program);
-    cluster.set_binary(&program);
-    cluster.start_all().expect("the cluster starts");
+    let (cluster, program) = start_from_copy(plan);
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();
@@ -125,9 +130,7 @@ fn one_command_restarts_all(plan: &ClusterSpec) {
     let after = cluster.processes().expect("the processes are listed");
     assert_eq!(before, after, "a service manager sees the same processes");
     until_progress(&load, 100);
-    let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
+    finish_without_failures(load, &client);
 }
 
 #[test]
@@ -143,11 +146,7 @@ fn one_command_restarts_spawned_in_memory_servers() {
 #[test]
 fn a_server_keeps_running_if_its_new_binary_is_broken() {
     let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::create(&plan);
-    let program = cluster.directory().join("tandem");
-    install(&program);
-    cluster.set_binary(&program);
-    cluster.start_all().expect("the cluster starts");
+    let (mut cluster, program) = start_from_copy(&plan);
     let client = client(&cluster);
     until_healthy(&client);
     let before = incarnation(&client, ServerId(1));

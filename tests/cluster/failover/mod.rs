@@ -6,4 +6,3 @@ mod process_failures;
 mod recovery_steps;
 mod rejoin;
 mod replacement;
-mod workers;

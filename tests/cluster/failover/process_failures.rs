@@ -1,80 +1,130 @@
 //! Crashes and graceful stops of single processes.
 //!
 //! Goal: an acknowledged write survives a killed server, a graceful stop fails no request, and
-//! reads and writes do not depend on the metaserver.
+//! reads and writes do not depend on the metaserver. The same holds for servers with several
+//! workers, which fail together but leave, rejoin and send heartbeats separately.
 //! Method: run a load whose ledger checks every read (`tandem_local::Load`).
 
-use tandem::client::block_on;
+use std::collections::BTreeSet;
+
+use tandem::client::{Client, block_on};
+use tandem_local::testbed::member;
 use tandem_local::{ClusterSpec, Load, Role, status};
+use tandem_protocol::placement;
+use tandem_protocol::records::RecoveryStep;
+use tandem_protocol::status::{ServerState, SetStatus, Status};
+use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
+    until_progress, wait,
 };
+
+/// Waits until the cluster is healthy and `condition` holds.
+fn until_healthy_and(client: &Client, what: &str, condition: impl Fn(&Status) -> bool) -> Status {
+    wait::until(what, RECOVERY_TIMEOUT, || {
+        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
+        let holds = status::is_healthy(&status) && condition(&status);
+        if holds { Ok(status) } else { Err(format!("{status:?}")) }
+    })
+}
+
+/// Waits until all `workers` of `server` are primaries. Primary roles may return to their preferred
+/// server after the cluster is healthy.
+fn until_working(client: &Client, server: ServerId, workers: u16) -> Status {
+    let is_led =
+        |set: &&SetStatus| set.configuration.as_ref().is_some_and(|it| it.primary.server == server);
+    until_healthy_and(client, "a primary on every worker", |status| {
+        let led = status.sets.iter().filter(is_led);
+        let working: BTreeSet<u16> = led.map(|set| placement::worker(set.set, workers).0).collect();
+        working.len() == usize::from(workers)
+    })
+}
 
 #[test]
 fn a_killed_server_loses_no_write_and_rejoins() {
-    check_failover(&ClusterSpec::default());
+    check_failovers(&ClusterSpec::default(), 1);
 }
 
 #[test]
 fn a_killed_in_memory_server_loses_no_write_and_resyncs() {
-    check_failover(&ClusterSpec::in_memory());
+    check_failovers(&ClusterSpec::in_memory(), 1);
 }
 
-fn check_failover(plan: &ClusterSpec) {
+/// The third kill hits replicas that the first two recoveries created.
+#[test]
+fn a_killed_server_loses_no_write_and_every_worker_rejoins() {
+    check_failovers(&ClusterSpec { workers: 2, ..ClusterSpec::default() }, 3);
+}
+
+/// Kills `kills` servers in turn, the busiest first.
+fn check_failovers(plan: &ClusterSpec, kills: u16) {
     let mut cluster = TestCluster::start(plan);
     let client = client(&cluster);
-    let victim = busiest(&until_healthy(&client));
+    let first = busiest(&until_healthy(&client));
     let mut load = Load::new();
     load.join(&client, "a", 4);
-    until_progress(&load, 100);
-    cluster.kill(Role::Server(victim)).expect("a running server");
-    until_progress(&load, 100);
-    wait::until("the recovery of the killed server", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
-        let begun = status.recoveries.iter().any(|it| it.failed.server == victim);
-        if begun && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
-    });
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    for server in (0..kills).map(|turn| ServerId((first.0 - 1 + turn) % plan.servers + 1)) {
+        let status = until_working(&client, server, plan.workers);
+        let victim = member(status.servers.iter().find(|it| it.id == server).expect("listed"));
+        until_progress(&load, 100);
+        cluster.kill(Role::Server(server)).expect("a running server");
+        until_progress(&load, 100);
+        until_healthy_and(&client, "the recovery of the killed server", |status| {
+            let recovery = status.recoveries.iter().find(|it| it.failed == victim);
+            recovery.is_some_and(|it| it.step == RecoveryStep::Done)
+        });
+        until_working(&client, server, plan.workers);
+    }
+    finish_without_failures(load, &client);
 }
 
 #[test]
 fn a_planned_stop_fails_no_request() {
-    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    let leaving = busiest(&until_healthy(&client));
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 100);
-    cluster
-        .terminate(Role::Server(leaving), RECOVERY_TIMEOUT)
-        .expect("the server stops gracefully");
-    until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    for workers in [1, 2] {
+        let plan = ClusterSpec { workers, spawn: false, ..ClusterSpec::default() };
+        let mut cluster = TestCluster::start(&plan);
+        let client = client(&cluster);
+        let leaving = busiest(&until_healthy(&client));
+        let mut load = Load::new();
+        load.join(&client, "a", 4);
+        until_progress(&load, 100);
+        cluster.terminate(Role::Server(leaving), RECOVERY_TIMEOUT).expect("a graceful stop");
+        until_progress(&load, 100);
+        // One case reads all keys while the server is still down, and one after its return.
+        if workers > 1 {
+            cluster.start_server(leaving).expect("the binary starts");
+            until_healthy(&client);
+        }
+        finish_without_failures(load, &client);
+    }
 }
 
 #[test]
 fn reads_and_writes_continue_without_the_metaserver() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let first = client(&cluster);
-    until_healthy(&first);
-    let servers = cluster.processes().expect("a list").split_off(1);
-    let mut load = Load::new();
-    load.join(&first, "first", 2);
-    until_progress(&load, 100);
-    cluster.kill(Role::Meta).expect("a running metaserver");
-    let second = client(&cluster);
-    load.join(&second, "second", 2);
-    until_progress(&load, 400);
-    cluster.start_meta().expect("the binary starts");
-    until_healthy(&second);
-    let after = cluster.processes().expect("a list").split_off(1);
-    assert_eq!(servers, after, "the metaserver did not adopt the servers that it had started");
-    let tally = load.finish(&second).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    for workers in [1, 2] {
+        let mut cluster = TestCluster::start(&ClusterSpec { workers, ..ClusterSpec::default() });
+        let first = client(&cluster);
+        until_healthy(&first);
+        let servers = cluster.processes().expect("a list").split_off(1);
+        let mut load = Load::new();
+        load.join(&first, "first", 2);
+        until_progress(&load, 100);
+        cluster.kill(Role::Meta).expect("a running metaserver");
+        let second = client(&cluster);
+        load.join(&second, "second", 2);
+        until_progress(&load, 400);
+        cluster.start_meta().expect("the binary starts");
+        until_healthy_and(&second, "every worker's heartbeats", |status| {
+            status.servers.iter().all(|server| server.state == ServerState::Up)
+        });
+        for server in (1..=3).map(ServerId) {
+            until_working(&second, server, workers);
+        }
+        let after = cluster.processes().expect("a list").split_off(1);
+        assert_eq!(servers, after, "the metaserver did not adopt the servers that it had started");
+        finish_without_failures(load, &second);
+    }
 }
 
 /// Waits until each server has logged `count` closed metaserver connections, and returns the
@@ -112,5 +162,5 @@ fn a_metaserver_restart_is_detected_immediately() {
             return;
         }
     }
-    panic!("{RESTARTS_MAX} restarts were noticed only by silence");
+    panic!("{RESTARTS_MAX} restarts were detected only by the idle timeout");
 }

@@ -10,7 +10,8 @@ use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::types::Member;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
+    until_progress, wait,
 };
 
 fn survives_death_in(step: &str) {
@@ -42,8 +43,7 @@ fn survives_death_in(step: &str) {
         if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
 }
 
 #[test]

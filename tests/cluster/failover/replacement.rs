@@ -12,7 +12,8 @@ use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
+    until_progress, wait,
 };
 
 fn plan(settings: &str) -> ClusterSpec {
@@ -49,8 +50,7 @@ fn remaining_servers_take_over_the_replicas_of_dead_servers() {
         cluster.kill(Role::Server(victim)).expect("a running server");
         until_replaced(&client, victim);
     }
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
 }
 
 #[test]

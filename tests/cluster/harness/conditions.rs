@@ -68,3 +68,10 @@ pub fn pause(process: Process, config: &Path) {
 pub fn busiest(status: &Status) -> ServerId {
     status.servers.iter().max_by_key(|it| it.primary_of).expect("a server").id
 }
+
+/// Stops `load`, and checks that no guarantee was violated and that no request failed.
+pub fn finish_without_failures(load: Load, client: &Client) {
+    let failure = load.first_failure();
+    let tally = load.finish(client).expect("no guarantee is violated");
+    assert_eq!(tally.failed(), 0, "{tally:?}; the first: {failure:?}");
+}

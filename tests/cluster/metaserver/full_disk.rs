@@ -24,7 +24,9 @@ use tandem_protocol::types::{Epoch, ServerId};
 
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::isolated;
-use crate::cluster::harness::{TestCluster, busiest, client, pause, until_progress, wait};
+use crate::cluster::harness::{
+    TestCluster, busiest, client, finish_without_failures, pause, until_progress, wait,
+};
 
 /// Enough key sets that a failover needs more pages than the journal can reuse.
 const KEY_SETS: u16 = 1024;
@@ -243,8 +245,7 @@ fn a_full_metaserver_disk_does_not_block_a_recovery() {
         cluster.kill(Role::Meta).expect("a running metaserver");
         cluster.start_meta().expect("the binary starts");
         until_healthy(&client);
-        let tally = load.finish(&client).expect("no guarantee is violated");
-        assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
+        finish_without_failures(load, &client);
     });
 }
 

@@ -19,7 +19,8 @@ use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
+    until_progress, wait,
 };
 
 fn meta_state(cluster: &TestCluster) -> PathBuf {
@@ -134,8 +135,7 @@ fn check_rebuild(plan: &ClusterSpec) {
     // The rebuilt state is older than the updated one, so it is brought up to date too.
     until_logged(&cluster, 2, &["this metaserver's state has caught up"]);
     until_healthy(&client);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
     let status = block_on(status::fetch(&client)).expect("the cluster is up");
     let lossless = |it: &tandem_protocol::types::Configuration| it.loss_epoch.0 == 0;
     assert!(

@@ -15,7 +15,8 @@ use tandem_protocol::types::Member;
 
 use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, pause, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, pause, until_healthy,
+    until_progress, wait,
 };
 
 /// Longer than every lease and timeout, including those of a real etcd.
@@ -132,8 +133,7 @@ fn a_standby_completes_an_interrupted_recovery() {
             if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
         });
     }
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
     let (terms, batches) = etcd.check_history("local");
     assert!(terms > waits.len() && batches > terms, "{terms} terms, {batches} batches");
     println!("{batches} batches in {terms} terms, each by the metaserver that was active");
@@ -172,8 +172,7 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
     });
     until_healthy(&client);
     until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
+    finish_without_failures(load, &client);
     etcd.check_history("local");
 }
 

@@ -16,7 +16,8 @@ use tandem_protocol::message::{CertificateValidity, ClusterAnswer, ClusterReques
 use tandem_protocol::types::{Configuration, ServerId};
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy, until_progress,
+    wait,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -128,7 +129,5 @@ fn rotating_the_ca_and_all_certificates_fails_no_request() {
     until_all(&client, count, |it| it.authorities == 1);
     until_healthy(&client);
     until_progress(&load, 100);
-    let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no guarantee is violated");
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
+    finish_without_failures(load, &client);
 }
