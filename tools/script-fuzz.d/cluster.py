@@ -1,75 +1,12 @@
-"""A one-server cluster on loopback with a sidecar, and a minimal RESP2 client."""
+"""A one-server cluster on loopback with a sidecar."""
 
 import socket
-import subprocess
-import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-PATIENCE_SECONDS = 30
-
-CONFIG = """
-[cluster]
-name = "script-fuzz"
-key_sets = 1
-replicas = 1
-engine = "memory"
-[certs]
-dir = "certs"
-[meta]
-listen = "127.0.0.1:{}"
-client_listen = "127.0.0.1:{}"
-state = "meta"
-[[server]]
-id = 1
-workers = ["127.0.0.1:{}"]
-spawn = false
-state = "server"
-[[client]]
-name = "app"
-[[admin]]
-name = "ops"
-"""
-
-
-class Connection:
-    def __init__(self, path: Path) -> None:
-        self.socket = socket.socket(socket.AF_UNIX)
-        self.socket.settimeout(PATIENCE_SECONDS)
-        self.socket.connect(str(path))
-        self.file = self.socket.makefile("rb")
-
-    def send(self, *words: bytes) -> None:
-        parts = [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
-        self.socket.sendall(b"*%d\r\n" % len(words) + b"".join(parts))
-
-    def wait(self) -> None:
-        """Waits for the start of a reply."""
-        self.file.peek(1)
-
-    def receive(self) -> bytes:
-        """Reads a whole reply, and returns its first line."""
-        first, pending = b"", 1
-        while pending:
-            line = self.file.readline()
-            if not line:
-                raise ConnectionError("the sidecar closed the connection")
-            if line[:1] not in b"+-:$*":
-                raise ConnectionError(f"malformed reply: {line[:80]!r}")
-            first = first or line.rstrip(b"\r\n")
-            pending -= 1
-            if line.startswith(b"*"):
-                pending += max(int(line[1:]), 0)
-            elif line.startswith(b"$") and int(line[1:]) >= 0:
-                self.file.read(int(line[1:]) + 2)
-        return first
-
-    def ask(self, *words: bytes) -> bytes:
-        self.send(*words)
-        return self.receive()
+from launcher import IN_MEMORY, Cluster
 
 
 @dataclass
@@ -91,44 +28,25 @@ class Sidecar:
         return int(path.read_text().split()[1]) / 1e9 if path.exists() else 0
 
 
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(count)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
+def free_ports(count: int) -> int:
+    """The first of `count` consecutive UDP ports that are free."""
+    for _ in range(100):
+        with suppress(OSError, OverflowError), ExitStack() as stack:
+            sockets = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(count)]
+            sockets[0].bind(("127.0.0.1", 0))
+            first: int = sockets[0].getsockname()[1]
+            for offset in range(1, count):
+                sockets[offset].bind(("127.0.0.1", first + offset))
+            return first
+    raise OSError(f"there are no {count} consecutive free ports")
 
 
 @contextmanager
 def running(binary: Path) -> Iterator[Sidecar]:
-    """Starts the cluster and the sidecar, and kills them afterwards."""
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(TemporaryDirectory(prefix="script-fuzz-")))
-        config = folder / "cluster.toml"
-        config.write_text(CONFIG.format(*free_ports(3)))
-        tandem = [str(binary), "--config", str(config)]
-
-        def start(name: str, *arguments: str) -> int:
-            with (folder / f"{name}.log").open("wb") as log:
-                process = subprocess.Popen([*tandem, *arguments], stdout=log, stderr=log)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
-            return process.pid
-
-        certs = [str(binary.with_name("tandem-certs")), "init", "--config", str(config)]
-        subprocess.run(certs, check=True, stdout=subprocess.DEVNULL)
-        start("meta", "--role", "meta")
-        start("server", "--role", "server", "--id", "1")
-        ready = [*tandem, "--timeout", f"{PATIENCE_SECONDS}s", "wait", "--ready"]
-        subprocess.run(ready, check=True, stdout=subprocess.DEVNULL)
-        path = folder / "resp.sock"
-        sidecar = Sidecar(start("sidecar", "--resp", f"unix:{path}"), path, folder / "sidecar.log")
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while True:
-            with socket.socket(socket.AF_UNIX) as probe:
-                if probe.connect_ex(str(path)) == 0:
-                    break
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"the sidecar does not listen: {sidecar.log.read_text()}")
-            time.sleep(0.05)
-        yield sidecar
+    """Starts the cluster and the sidecar, and stops them afterwards."""
+    with Cluster(binary) as cluster:
+        settings = [IN_MEMORY, "cluster.key_sets=1", "cluster.replicas=1"]
+        cluster.configure("script-fuzz", free_ports(3), settings, servers=1)
+        cluster.start()
+        path = cluster.folder / "resp.sock"
+        yield Sidecar(cluster.start_sidecar(path), path, cluster.folder / "sidecar.log")

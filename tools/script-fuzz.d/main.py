@@ -14,11 +14,13 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from cluster import Connection, Sidecar, running
+from cluster import Sidecar, running
 from escapes import ESCAPES
 from generator import Generator
+from resp import Connection
 
 SECONDS_MAX = 1.0
+REPLY_SECONDS_MAX = 30
 COMPILER_SECONDS_MAX = 120
 RESIDENT_BYTES_MAX = 512 << 20
 
@@ -39,8 +41,8 @@ class Finding(Exception):
 class Checker:
     def __init__(self, sidecar: Sidecar) -> None:
         self.sidecar = sidecar
-        self.client = Connection(sidecar.socket)
-        self.bystander = Connection(sidecar.socket)
+        self.client = Connection(sidecar.socket, REPLY_SECONDS_MAX)
+        self.bystander = Connection(sidecar.socket, REPLY_SECONDS_MAX)
         self.count = 0
         self.slowest = 0.0
 
@@ -48,12 +50,13 @@ class Checker:
         """The first line of the script's reply, and the seconds that it took."""
         self.count += 1
         started = time.monotonic() - self.sidecar.seconds_without_processor()
-        self.client.send(b"EVAL", script, b"2", b"one", b"two", b"argument")
+        self.client.send([[b"EVAL", script, b"2", b"one", b"two", b"argument"]])
         if (pong := self.bystander.ask(b"PING")) != b"+PONG":
             raise Finding(f"the second connection got {pong!r} for PING")
-        self.client.wait()
+        # The time ends with the first byte of the reply.
+        self.client.file.peek(1)
         seconds = time.monotonic() - self.sidecar.seconds_without_processor() - started
-        reply = self.client.receive()
+        reply = self.client.read_first_line()
         self.slowest = max(self.slowest, seconds)
         if seconds > SECONDS_MAX:
             raise Finding(f"took {seconds:.2f} s: {reply[:200]!r}")

@@ -1,10 +1,11 @@
 """Clients that run throughout the schedule, and check writes and settings."""
 
 import itertools
-import socket
 from collections.abc import Iterable
+from contextlib import closing
 
 from harness import Harness, Pending, Stuck, wait_until
+from resp import Connection
 from tandem_cluster import Tandem
 
 # Enough keys to reach each of the 8 key sets, and so each primary.
@@ -13,22 +14,13 @@ SPREAD = range(40)
 
 def send(port: int, commands: Iterable[str]) -> list[str]:
     """Pipelines commands to a sidecar. Returns each reply's value, or its first line."""
-    requests = [command.split() for command in commands]
-    encoded = "".join(
-        f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        for words in requests
-    )
     try:
-        with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
-            connection.sendall(encoded.encode())
-            with connection.makefile() as stream:
-                replies = []
-                for _ in requests:
-                    line = next(stream).strip()
-                    has_value = line.startswith("$") and line != "$-1"
-                    replies.append(next(stream).strip() if has_value else line)
-                return replies
-    except (OSError, StopIteration) as error:
+        with closing(Connection(port, timeout=10)) as connection:
+            connection.send([command.encode().split() for command in commands])
+            replies = [connection.read() for _ in commands]
+            prefixes = {"$": "", "null$": "$-1"}
+            return [prefixes.get(kind, kind) + bytes(text).decode() for kind, text in replies]
+    except OSError as error:
         raise Pending(f"the sidecar does not answer: {error!r}") from None
 
 

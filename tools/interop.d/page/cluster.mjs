@@ -31,20 +31,20 @@ export class Cluster {
 
   // `isPatient` raises the timeouts, which would cause further recoveries while Chromium keeps all CPUs busy.
   async start(zones, isPatient) {
-    let config = (await this.run("example-config", "--name", "shop", "--port", "14760"))
-      .replace('"durable"', '"memory"')
-      .replace(/^\[meta\]$/m, '[meta]\nstore = "etcd"')
-      .replace(/^spawn = true.*/gm, () => `zone = '${zones.shift()}'\nmemory_capacity = "64MiB"`);
+    const settings = [
+      'cluster.engine="memory"', 'meta.store="etcd"', `etcd.endpoints=["${ETCD}"]`,
+      "server.spawn=false", 'server.memory_capacity="64MiB"',
+      ...zones.map((zone, index) => `server:${index + 1}.zone='${zone}'`),
+    ];
     if (isPatient) {
-      config = config.replace(/^lease = .*/m, 'lease = "2s"')
-        .replace(/^grace = .*/m, 'grace = "3s"\nsuspect = "4s"\nreplace_after = "1h"');
+      settings.push('cluster.lease="2s"', 'cluster.grace="3s"', 'cluster.suspect="4s"', 'cluster.replace_after="1h"');
     }
-    config += `\n[etcd]\nendpoints = ["${ETCD}"]\n`;
-    config += '\n[[standby]]\nid = 2\nlisten = "127.0.0.1:14766"\nclient_listen = "127.0.0.1:14767"\n';
+    await promisify(execFile)("python3", ["-Bm", "launcher", `${this.#binaries}/tandem`, "shop", "14760", ...settings]);
+    const standby = '[[standby]]\nid = 2\nlisten = "127.0.0.1:14766"\nclient_listen = "127.0.0.1:14767"\n';
+    const config = readFileSync("cluster.toml", "utf8") + standby;
     for (const [file, port] of [["cluster.toml", METRICS_PORTS[1]], ["standby.toml", METRICS_PORTS[2]]]) {
       writeFileSync(file, `${config}\n[metrics]\nlisten = "127.0.0.1:${port}"\n`);
     }
-    await promisify(execFile)(`${this.#binaries}/tandem-certs`, ["init"]);
     this.#spawn("etcd", "etcd", "--data-dir", "etcd", "--listen-client-urls", ETCD, "--advertise-client-urls", ETCD,
       "--listen-peer-urls", ETCD_PEER, "--initial-advertise-peer-urls", ETCD_PEER,
       "--initial-cluster", `default=${ETCD_PEER}`);

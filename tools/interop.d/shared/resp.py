@@ -10,11 +10,11 @@ Reply = tuple[str, "bytes | list[Reply]"]
 
 
 class Connection:
-    def __init__(self, to: Path | int) -> None:
+    def __init__(self, to: Path | int, timeout: float = 60) -> None:
         """Connects to a Unix socket, or to a port on the loopback device."""
         is_path = isinstance(to, Path)
         self.socket = socket.socket(socket.AF_UNIX if is_path else socket.AF_INET)
-        self.socket.settimeout(60)
+        self.socket.settimeout(timeout)
         try:
             self.socket.connect(str(to) if is_path else ("127.0.0.1", to))
         except OSError:
@@ -43,3 +43,23 @@ class Connection:
         if kind in "*~>%" and int(text) >= 0:
             return kind, [self.read() for _ in range(int(text) * (2 if kind == "%" else 1))]
         return ("null" + kind, b"") if kind in "$*" else (kind, text)
+
+    def read_first_line(self) -> bytes:
+        """Reads a whole RESP2 reply, which may be nested too deeply for `read`."""
+        first, pending = b"", 1
+        while pending:
+            line = self.file.readline()
+            if not line or line[:1] not in b"+-:$*":
+                raise ConnectionError(f"closed connection or malformed reply: {line[:80]!r}")
+            first = first or line.rstrip(b"\r\n")
+            pending -= 1
+            if line.startswith(b"*"):
+                pending += max(int(line[1:]), 0)
+            elif line.startswith(b"$") and int(line[1:]) >= 0:
+                self.file.read(int(line[1:]) + 2)
+        return first
+
+    def ask(self, *words: bytes) -> bytes:
+        """Returns the first line of the reply to one command."""
+        self.send([words])
+        return self.read_first_line()

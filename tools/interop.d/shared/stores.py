@@ -6,14 +6,14 @@ import re
 import signal
 import socket
 import subprocess
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+from launcher import Cluster, background, until
 
 CLUSTER_PORT = 14900
 PORT = 14910
@@ -38,34 +38,9 @@ class Store:
     add_sidecar: Callable[[], int] | None = None
 
 
-def until(what: str, seconds: float, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {seconds:.0f} s for {what}")
-        time.sleep(0.05)
-
-
 def stop_on_sigterm() -> None:
     """An exception stops the processes, which the default action would leave running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-
-
-@contextmanager
-def background(
-    command: list[str], log: Path, cwd: Path, env: Mapping[str, str] | None = None
-) -> Iterator["subprocess.Popen[bytes]"]:
-    """Runs a command until the context ends, and then kills it with its children."""
-    with log.open("ab") as file:
-        process = subprocess.Popen(
-            command, cwd=cwd, env=env, stdout=file, stderr=file, start_new_session=True
-        )
-    try:
-        yield process
-    finally:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
 
 
 def ask(command: bytes, port: int = PORT) -> bytes:
@@ -79,39 +54,27 @@ def ask(command: bytes, port: int = PORT) -> bytes:
 @contextmanager
 def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterator[Store]:
     """Clusters that run at the same time need port offsets that are more than 10 apart."""
-    binary = str(build.resolve() / "tandem")
-    cluster_port, port = CLUSTER_PORT + port_offset, PORT + port_offset
-    with TemporaryDirectory() as name, ExitStack() as stack:
-        folder = Path(name)
-
-        def run(*command: str) -> str:
-            return subprocess.check_output(command, cwd=folder, text=True, stderr=subprocess.PIPE)
+    port = PORT + port_offset
+    sidecar_ports = count(port)
+    with Cluster(build / "tandem") as cluster:
 
         def servers() -> list[int]:
-            run(binary, "--timeout", "60s", "wait", "--ready")
-            return [it["process"] for it in json.loads(run(binary, "status", "-o", "json"))["servers"]]
+            cluster.until_ready()
+            return [it["process"] for it in json.loads(cluster.run("status", "-o", "json"))["servers"]]
 
         def kill(turn: int) -> None:
             pids = servers()
             os.kill(pids[turn % len(pids)], signal.SIGKILL)
 
-        sidecar_ports = count(port)
-
         def add_sidecar() -> int:
             own = next(sidecar_ports)
-            sidecar = [binary, "--resp", str(own), "--resp-flush"]
-            stack.enter_context(background(sidecar, folder / f"sidecar-{own}.log", folder))
-            until("the sidecar", 60, lambda: ask(b"PING", own))
+            cluster.start_sidecar(own, "--resp-flush", name=f"sidecar-{own}")
             return own
 
-        config = run(binary, "example-config", "--name", "redis-interop", "--port", str(cluster_port))
-        (folder / "cluster.toml").write_text(config.replace('= "durable"', f'= "{engine}"'))
-        run(f"{binary}-certs", "init")
-        stack.enter_context(background([binary, "--role", "meta"], folder / "meta.log", folder))
-        stack.callback(run, binary, "--timeout", "60s", "admin", "stop-cluster", "--accept-loss")
-        run(binary, "--timeout", "60s", "wait", "--ready")
+        cluster.configure("redis-interop", CLUSTER_PORT + port_offset, [f'cluster.engine="{engine}"'])
+        cluster.start()
         add_sidecar()
-        yield Store(servers, kill, lambda: port, cli=partial(run, binary), add_sidecar=add_sidecar)
+        yield Store(servers, kill, lambda: port, cli=cluster.run, add_sidecar=add_sidecar)
 
 
 def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":
