@@ -297,9 +297,12 @@ impl Comparison<'_> {
             });
             let label = format!("{} at {rate:.0}/s", throughput.name());
             let latency = |system| found.median(system, |stats| stats.latency_us(0.99));
-            self.add(row::build(RowKind::P99HalfLoad, &label, &self.names, latency).with(metrics! {
-                "rate": tenth(rate), "kept_up": tandem, "peer_kept_up": peer, "limit_kept_up": limit,
-            }));
+            self.add(row::build(RowKind::P99HalfLoad, &label, &self.names, latency).with(
+                metrics! {
+                    "rate": tenth(rate),
+                    "kept_up": tandem, "peer_kept_up": peer, "limit_kept_up": limit,
+                },
+            ));
         }
         Ok(())
     }

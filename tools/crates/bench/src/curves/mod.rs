@@ -37,7 +37,8 @@ const SETUP_TIME: Duration = Duration::from_secs(60);
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Only these axes.
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Axis::value_variants().to_vec())]
+    #[arg(long, value_delimiter = ',', value_enum)]
+    #[arg(default_values_t = Axis::value_variants().to_vec())]
     only: Vec<Axis>,
     /// Largest key count on the keys axis; 10000000 needs about 6 GB.
     #[arg(long, default_value_t = 1_000_000)]

@@ -94,7 +94,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     })?;
     let Options { work, pauses, pause, .. } = options;
     let load = format!(
-        "{} with {work} busy threads (load {load:.0}), {pauses} pauses of {pause:?} for each server",
+        "{} with {work} busy threads (load {load:.0}), {pauses} pauses of {pause:?} per server",
         humantime::format_duration(options.length),
     );
     let [tandem, peer] = &results;
