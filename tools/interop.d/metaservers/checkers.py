@@ -14,10 +14,11 @@ SPREAD = range(40)
 
 def send(port: int, commands: Iterable[str]) -> list[str]:
     """Pipelines commands to a sidecar. Returns each reply's value, or its first line."""
+    requests = [command.encode().split() for command in commands]
     try:
         with closing(Connection(port, timeout=10)) as connection:
-            connection.send([command.encode().split() for command in commands])
-            replies = [connection.read() for _ in commands]
+            connection.send(requests)
+            replies = [connection.read() for _ in requests]
             prefixes = {"$": "", "null$": "$-1"}
             return [prefixes.get(kind, kind) + bytes(text).decode() for kind, text in replies]
     except OSError as error:
