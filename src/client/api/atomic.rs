@@ -82,7 +82,8 @@ impl Session {
         let steps = keys.into_iter().map(|key| Step::get(key.into())).collect();
         let batch = Batch { conditions: Vec::new(), steps };
         let subject = ErrorContext::of_batch(&batch);
-        self.read_batch(batch).await?.into_iter().map(|it| found_item(&subject, it)).collect()
+        let results = self.read_batch(batch).await.map_err(Error::into_released)?;
+        results.into_iter().map(|result| found_item(&subject, result)).collect()
     }
 
     /// Applies writes to any keys atomically and in order, if all conditions hold. Concurrent
@@ -105,7 +106,7 @@ impl Session {
     /// # Errors
     /// See [`Error`]. An unmet condition is not an error. This needs format 2.
     pub async fn write_many(&self, batch: WriteBatch) -> Result<WriteBatchAnswer> {
-        Ok(match self.execute_batch(batch.0).await? {
+        Ok(match self.execute_batch(batch.0).await.map_err(Error::into_released)? {
             BatchOutcome::Committed { .. } => WriteBatchAnswer::Done,
             BatchOutcome::ConditionFailed { index } => WriteBatchAnswer::Unmet { condition: index },
         })

@@ -8,7 +8,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::Position;
 use tandem_session::session::{NotDoneReason, Waiting};
 
-use crate::compat::{NotDone, Unknown};
+use crate::compat::{NotDone, OVERSIZED_TRANSACTION, Unknown};
 
 /// The error of an operation.
 ///
@@ -228,7 +228,9 @@ impl fmt::Display for Error {
         match self {
             Error::NotDone { what, why } => {
                 write!(f, "{what} failed with no effect: ")?;
-                if self.transaction_limit().is_some() {
+                if self.kind() == ErrorKind::ValueTooLarge
+                    && what.starts_with(OVERSIZED_TRANSACTION)
+                {
                     return f.write_str("the transaction is too large; split it");
                 }
                 not_done(f, why)

@@ -82,13 +82,30 @@ impl From<UnknownOutcomeReason> for Unknown {
     }
 }
 
+/// How the description of an oversized transaction starts. It selects the wording of the message.
+pub(crate) const OVERSIZED_TRANSACTION: &str = "a transaction of more than";
+
 impl Error {
     pub(crate) fn oversized_transaction(limit: ExceededLimit) -> Error {
-        let what = format!("a transaction of more than {limit}");
+        let what = format!("{OVERSIZED_TRANSACTION} {limit}");
         Error::NotDone { what, why: NotDone::Refused(limit.pack()) }
     }
 
-    /// For an oversized transaction, the limit that it exceeds.
+    /// Converts an error of a hidden method for a public one. Programs read the size limit of a
+    /// transaction from `ValueTooLarge::bytes_max`, so they must not see a packed value there.
+    pub(crate) fn into_released(self) -> Error {
+        match (self.transaction_limit(), self) {
+            (
+                Some(ExceededLimit::Bytes(bytes_max) | ExceededLimit::KeysOrBytes(bytes_max)),
+                Error::NotDone { what, .. },
+            ) => {
+                Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
+            }
+            (_, error) => error,
+        }
+    }
+
+    /// For an oversized transaction, the limit that it exceeds. Only hidden methods report it.
     #[doc(hidden)]
     #[must_use]
     pub fn transaction_limit(&self) -> Option<ExceededLimit> {
@@ -175,6 +192,9 @@ mod tests {
             assert_eq!(error.transaction_limit().map(|it| it.to_string()).as_deref(), Some(text));
             assert_eq!((error.kind(), error.size_limit()), (ErrorKind::ValueTooLarge, bytes));
             assert!(!format!("{error:?}").contains("ValueTooLarge"), "{error:?}");
+            if let (Some(bytes_max), Error::NotDone { why, .. }) = (bytes, error.into_released()) {
+                assert_eq!(why, NotDone::Refused(Refusal::ValueTooLarge { bytes_max }));
+            }
         }
         let why = NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 64 << 20 });
         let error = Error::NotDone { what: "a transaction of more than 1".to_owned(), why };

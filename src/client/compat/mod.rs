@@ -25,6 +25,7 @@ mod options;
 pub(crate) mod transport;
 pub(crate) mod ttl_list;
 
+pub(crate) use errors::OVERSIZED_TRANSACTION;
 pub use errors::{NotDone, Unknown};
 pub use operations::{Ended, Pipeline};
 pub use tandem_protocol::wire::compat::released::{

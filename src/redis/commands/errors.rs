@@ -12,7 +12,7 @@ use crate::resp::reply::RespReply;
 pub fn error_reply(error: &Error) -> RespReply {
     let failure = match error.kind() {
         ErrorKind::PermissionDenied => Failure::Denied(error.to_string()),
-        _ if !error.is_surely_not_done() => Failure::Unknown(error.to_string()),
+        _ if !error.had_no_effect() => Failure::Unknown(error.to_string()),
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),

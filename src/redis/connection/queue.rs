@@ -227,7 +227,7 @@ impl CommandQueue {
     }
 
     fn failure_reply(&mut self, error: &Error, command: &ParsedCommand) -> RespReply {
-        if !command.has_write_step() && !error.is_surely_not_done() {
+        if !command.has_write_step() && !error.had_no_effect() {
             return RespReply::no_effect(
                 "the read has no result, because it was pipelined with a write whose \
                  outcome is unknown",

@@ -146,7 +146,7 @@ async fn execute(
     let result = match session.execute_batch_within(batch, limits).await {
         Ok(BatchOutcome::Committed { results, .. }) => Ok(results),
         Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("a pipeline has no conditions"),
-        Err(error) if !error.is_surely_not_done() => Err(BatchFailure::Unknown(error)),
+        Err(error) if !error.had_no_effect() => Err(BatchFailure::Unknown(error)),
         Err(error) if is_unavailable(&error_reply(&error)) => Err(BatchFailure::Unavailable(error)),
         Err(error) => Err(BatchFailure::Refused(error)),
     };

@@ -10,8 +10,8 @@ use std::thread;
 
 use futures_util::future::join_all;
 use tandem::client::{
-    Client, Commit, CommitError, Error, ErrorKind, Key, KeySet, Only, Session, Ttl, Value,
-    WatchEvent, WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
+    Client, Commit, CommitError, Error, ErrorKind, Key, KeySet, NotDone, Only, Refusal, Session,
+    Ttl, Value, WatchEvent, WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::message::{BATCH_STEPS_MAX, Command, SetRevision};
@@ -243,6 +243,10 @@ fn an_oversized_transaction_is_refused_and_changes_nothing() {
         assert!(error.kind() == ErrorKind::ValueTooLarge && error.is_surely_not_done(), "{error}");
         let message = error.to_string();
         assert!(message.contains(limit) && message.ends_with("too large; split it"), "{message}");
+        if let Some(limit) = error.size_limit() {
+            let released = NotDone::Refused(Refusal::ValueTooLarge { bytes_max: limit });
+            assert!(matches!(&error, Error::NotDone { why, .. } if *why == released), "{error:?}");
+        }
     }
     assert_eq!(values(&session, &[small.clone(), large[0].clone()]), [None, None]);
 

@@ -342,10 +342,12 @@ impl Transaction {
     /// # Errors
     /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
-        Ok(match self.try_commit(Attempt::Manual).await? {
-            CommitOutcome::Done { position } => Commit::Done { position },
-            CommitOutcome::Conflict { .. } => Commit::Conflict,
-        })
+        match self.try_commit(Attempt::Manual).await {
+            Ok(CommitOutcome::Done { position }) => Ok(Commit::Done { position }),
+            Ok(CommitOutcome::Conflict { .. }) => Ok(Commit::Conflict),
+            Err(CommitError::Failed(error)) => Err(error.into_released().into()),
+            Err(error) => Err(error),
+        }
     }
 
     async fn try_commit(

@@ -67,7 +67,7 @@ impl Session {
                 Ok(Commit::Done { .. }) => return result,
                 Ok(Commit::Conflict) if attempts.may_retry() => {}
                 Ok(Commit::Conflict) => return Err(attempts.timed_out().into()),
-                Err(CommitError::Failed(error)) => return Err(error.into()),
+                Err(CommitError::Failed(error)) => return Err(error.into_released().into()),
                 Err(CommitError::Apart { one, other }) => return Err(apart(&one, &other).into()),
             }
         }
