@@ -38,9 +38,16 @@ struct Rule {
 }
 
 fn rules() -> impl Iterator<Item = &'static Rule> {
-    [layout::RULES, crate_graph::RULES, sidecar_layers::RULES, words::RULES, manifest::RULES, files::RULES]
-        .into_iter()
-        .flatten()
+    [
+        layout::RULES,
+        crate_graph::RULES,
+        sidecar_layers::RULES,
+        words::RULES,
+        manifest::RULES,
+        files::RULES,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// One line for each finding: the location, the rule and the remedy.

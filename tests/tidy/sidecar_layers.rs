@@ -5,8 +5,19 @@ use super::{Finding, Rule};
 
 /// The modules of `src/redis`, lowest first. A module may import only earlier ones.
 const LAYERS: &[&str] = &[
-    "random", "options", "memory", "resp", "commands", "plan", "script", "execution", "pubsub",
-    "state", "introspection", "connection", "server",
+    "random",
+    "options",
+    "memory",
+    "resp",
+    "commands",
+    "plan",
+    "script",
+    "execution",
+    "pubsub",
+    "state",
+    "introspection",
+    "connection",
+    "server",
 ];
 
 /// Only the encoder of `Failure` may write the codes on which retries depend.
