@@ -30,7 +30,6 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/config/", "protocol"),
     ("src/net/", "protocol os"),
     ("src/pki/", "protocol os config net"),
-    ("src/certs/", "protocol os config net pki"),
     ("src/disk/", "protocol replication store os"),
     ("src/client/", "protocol session os config net"),
     ("src/backup/", "protocol session os config net client"),
@@ -56,11 +55,11 @@ const CONFINED: &[(&[&str], &[&str])] = &[
     (&["quinn", "quinn-proto", "socket2"], &["src/net/"]),
     (&["x509-parser"], &["src/net/", "src/pki/"]),
     (&["rcgen"], &["src/pki/"]),
-    (&["rustls"], &["src/net/", "src/pki/", "src/certs/", "src/backup/", "src/server/"]),
+    (&["rustls"], &["src/net/", "src/pki/", "src/backup/", "src/server/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
     (&["hyper", "indicatif", "ureq"], &["src/server/", "src/cli/"]),
-    (&["clap"], &["src/certs/", "src/cli/"]),
+    (&["clap"], &["src/cli/"]),
     (&["rustyline"], &["src/cli/"]),
 ];
 

@@ -502,7 +502,7 @@ fn the_version_names_the_commit() {
     let text = String::from_utf8_lossy(&output.stdout);
     let commit = text.strip_prefix(&format!("tandem-certs {} (", env!("CARGO_PKG_VERSION")));
     let commit = commit.and_then(|it| it.strip_suffix(")\n")).expect("a commit in parentheses");
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     if let Some(given) = option_env!("TANDEM_COMMIT").filter(|it| !it.is_empty()) {
         assert_eq!(commit, given);
     } else if root.join(".git").exists() {
