@@ -193,5 +193,11 @@ pub fn reach(mutant: Mutant) -> Reach {
             Out("no target changes here")
         }
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),
+        Mutant::ScriptsShareRecordSet
+        | Mutant::BacklogRuns
+        | Mutant::RemovalTimesOut
+        | Mutant::AttemptOutlivesClient
+        | Mutant::PopNotPushedBack
+        | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),
     }
 }

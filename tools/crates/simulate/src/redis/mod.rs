@@ -164,8 +164,14 @@ impl Hosts {
 
     /// Returns whether a sidecar got the outcome of an operation.
     fn deliver_outcomes(&mut self, world: &mut World) -> bool {
-        let sidecars = self.sidecars.iter_mut().filter(|_| self.stalls.get() == 0);
-        sidecars.fold(false, |any, sidecar| sidecar.take_outcomes(world, &self.ledger) || any)
+        if self.stalls.get() > 0 {
+            return false;
+        }
+        let mut has_delivered = false;
+        for sidecar in &mut self.sidecars {
+            has_delivered |= sidecar.take_outcomes(world, &self.ledger);
+        }
+        has_delivered
     }
 
     /// Runs all tasks until none can continue.
