@@ -16,6 +16,7 @@ use crate::systems::redis::programs;
 pub struct Origin {
     /// Tandem's version.
     pub version: String,
+    pub commit: String,
     /// Tandem's build, such as "release" or "PGO".
     pub build: String,
     /// The peer's product and version.
@@ -33,9 +34,13 @@ impl Origin {
         let output = Command::new(binary).arg("--version").output();
         let output = output.with_context(|| format!("starting {}", binary.display()))?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let version = text.split_whitespace().nth(1).context("tandem printed no version")?;
+        // For example, "tandem 0.2.0 (abc1234)".
+        let mut words = text.split_whitespace().skip(1);
+        let version = words.next().context("tandem printed no version")?;
+        let commit = words.next().unwrap_or("unknown").trim_matches(['(', ')']);
         Ok(Origin {
             version: version.to_owned(),
+            commit: commit.to_owned(),
             build: options.build.clone().unwrap_or_else(|| build_of(binary)),
             peer: programs::server_name()?,
             machine: machine()?,
@@ -48,10 +53,10 @@ impl Origin {
 
     /// The note below a table.
     pub fn text(&self) -> String {
-        let Origin { version, build, peer, machine, value_bytes, rounds, .. } = self;
+        let Origin { commit, build, peer, machine, value_bytes, rounds, .. } = self;
         let (keys, length) = (with_separators(self.keys), humantime::format_duration(self.length));
         format!(
-            "Tandem {version} ({build} build) and {peer} on {machine}, with {keys} keys and \
+            "Commit {commit} ({build} build) and {peer} on {machine}, with {keys} keys and \
              {value_bytes}-byte values. Medians of {rounds} interleaved rounds of {length}."
         )
     }
@@ -59,6 +64,7 @@ impl Origin {
     pub fn json(&self) -> Value {
         json!({
             "version": self.version,
+            "commit": self.commit,
             "build": self.build,
             "peer": self.peer,
             "machine": self.machine,

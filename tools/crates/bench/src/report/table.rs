@@ -200,6 +200,7 @@ mod tests {
     fn origin() -> Origin {
         Origin {
             version: "0.1.2".to_owned(),
+            commit: "abc1234".to_owned(),
             build: "PGO".to_owned(),
             peer: "Valkey 9.1.0".to_owned(),
             machine: "2 cores".to_owned(),
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(
             note.replace('\n', " "),
             "Operations per second, the ratio to Valkey, and the CPU time per operation of all \
-             server-side processes. Tandem 0.1.2 (PGO build) and Valkey 9.1.0 on 2 cores, with \
+             server-side processes. Commit abc1234 (PGO build) and Valkey 9.1.0 on 2 cores, with \
              100,000 keys and 100-byte values. Medians of 3 interleaved rounds of 1s. "
         );
     }
