@@ -64,5 +64,7 @@ fn error_codes(file: &SourceFile) -> Vec<Finding> {
     if !is_checked || !file.is_rust() {
         return Vec::new();
     }
-    super::words::occurrences(file.product_lines(), ERROR_CODES)
+    // `product_lines` blanks string literals, so it only gives the number of lines.
+    let lines = file.text_lines().take(file.product_lines().count());
+    super::words::occurrences(lines, ERROR_CODES)
 }

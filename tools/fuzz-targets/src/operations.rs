@@ -1,7 +1,7 @@
 //! Input from people and files: the lines of an import, and arguments.
 
-use tandem_cli as cli;
 use tandem_backup::import::{ImportTextFormat, records as of_text};
+use tandem_cli as cli;
 
 /// The lines of an import: each gives a key and a value, or an error with its line number.
 pub fn records(data: &[u8]) {
