@@ -23,7 +23,8 @@ impl Frontend for Terminal {
     fn warn(&self, message: &str) {
         let print = || print_stderr(format_args!("tandem: {message}"));
         let latest = LATEST_BAR.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(bar) = latest.and_then(|it| it.upgrade()) else { return print() };
+        let visible = latest.and_then(|bar| bar.upgrade()).filter(|bar| !bar.is_hidden());
+        let Some(bar) = visible else { return print() };
         // Another thread writes the line, which must be complete before the bar is redrawn.
         bar.suspend(|| {
             print();
@@ -87,6 +88,7 @@ impl ProgressSink for TerminalBar {
 
     fn set_status(&self, status: String) {
         self.0.set_message(status);
+        self.0.tick();
     }
 
     fn reset(&self) {
