@@ -153,7 +153,7 @@ mod tests {
         for (typed, kind, phrase) in wrong_types.into_iter().chain([
             (Typed::FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
             (Typed::ReservedKey, ErrorKind::ReservedKey, "are reserved"),
-            (Typed::TooManySteps { steps_max: 9 }, ErrorKind::ValueTooLarge, "split it"),
+            (Typed::TooManySteps { steps_max: 9 }, ErrorKind::ValueTooLarge, "9 operations"),
             (leases, ErrorKind::TooManyLeases, "limited to 4096"),
             (Typed::PermissionDenied, ErrorKind::PermissionDenied, "permission denied"),
             (Typed::QuotaExceeded, ErrorKind::QuotaExceeded, "quota"),
