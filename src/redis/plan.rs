@@ -11,9 +11,9 @@
 use bytes::Bytes;
 use tandem_session::pipeline::fits_in_group;
 
-use crate::commands::CommandCall;
 use crate::commands::blocking::BlockingPlan;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
+use crate::commands::{CommandCall, CommandFlag};
 use crate::resp::reply::value_bytes;
 
 /// Two values of this size fit in every batch, with the longest key and its index rows.
@@ -83,6 +83,7 @@ pub fn plan(call: &CommandCall, parsed: &ParsedCommand, mode: Mode) -> Route {
     match parsed {
         ParsedCommand::Local(..) => Route::Local,
         ParsedCommand::Keyspace(_) => Route::Keyspace,
+        ParsedCommand::Reply(_) if call.spec.has(CommandFlag::ReadsClock) => Route::Local,
         // A constant reply has no steps, and only keeps its place among the other replies.
         ParsedCommand::Reply(_) => Route::Steps(Pipeline),
         // A batch must hold both the old and the new value of a command such as `GETSET` (rule 48).
@@ -204,6 +205,7 @@ mod tests {
             ("XREAD STREAMS a 0", "Pipeline Batch Batch Batch"),
             ("DBSIZE", "Keyspace Keyspace Keyspace Keyspace"),
             ("MULTI", "Local Local Local Local"),
+            ("TIME", "Local Local Local Local"),
         ] {
             assert_eq!(modes.map(|mode| route(line, mode)).join(" "), expected, "{line}");
         }

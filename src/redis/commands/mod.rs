@@ -34,6 +34,7 @@ mod steps;
 pub mod streams;
 mod string_procedures;
 mod strings;
+mod subcommands;
 pub mod subscribers;
 mod table;
 pub mod transactional;
@@ -56,6 +57,7 @@ use crate::resp::reply::RespReply;
 use blocking::BlockingPlan;
 use flags::CommandFlags;
 use parsed::{ParsedCommand, ReplyAggregation};
+use subcommands::Subcommands;
 use table::UNSUPPORTED;
 
 pub use flags::CommandFlag;
@@ -90,7 +92,7 @@ pub struct CommandSpec {
     /// The positions of further keys, which depend on the arguments.
     movable_keys: Option<KeyFinder>,
     /// The names and arities of subcommands, which Redis checks before it queues a command.
-    subcommands: &'static [(&'static str, i32)],
+    subcommands: Subcommands,
     pub is_write: bool,
     flags: CommandFlags,
     blocking: Option<BlockingPlanner>,
@@ -202,7 +204,7 @@ impl CommandSpec {
         CommandSpec { store_event: Some(event), ..self }
     }
 
-    const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> CommandSpec {
+    const fn with_subcommands(self, subcommands: Subcommands) -> CommandSpec {
         CommandSpec { subcommands, ..self }
     }
 

@@ -27,7 +27,7 @@ use super::strings::{
 };
 use super::{
     CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, hashes, lists, multi_key,
-    number, sets, single_key, sorted_sets, streams,
+    number, sets, single_key, sorted_sets, streams, subcommands,
 };
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
@@ -101,10 +101,10 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
     write("bitop", -4, KeySpec { first: 2, ..ALL }, bitop),
     read("bitpos", -3, ONE, bitpos),
-    read("client", -2, NO_KEYS, local!(Client)),
+    read("client", -2, NO_KEYS, local!(Client)).with_subcommands(subcommands::CLIENT),
     read("cluster", -2, NO_KEYS, cluster),
     read("command", -1, NO_KEYS, local!(Command)),
-    read("config", -2, NO_KEYS, local!(Config)),
+    read("config", -2, NO_KEYS, local!(Config)).with_subcommands(subcommands::CONFIG),
     write("copy", -3, TWO, copy),
     read("dbsize", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Count))),
     write("decr", 2, ONE, |args| add(args, -1)),
@@ -171,7 +171,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
     }),
     read("multi", 1, NO_KEYS, local!(Multi)).with(RefusedInMulti).with(StartsTransaction),
-    read("object", -2, SECOND, object),
+    read("object", -2, SECOND, object).with_subcommands(subcommands::OBJECT),
     write("persist", 2, ONE, |args| {
         Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], Ttl::Endless, When::Expiring)))
     }),
@@ -196,7 +196,10 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
-    read("script", -2, NO_KEYS, scripts::manage).with(RefusedInScript).with(UsesScriptCache),
+    read("script", -2, NO_KEYS, scripts::manage)
+        .with_subcommands(subcommands::SCRIPT)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
     write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),

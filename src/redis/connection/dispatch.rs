@@ -31,8 +31,11 @@ impl RespConnection {
         }
         let call = match self.admit(&args) {
             Ok(spec) => CommandCall { spec, args, database: self.database },
-            Err(error) => {
+            Err(mut error) => {
                 self.socket.unanswered.on_rejected(&args[0]);
+                if find(&args[0]).is_some_and(|spec| spec.has(CommandFlag::RunsTransaction)) {
+                    error = self.discard_after(error);
+                }
                 return self.reject(error).await;
             }
         };
@@ -42,15 +45,16 @@ impl RespConnection {
             self.queue.flush(&mut self.socket).await;
             Box::pin(self.awaited_keys.until_served(blocked)).await;
         }
-        let parsed = match &mut self.multi {
-            Some(multi) if !call.spec.has(CommandFlag::NeverQueued) => {
-                if let Err(error) = multi.enqueue(&self.server, &call) {
-                    return self.reject(error).await;
-                }
-                ParsedCommand::Reply(RespReply::Simple("QUEUED"))
+        if let Some(multi) = &mut self.multi
+            && !call.spec.has(CommandFlag::NeverQueued)
+        {
+            if let Err(error) = multi.enqueue(&self.server, &call) {
+                return self.reject(error).await;
             }
-            _ => self.parse(&call).await,
-        };
+            let queued = ParsedCommand::Reply(RespReply::Simple("QUEUED"));
+            return self.queue.push_steps(&mut self.socket, queued).await;
+        }
+        let parsed = self.parse(&call).await;
         self.route(&call, parsed).await;
     }
 
@@ -107,9 +111,9 @@ impl RespConnection {
     }
 
     /// A large command is parsed on another thread, unless it uses this thread's script compiler.
-    async fn parse(&self, call: &CommandCall) -> ParsedCommand {
+    pub(super) async fn parse(&self, call: &CommandCall) -> ParsedCommand {
         let spec = call.spec;
-        if spec.has(CommandFlag::RepliesAsMessage) && self.is_subscriber() {
+        if spec.has(CommandFlag::RepliesAsMessage) && call.args.len() <= 2 && self.is_subscriber() {
             let text = RespReply::Bulk(call.args.get(1).cloned().unwrap_or_default());
             return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
         }

@@ -48,6 +48,7 @@ impl MultiState {
             let message = format!("ERR Command '{}' not allowed inside a transaction", spec.name);
             return Err(RespReply::error(message));
         }
+        args.get(1).map_or(Ok(()), |subcommand| spec.check_queued_subcommand(subcommand))?;
         // Each argument counts with its overhead, because empty ones take memory too.
         self.bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
         let bytes_max = server.limits().command_bytes_max;
@@ -95,6 +96,16 @@ impl RespConnection {
         result.map(|()| RespReply::OK)
     }
 
+    /// Ends the transaction of an `EXEC` that was refused with `error`, and returns its reply.
+    pub(super) fn discard_after(&mut self, error: RespReply) -> RespReply {
+        let RespReply::Error(failure) = error else { return error };
+        self.multi = None;
+        self.watched = WatchedKeys::default();
+        let text = failure.to_string();
+        let cause = text.strip_prefix("ERR ").unwrap_or(&text);
+        RespReply::error(format!("EXECABORT Transaction discarded because of: {cause}"))
+    }
+
     pub(super) async fn exec(&mut self) -> CommandResult {
         let Some(MultiState { calls, is_aborted, .. }) = self.multi.take() else {
             return Err(RespReply::error("ERR EXEC without MULTI"));
@@ -125,7 +136,7 @@ impl RespConnection {
             ExecOutcome::MustSplit => {
                 for call in calls {
                     let call = CommandCall { database: self.database, ..call };
-                    let parsed = self.server.cluster.parse(&call);
+                    let parsed = self.parse(&call).await;
                     replies.push(Box::pin(self.run(&call, parsed)).await);
                 }
             }

@@ -4,7 +4,8 @@
 
 use std::io::{Read, Write};
 
-use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
+use redis_protocol::resp2::types::OwnedFrame::{Array, Integer, Null};
+use redis_protocol::resp2::types::Resp2Frame;
 use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
@@ -49,6 +50,21 @@ fn merged_increments_overflow_where_single_ones_do() {
         assert_eq!((&replies[1], &replies[3]), (&Integer(i64::MAX), &Integer(i64::MAX - 1)));
         assert_error(&replies[2], "ERR increment or decrement would overflow");
     }
+}
+
+#[test]
+fn a_pipelined_time_is_read_after_the_earlier_commands() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
+    let script = "EVAL return(redis.call('TIME')) 0";
+    let replies = sidecar.connect().pipeline(&["SET a 1", script, "TIME", "MULTI", "TIME"]);
+    let [earlier, later] = [&replies[1], &replies[2]].map(|reply| {
+        let Array(parts) = reply else { panic!("{reply:?}") };
+        let numbers = parts.iter().map(|part| part.as_str()?.parse().ok());
+        numbers.collect::<Option<Vec<u64>>>().expect("seconds and microseconds")
+    });
+    assert!(earlier <= later, "{replies:?}");
+    assert_eq!(replies[4].as_str(), Some("QUEUED"));
 }
 
 #[test]

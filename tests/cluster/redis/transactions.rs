@@ -188,6 +188,23 @@ fn transaction_errors_match_redis() {
 }
 
 #[test]
+fn an_invalid_subcommand_or_exec_discards_the_transaction() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
+    let mut redis = sidecar.connect();
+    for invalid in ["CLIENT REPLY SKIP", "CLIENT BAD", "CONFIG GET", "OBJECT BAD a", "SCRIPT BAD"] {
+        let replies = redis.pipeline(&["MULTI", invalid, "SET a 1", "EXEC", "GET a"]);
+        assert_error(&replies[1], "ERR");
+        assert_error(&replies[3], "EXECABORT");
+        assert_eq!(replies[4], Null, "{invalid}");
+    }
+    let replies = redis.pipeline(&["WATCH a", "SET a 1", "MULTI", "SET a 2", "EXEC x", "GET a"]);
+    assert_error(&replies[4], "EXECABORT Transaction discarded because of: wrong number");
+    assert_eq!(replies[5], text("1"));
+    assert_eq!(redis.pipeline(&["MULTI", "GET a", "EXEC"])[2], Array(vec![text("1")]), "unwatched");
+}
+
+#[test]
 fn an_absolute_expiry_is_evaluated_at_exec() {
     let cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &[]);
