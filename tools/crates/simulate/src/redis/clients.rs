@@ -59,6 +59,16 @@ struct Command {
     effect: Effect,
 }
 
+impl Command {
+    /// Whether the sidecar must assume that the command adds to the queue.
+    fn writes_queue(&self) -> bool {
+        matches!(
+            self.effect,
+            Effect::Push { target: Target::Queue, .. } | Effect::Pop { is_direct: false }
+        )
+    }
+}
+
 /// The list that gets the first element of a push.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Target {
@@ -168,16 +178,18 @@ impl Client<'_> {
         for _ in 0..1 << habits.below(4) {
             shares[habits.below(KINDS as u64) as usize] += 1;
         }
+        let mut has_written_queue = false;
         for _ in 0..self.rng.between(1, 4) {
             let pause = PAUSE.as_nanos() as u64;
             sleep(Duration::from_nanos(pause - clock::now().0 % pause)).await;
             let length = self.rng.between(1, 4);
             let pipeline = Vec::from_iter((0..length).map(|_| self.command(&shares)));
+            has_written_queue |= pipeline.iter().any(Command::writes_queue);
             if !self.run_pipeline(&mut connection, pipeline).await {
                 return;
             }
         }
-        self.block(connection).await;
+        self.block(connection, has_written_queue).await;
     }
 
     fn element(&mut self) -> String {
@@ -241,7 +253,7 @@ impl Client<'_> {
     }
 
     /// Blocks on the queue until a reply arrives, or for a random time.
-    async fn block(mut self, mut connection: Connection) {
+    async fn block(mut self, mut connection: Connection, has_written_queue: bool) {
         let Client { queue, second, rng, .. } = &mut self;
         let seconds = ["0", "0.2"][rng.below(2) as usize];
         let (text, effect) = match rng.below(3) {
@@ -256,7 +268,7 @@ impl Client<'_> {
         let reply = timeout(wait, connection.receive(&text)).await;
         match reply {
             Ok(reply) => record(&mut self.round.ledger.borrow_mut(), effect, reply),
-            Err(_) => self.round.ledger.borrow_mut().on_disconnect(self.id),
+            Err(_) => self.round.ledger.borrow_mut().on_disconnect(self.id, has_written_queue),
         }
         drop(connection);
         if has_stall {

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | `redis-order` | 44 | After a write has timed out, no command of its pipeline succeeds. |
 //! | `redis-isolation` | 44, 58 | Each connection in a commit uses the record key set. |
-//! | `redis-abandoned` | 55 | No transaction starts for a client that left a second ago. |
+//! | `redis-abandoned` | 55 | No attempt continues a second after its client has left. |
 //! | `redis-atomic` | 48 | A `MULTI` or script has all of its effects or none. |
 //! | `redis-elements` | 49, 55 | An acknowledged element is delivered once, or is in one list. |
 
@@ -22,6 +22,9 @@ use tandem_sim::stats::counts::{Count, Counts};
 
 /// The sidecar's grace period for a half-closed client, and two late timers.
 const ABANDONED_AFTER: Span = Span::from_millis(1_100);
+
+/// The command of a client that has written the queue may first wait this long for blocked clients.
+const YIELD_TIMEOUT: Span = Span::from_millis(500);
 
 /// The name of an invariant, and how it was broken.
 pub type Broken = (&'static str, String);
@@ -51,7 +54,8 @@ pub struct Ledger {
     /// The client of each key that only one client uses.
     owners: BTreeMap<Bytes, usize>,
     used_sets: BTreeSet<(usize, KeySet)>,
-    left_at: BTreeMap<usize, Time>,
+    /// For each client that has left, the time after which no transaction may start for it.
+    abandoned_at: BTreeMap<usize, Time>,
     pub pushes: Vec<Push>,
     /// The elements in the replies to pops.
     pub delivered: Vec<Bytes>,
@@ -86,8 +90,9 @@ impl Ledger {
     }
 
     /// A blocked client closes its connection.
-    pub fn on_disconnect(&mut self, client: usize) {
-        self.left_at.insert(client, clock::now());
+    pub fn on_disconnect(&mut self, client: usize, has_written_queue: bool) {
+        let delay = if has_written_queue { YIELD_TIMEOUT } else { Span::ZERO };
+        self.abandoned_at.insert(client, clock::now() + delay + ABANDONED_AFTER);
         self.counts.add(Count::RedisDisconnects, 1);
     }
 
@@ -122,13 +127,10 @@ impl Ledger {
                 let message = format!("client {client} does not use {record}, but is in {batch:?}");
                 self.report("redis-isolation", message);
             }
-            let absence = self.left_at.get(&client).map(|left_at| clock::now().since(*left_at));
-            if let Some(absence) = absence.filter(|absence| *absence > ABANDONED_AFTER) {
-                let ms = absence.as_millis();
-                self.report(
-                    "redis-abandoned",
-                    format!("client {client} left {ms} ms before {batch:?}"),
-                );
+            if let Some(&at) = self.abandoned_at.get(&client).filter(|&&at| clock::now() > at) {
+                let ms = clock::now().since(at).as_millis();
+                let message = format!("client {client} has left, and {batch:?} is {ms} ms late");
+                self.report("redis-abandoned", message);
             }
         }
     }
