@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tandem::client::{
-    AttachAnswer, Error, NotDone, Only, Refusal, Ttl, WatchEvent, WatchFrom, block_on,
+    AttachAnswer, Error, KeySet, NotDone, Only, Refusal, Ttl, WatchEvent, WatchFrom, block_on,
 };
-use tandem_local::{ADMIN, CLIENT, ClusterSpec};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, key_in};
 use tandem_protocol::row::FormatVersion::{self, V1, V2};
 
 use super::{
@@ -219,7 +219,8 @@ fn a_large_lease_is_listed_and_revoked_completely() {
 fn an_oversized_attach_reports_the_limit_in_the_released_field() {
     let (_made, session) = start(1, V2);
     let mut lease = grant(&session, "web");
-    let items = (0..10).map(|index| (format!("key/{index}"), vec![b'v'; 1 << 20]));
+    let key = |index| key_in(KeySet(1), ClusterSpec::default().key_sets, &format!("key/{index}"));
+    let items = (0..10).map(|index| (key(index), vec![b'v'; 1 << 20]));
     let error = block_on(lease.put_all(items)).expect_err("it exceeds a batch");
     let bytes_max = error.size_limit().expect("a limit on bytes");
     let released = NotDone::Refused(Refusal::ValueTooLarge { bytes_max });

@@ -56,7 +56,7 @@ fn merged_increments_overflow_where_single_ones_do() {
 fn a_pipelined_time_is_read_after_the_earlier_commands() {
     let cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &[]);
-    let script = "EVAL return(redis.call('TIME')) 0";
+    let script = r#"EVAL "return redis.call('TIME')" 0"#;
     let replies = sidecar.connect().pipeline(&["SET a 1", script, "TIME", "MULTI", "TIME"]);
     let [earlier, later] = [&replies[1], &replies[2]].map(|reply| {
         let Array(parts) = reply else { panic!("{reply:?}") };
