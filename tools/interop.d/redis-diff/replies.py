@@ -53,7 +53,8 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
         if name == b"HGETALL":
             return kind == other_kind and sorted(in_twos(one)) == sorted(in_twos(other))
         # Lua visits a map in any order.
-        if name != b"LCS" and b"LCS" in command and ("$", b"matches") in one:
+        is_scripted_lcs = name != b"LCS" and any(word.upper() == b"LCS" for word in command)
+        if is_scripted_lcs and ("$", b"matches") in one:
             fields = [sorted(in_twos(it), key=repr) for it in (one, other)]
             return kind == other_kind and fields[0] == fields[1]
         is_unordered = name in (b"KEYS", b"SCAN") or any(it.upper() in UNORDERED for it in command)
