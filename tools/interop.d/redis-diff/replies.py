@@ -122,6 +122,9 @@ def pairs(
         if name == b"EXEC" and is_list and len(one[1]) == len(other[1]) == len(queued):
             assert isinstance(one[1], list) and isinstance(other[1], list)
             yield from zip(queued, one[1], other[1], strict=True)
+        elif name == b"EXEC" and other[0] == "-":
+            # One queued command can be the reason that the whole transaction is refused.
+            yield command + [word for it in queued for word in it], one, other
         else:
             yield command, one, other
         if one == ("+", b"QUEUED"):
