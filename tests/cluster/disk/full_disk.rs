@@ -131,10 +131,13 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
                 other => Err(format!("{other:?}")),
             }
         });
+        // Each attempt has new keys, because an overwrite of the same size is never refused.
+        let mut round = 0;
         wait::until("a refusal", RECOVERY_TIMEOUT, || {
             // Compactions free space too.
             disk.take(96);
-            let refused = (0..16).all(|it| is_refused(&session, &format!("new-{it}")));
+            round += 1;
+            let refused = (0..16).all(|it| is_refused(&session, &format!("new-{round}-{it}")));
             refused.then_some(()).ok_or_else(|| "it is stored".to_owned())
         });
         let longer = value(1, VALUE_BYTES + 1);
@@ -153,7 +156,8 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
         };
         wait::until("a refusal that names the server", RECOVERY_TIMEOUT, || {
             disk.take(96);
-            let (code, printed) = ask(&["put", "new", "value"]);
+            round += 1;
+            let (code, printed) = ask(&["put", &format!("other-{round}"), "value"]);
             let refused = code == Some(5) && printed.contains("server 2 is full");
             refused.then_some(()).ok_or_else(|| format!("{code:?}: {printed}"))
         });
