@@ -89,7 +89,7 @@ impl BackupFileWriter {
     pub fn create(path: &Path, set: KeySet, format: FormatVersion) -> io::Result<BackupFileWriter> {
         let format = match format {
             FormatVersion::V1 => FORMAT,
-            FormatVersion::V2 => FORMAT_WITH_ROWS,
+            FormatVersion::V2 | FormatVersion::V3 => FORMAT_WITH_ROWS,
         };
         let header = [MAGIC, &format.to_le_bytes()[..], &set.0.to_le_bytes(), &[0; 2]].concat();
         File::create_new(path)?.write_all_at(&header, 0)?;

@@ -86,7 +86,7 @@ impl BackupManifest {
     ) -> BackupManifest {
         let format = match format {
             FormatVersion::V1 => FORMAT_1,
-            FormatVersion::V2 => FORMAT_2,
+            FormatVersion::V2 | FormatVersion::V3 => FORMAT_2,
         };
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);

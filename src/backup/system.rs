@@ -46,12 +46,12 @@ impl SystemRows {
         let path = directory.join(SYSTEM_FILE);
         let mut writer = BackupFileWriter::create(&path, NO_KEY_SET, FormatVersion::V2)?;
         let leases = self.resident.live_leases().into_iter();
-        let leases =
-            leases.map(|(id, record)| (id.set, ResidentRow::Lease { nonce: id.nonce, record }));
+        let leases = leases
+            .map(|(id, record)| (id.set, ResidentRow::Lease { nonce: id.nonce, record }.put()));
         let intents = self.resident.pending_intents();
-        let intents = intents.map(|(set, intent)| (set, ResidentRow::Intent(intent.clone())));
-        for (set, row) in leases.chain(intents) {
-            let RowChange { key, value, .. } = row.put();
+        let intents =
+            intents.map(|(set, key, intent)| (set, RowChange::put(key.encode(), intent.encode())));
+        for (set, RowChange { key, value, .. }) in leases.chain(intents) {
             writer.write(&SystemBlock::Row { set, key, value })?;
         }
         let cut = cut.iter().map(|it| it.revision).collect();

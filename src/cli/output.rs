@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use clap::ValueEnum;
 use serde_json::Value;
 use tandem_backup::text::LineFormat;
-use tandem_protocol::row::ScannedKey;
+use tandem_client::ScannedKey;
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
 

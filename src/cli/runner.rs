@@ -101,8 +101,9 @@ fn limits(
         let message = format!("cannot reach the cluster, so the command had no effect: {reason}");
         return Err(CommandError::unavailable(message));
     }
-    let tandem_client::Limits { key_bytes_max, value_bytes_max } = client.limits();
-    Ok(ServerLimits { key_bytes_max, value_bytes_max, ..ServerLimits::default() })
+    let tandem_client::Limits { key_bytes_max, value_bytes_max } = client.row_limits();
+    let paged_bytes_max = client.limits().value_bytes_max;
+    Ok(ServerLimits { key_bytes_max, value_bytes_max, paged_bytes_max, ..ServerLimits::default() })
 }
 
 fn prepare_process(workload: TaskWorkload) {

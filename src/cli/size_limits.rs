@@ -37,8 +37,9 @@ const SET_REVISION_BYTES_MAX: usize = 18;
 fn limits(engine: &str, key: &str, value: &str) -> Option<ServerLimits> {
     let text = loopback_example("demo", 2, 4700)
         .replace("engine = \"durable\"", &format!("engine = {engine:?}"))
-        .replace("key_bytes_max = \"1KiB\"", &format!("key_bytes_max = {key}"))
-        .replace("value_bytes_max = \"1MiB\"", &format!("value_bytes_max = {value}"));
+        .replace("key_bytes_max = \"63KiB\"", &format!("key_bytes_max = {key}"))
+        .replace("inline_bytes_max = \"1MiB\"", "")
+        .replace("value_bytes_max = \"64MiB\"", &format!("value_bytes_max = {value}"));
     ClusterConfig::parse(&text, "cluster.toml").ok().map(|config| config.server_limits())
 }
 

@@ -87,10 +87,13 @@ pub use api::removals::{REMOVAL_TIMEOUT, Recipient, RecipientGuard};
 pub use api::scan::HELD_BYTES_MAX;
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
+#[cfg(feature = "hooks")]
+#[doc(hidden)]
+pub use api::staged::force_staging;
 #[doc(hidden)]
 pub use api::transaction::retry::TransactionAttempts;
 #[doc(hidden)]
-pub use api::transaction::steps::{KeyCheckpoint, MissingData};
+pub use api::transaction::steps::{MissingData, WrittenKey};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
 pub use api::update::update_answer;
@@ -112,6 +115,8 @@ pub use runtime::cluster_requests::AskError;
 pub use runtime::simulated::{SimulatedEventLoop, SimulatedSession};
 
 #[doc(inline)]
+pub use self::compat::{ScannedKey, ValueKind};
+#[doc(inline)]
 pub use tandem_protocol::identity::{Identity, IdentityRole};
 #[doc(inline)]
 pub use tandem_protocol::message::{
@@ -120,8 +125,6 @@ pub use tandem_protocol::message::{
 };
 #[doc(hidden)]
 pub use tandem_protocol::message::{Fate, Lifetime};
-#[doc(inline)]
-pub use tandem_protocol::row::{ScannedKey, ValueKind};
 #[doc(inline)]
 pub use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, Key, KeySet, LinkId, LossEpoch, Member, Op,

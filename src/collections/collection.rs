@@ -26,7 +26,10 @@ pub struct CollectionLimits {
     pub page_entries_max: usize,
     /// A leaf with several entries splits above this size.
     pub page_bytes_max: usize,
+    /// The limit on an element, and on a paged string.
     pub element_bytes_max: usize,
+    /// A longer key, value or separator is stored in pages of its own (rule 63).
+    pub field_bytes_max: usize,
     /// The entries that an operation may read by rank, and their size.
     pub read_entries_max: u64,
     pub read_bytes_max: u64,
@@ -41,6 +44,7 @@ impl CollectionLimits {
         page_entries_max: 32,
         page_bytes_max: 1_024,
         element_bytes_max: usize::MAX,
+        field_bytes_max: usize::MAX,
         read_entries_max: u64::MAX,
         read_bytes_max: u64::MAX,
     };
@@ -235,6 +239,10 @@ impl<'a> Collection<'a> {
     /// Checks that the operation may read this many more entries.
     pub fn check_entries(&self, entries: u64) -> Result<(), Stop> {
         self.pages.check_read(entries, 0)
+    }
+
+    pub fn limits(&self) -> CollectionLimits {
+        self.pages.limits()
     }
 
     pub fn metadata(&self) -> &Bytes {

@@ -122,6 +122,7 @@ impl Operation {
             Operation::Set(it) => [set_event(it), None],
             Operation::SortedSet(it) => [sorted_set_event(it), None],
             Operation::Stream(it) => [stream_event(it), None],
+            Operation::String(it) => [it.event(), None],
         };
         events.into_iter().flatten()
     }

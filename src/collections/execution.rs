@@ -67,6 +67,7 @@ impl<'o> Execution<'o> {
         operation: Cow<'o, Operation>,
         stored: Option<(ValueKind, &Bytes)>,
     ) -> Result<Execution<'o>, Stop> {
+        let stored = stored.filter(|&(kind, _)| !operation.replaces(kind));
         if let Some((kind, _)) = stored
             && (!kind.is_collection() || operation.kind().is_some_and(|it| it != kind))
         {
@@ -102,7 +103,7 @@ impl<'o> Execution<'o> {
                 return Ok(None);
             }
         }
-        if !self.copy.pages.encode_some(slice) {
+        if !self.copy.pages.encode_some(context.limits.field_bytes_max, slice) {
             return Ok(None);
         }
         let reply = self.reply.take().expect("a finished execution is not resumed");

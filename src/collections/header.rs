@@ -11,7 +11,7 @@ use crate::tree::node::{EncodedNode, PageNumber, Subtree, TreeNode};
 /// The most trees that a collection has.
 pub(crate) const TREES_MAX: usize = 8;
 
-/// The type of a key's value. Append-only, because it is stored.
+/// What the value of a row is. Append-only, because it is stored.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -23,24 +23,41 @@ pub enum ValueKind {
     Set,
     SortedSet,
     Stream,
+    /// A long string, which is stored like a collection (rule 63). Users see it as a `String`.
+    PagedString,
+    /// A notification row with a part of a long message (rule 63).
+    MessagePart,
 }
 
 impl ValueKind {
+    /// The types that users see.
     pub const ALL: [ValueKind; 6] = {
         use ValueKind::{Hash, List, Set, SortedSet, Stream, String};
         [String, List, Hash, Set, SortedSet, Stream]
     };
 
+    /// Whether the value is a header.
     #[must_use]
     pub fn is_collection(self) -> bool {
-        self != ValueKind::String
+        !matches!(self, ValueKind::String | ValueKind::MessagePart)
+    }
+
+    /// The type that users see.
+    #[must_use]
+    pub fn visible(self) -> ValueKind {
+        if self.needs_format_3() { ValueKind::String } else { self }
+    }
+
+    #[must_use]
+    pub fn needs_format_3(self) -> bool {
+        matches!(self, ValueKind::PagedString | ValueKind::MessagePart)
     }
 
     /// The name that Redis's `TYPE` returns.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            ValueKind::String => "string",
+            ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart => "string",
             ValueKind::List => "list",
             ValueKind::Hash => "hash",
             ValueKind::Set => "set",
@@ -99,7 +116,7 @@ impl CollectionHeader {
     pub fn decode(encoded: &Bytes) -> Result<CollectionHeader, Stop> {
         let EncodedHeader { id, next_page, metadata, roots } =
             postcard::from_bytes(encoded).map_err(|_| Stop::Corrupt)?;
-        let roots = roots.into_iter().map(|root| root.share(encoded)).collect();
+        let roots = roots.into_iter().map(|root| root.share(encoded).0).collect();
         Ok(CollectionHeader { id, next_page, metadata: encoded.slice_ref(metadata), roots })
     }
 
@@ -135,6 +152,15 @@ pub struct CollectionSummary {
 }
 
 impl CollectionSummary {
+    /// The length that users see: the number of elements, or the bytes of a paged string.
+    #[must_use]
+    pub fn length(&self, kind: ValueKind) -> u64 {
+        match kind {
+            ValueKind::PagedString => crate::string::length(self.len, self.bytes),
+            _ => self.len,
+        }
+    }
+
     /// Returns `None` if `header` is not a valid header.
     #[must_use]
     pub fn of(header: &Bytes) -> Option<CollectionSummary> {

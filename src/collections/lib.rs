@@ -1,4 +1,4 @@
-//! Lists, hashes, sets, sorted sets and streams (rule 53).
+//! Lists, hashes, sets, sorted sets and streams (rule 53), and paged strings (rule 63).
 //!
 //! ```text
 //!   the key's row: header --+-- metadata of the type
@@ -30,7 +30,9 @@ mod random;
 pub mod raw;
 pub mod set;
 pub mod sorted_set;
+mod split;
 pub mod stream;
+pub mod string;
 #[cfg(test)]
 mod test_elements;
 mod tree;

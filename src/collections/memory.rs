@@ -83,7 +83,11 @@ impl MemoryCollection {
         let (mut rest, mut pending) = (self.clone(), summary.map_or(Vec::new(), |it| it.subtrees));
         while let Some(subtree) = pending.pop() {
             let Some(page) = rest.pages.remove(&subtree.page) else { return false };
-            pending.extend(Subtree::below(&page));
+            if subtree.height > 0 {
+                pending.extend(
+                    Subtree::below(&page).into_iter().filter(|it| it.height < subtree.height),
+                );
+            }
         }
         rest.pages.is_empty()
     }
@@ -108,7 +112,8 @@ impl MemoryCollection {
             };
         }
         while let Some(subtree) = detached.pop() {
-            detached.extend(self.pages.remove(&subtree.page).iter().flat_map(Subtree::below));
+            let page = self.pages.remove(&subtree.page).filter(|_| subtree.height > 0);
+            detached.extend(page.iter().flat_map(Subtree::below));
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::raw::{self, RawOperation, RawReply};
 use crate::set::{self, SetOperation, SetReply};
 use crate::sorted_set::{self, SortedSetOperation, SortedSetReply};
 use crate::stream::{self, StreamOperation, StreamReply};
+use crate::string::{self, StringOperation, StringReply};
 
 /// An operation on one collection. It contains its random seed and its time, if it needs them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,6 +25,7 @@ pub enum Operation {
     Set(SetOperation),
     SortedSet(SortedSetOperation),
     Stream(StreamOperation),
+    String(StringOperation),
 }
 
 /// The reply to the `Operation` with the same variant.
@@ -35,6 +37,7 @@ pub enum OperationReply {
     Set(SetReply),
     SortedSet(SortedSetReply),
     Stream(StreamReply),
+    String(StringReply),
 }
 
 /// What an operation may do to its collection.
@@ -59,7 +62,13 @@ impl Operation {
             Operation::Set(_) => Some(ValueKind::Set),
             Operation::SortedSet(_) => Some(ValueKind::SortedSet),
             Operation::Stream(_) => Some(ValueKind::Stream),
+            Operation::String(_) => Some(ValueKind::PagedString),
         }
+    }
+
+    /// Whether the operation starts from an empty collection if the key has this other type.
+    pub(crate) fn replaces(&self, kind: ValueKind) -> bool {
+        kind == ValueKind::String && matches!(self, Operation::String(StringOperation::Convert(..)))
     }
 
     #[must_use]
@@ -71,6 +80,7 @@ impl Operation {
             Operation::Set(it) => it.access(),
             Operation::SortedSet(it) => it.access(),
             Operation::Stream(it) => it.access(),
+            Operation::String(it) => it.access(),
         }
     }
 
@@ -87,6 +97,7 @@ impl Operation {
             Operation::Set(it) => OperationReply::Set(set::run(it, collection)?),
             Operation::SortedSet(it) => OperationReply::SortedSet(sorted_set::run(it, collection)?),
             Operation::Stream(it) => OperationReply::Stream(stream::run(it, collection)?),
+            Operation::String(it) => OperationReply::String(string::run(it, collection)?),
         })
     }
 }
@@ -115,6 +126,11 @@ impl EncodedOperation {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// For sending a long operation in parts (rule 63).
+    pub fn bytes_mut(&mut self) -> &mut Bytes {
+        &mut self.bytes
     }
 
     /// Returns `None` unless the bytes are an operation with the declared access.

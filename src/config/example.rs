@@ -36,8 +36,9 @@ stop_after = "30s"      # a server reports what blocks its graceful shutdown aft
 # memory_budget = "4GiB" # per durable server; by default a quarter of the memory of its host
 
 [limits]
-key_bytes_max = "1KiB"
-value_bytes_max = "1MiB"
+key_bytes_max = "63KiB"
+value_bytes_max = "64MiB"
+inline_bytes_max = "1MiB" # longer values are stored in pages
 
 [certs]
 dir = "certs"           # create the certificates with `tandem-certs init`

@@ -105,6 +105,8 @@ pub struct ClusterConfig {
     idle_after: Span,
     slow_request: Option<Span>,
     limits: Limits,
+    /// At most `limits.value_bytes_max`.
+    inline_bytes_max: u32,
     thresholds: SpaceThresholds,
     meta: MetaConfig,
     metaservers: etcd::MetaFailoverConfig,
@@ -403,12 +405,15 @@ impl ClusterConfig {
     #[must_use]
     pub fn server_limits(&self) -> limits::ServerLimits {
         let default = limits::ServerLimits::default();
-        // By default the history holds at least two values of the largest size.
-        let history = default.watch_history_bytes_max.max(3 * self.limits.value_bytes_max as usize);
+        // By default the history holds at least two rows of the largest size.
+        let history = default.watch_history_bytes_max.max(3 * self.inline_bytes_max as usize);
         limits::ServerLimits {
             watch_history_bytes_max: self.watch_history.map_or(history, |it| it as usize),
             key_bytes_max: self.limits.key_bytes_max,
-            value_bytes_max: self.limits.value_bytes_max,
+            value_bytes_max: self.inline_bytes_max,
+            paged_bytes_max: Some(self.limits.value_bytes_max)
+                .filter(|&longest| longest > self.inline_bytes_max)
+                .unwrap_or(0),
             min_write_copies: u16::try_from(self.min_write_copies).unwrap_or(u16::MAX),
             ..default
         }

@@ -96,7 +96,7 @@ impl ClusterConfig {
             _ => log_max.min(self.checkpoint_log().into()),
         };
         let history = self.server_limits().watch_history_bytes_max as u64;
-        let history_min = 3 * u64::from(self.limits.value_bytes_max);
+        let history_min = 3 * u64::from(self.inline_bytes_max);
         let history_max = eighth.max(history_min);
         WorkerMemory {
             budget,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tandem_protocol::limits::KEY_BYTES_MAX;
+use tandem_protocol::limits::{INLINE_BYTES_MIN, KEY_BYTES_MAX};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::Span;
@@ -76,7 +76,7 @@ pub(super) const CLUSTER: &[&str] = &[
     "space_high",
     "space_hard",
 ];
-const LIMITS: &[&str] = &["key_bytes_max", "value_bytes_max"];
+const LIMITS: &[&str] = &["key_bytes_max", "value_bytes_max", "inline_bytes_max"];
 pub(super) const META: &[&str] =
     &["listen", "advertise", "client_listen", "client_advertise", "state", "store"];
 const SERVER: &[&str] =
@@ -104,7 +104,7 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
     let mut warnings = Vec::new();
     let timing = timing(&cluster, &mut warnings)?;
     let engine = engine(&cluster)?;
-    let limits = limits(&root, engine)?;
+    let (limits, inline_bytes_max) = limits(&root, engine)?;
 
     let mut processes = Vec::new();
     let of_meta = section(&root, "meta", META)?;
@@ -149,6 +149,7 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
             .map_or(IDLE_AFTER, Spanned::into_inner),
         slow_request: slow_request(&cluster)?,
         limits,
+        inline_bytes_max,
         thresholds: thresholds(&cluster)?,
         meta,
         metaservers,
@@ -339,9 +340,12 @@ fn duration_text(span: Span) -> String {
     humantime::format_duration(rounded.into()).to_string()
 }
 
-fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<Limits, ConfigError> {
+/// The limits, and the length of the longest value that is stored in one row.
+fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<(Limits, u32), ConfigError> {
     let default = Limits::default();
-    let Some((table, span)) = root.table("limits")? else { return Ok(default) };
+    let Some((table, span)) = root.table("limits")? else {
+        return Ok((default, default.value_bytes_max));
+    };
     let limits = TomlSection::new(root.source, "limits", LIMITS, table, span)?;
     let key = limits.size("key_bytes_max", 1, Limits::MAX.key_bytes_max)?;
     if let Some(bytes) = key.filter(|&it| it > KEY_BYTES_MAX && engine == Engine::Durable) {
@@ -353,10 +357,10 @@ fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<Limits, ConfigError>
         ));
     }
     let value = limits.size("value_bytes_max", 1, Limits::MAX.value_bytes_max)?;
-    Ok(Limits {
-        key_bytes_max: key.unwrap_or(default.key_bytes_max),
-        value_bytes_max: value.unwrap_or(default.value_bytes_max),
-    })
+    let value_bytes_max = value.unwrap_or(default.value_bytes_max);
+    let inline = limits.size("inline_bytes_max", INLINE_BYTES_MIN, Limits::MAX.value_bytes_max)?;
+    let limits = Limits { key_bytes_max: key.unwrap_or(default.key_bytes_max), value_bytes_max };
+    Ok((limits, inline.map_or(value_bytes_max, |inline| inline.min(value_bytes_max))))
 }
 
 /// Rejects spawned servers if there are standbys, because a standby on another machine could not

@@ -21,10 +21,11 @@ pub enum MetaInput {
         member: Member,
         worker: WorkerId,
     },
-    /// Precedes the `ServerUp` of a server that supports only format 1.
+    /// Precedes the `ServerUp` of a server that supports only the formats up to `format`.
     OlderServer {
         link: LinkId,
         server: ServerId,
+        format: tandem_protocol::row::FormatVersion,
     },
     ServerDown {
         link: LinkId,

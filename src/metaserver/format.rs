@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Invariant: the format is raised only while no older server is connected. From then on the driver
-//! refuses the handshakes of older servers, so none of them is ever admitted at format 2.
+//! refuses the handshakes of older servers, so none of them is ever admitted at a format
+//! that it does not support.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +22,13 @@ use crate::settings::SettingsSync;
 /// Tracks the servers that do not support the latest format.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct FormatGate {
-    /// The open links of older servers, registered or not.
-    older_links: BTreeMap<LinkId, ServerId>,
+    /// The open links of older servers, registered or not, with the latest format of each.
+    older_links: BTreeMap<LinkId, (ServerId, FormatVersion)>,
 }
 
 impl FormatGate {
-    pub(crate) fn on_older_link(&mut self, link: LinkId, server: ServerId) {
-        self.older_links.insert(link, server);
+    pub(crate) fn on_older_link(&mut self, link: LinkId, server: ServerId, format: FormatVersion) {
+        self.older_links.insert(link, (server, format));
     }
 
     pub(crate) fn on_link_down(&mut self, link: LinkId) {
@@ -35,10 +36,11 @@ impl FormatGate {
     }
 
     /// The format to choose before a registration, if it is the cluster's first. A cluster of older
-    /// servers stays at format 1, because they would all be refused otherwise.
+    /// servers gets their format, because they would all be refused otherwise.
     pub(crate) fn initial_format(&self, state: ClusterStateRef) -> Option<FormatVersion> {
         let is_new = !state.ledger.cluster().initialized && state.ledger.servers().next().is_none();
-        (is_new && self.older_links.is_empty()).then_some(state.options.new_format)
+        let supported = self.older_links.values().map(|&(_, format)| format);
+        is_new.then(|| supported.fold(state.options.new_format, FormatVersion::min))
     }
 
     /// `None` while the format is not chosen yet, or a server may still report a higher one.
@@ -57,7 +59,7 @@ impl FormatGate {
         })
     }
 
-    /// The answer to `FinalizeFormat`.
+    /// The answer to `RaiseFormat`.
     pub(crate) fn answer(&self, state: ClusterStateRef, settings: &SettingsSync) -> ClusterAnswer {
         match self.status(state, settings) {
             Some(status) => ClusterAnswer::Format(status),
@@ -80,7 +82,8 @@ impl FormatGate {
         let in_use = state.registry.servers_in_use(state.ledger).into_iter();
         let mut blockers: BTreeMap<ServerId, FormatBlocker> =
             in_use.filter(|&it| !is_up(it)).map(|it| (it, FormatBlocker::ServerDown(it))).collect();
-        blockers.extend(self.older_links.values().map(|&it| (it, FormatBlocker::OlderServer(it))));
+        blockers
+            .extend(self.older_links.values().map(|&(it, _)| (it, FormatBlocker::OlderServer(it))));
         blockers.into_values().collect()
     }
 }

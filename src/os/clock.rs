@@ -4,6 +4,7 @@
 //! counts the time during which the machine is suspended, so a primary that resumes knows that its
 //! leases have expired.
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 #[cfg(feature = "hooks")]
 use std::{cell::Cell, marker::PhantomData, rc::Rc};
@@ -38,6 +39,23 @@ pub fn thread_time() -> Duration {
     Duration::try_from(reading).expect("processor time is positive")
 }
 
+/// Lets other threads read the CPU time of the thread that has created it.
+pub struct ThreadClock(Option<PathBuf>);
+
+impl ThreadClock {
+    #[must_use]
+    pub fn of_current_thread() -> ThreadClock {
+        ThreadClock(std::fs::canonicalize("/proc/thread-self/schedstat").ok())
+    }
+
+    /// `None` if the thread has ended, or the kernel does not report the time.
+    #[must_use]
+    pub fn read(&self) -> Option<Duration> {
+        let statistics = std::fs::read_to_string(self.0.as_ref()?).ok()?;
+        Some(Duration::from_nanos(statistics.split(' ').next()?.parse().ok()?))
+    }
+}
+
 /// The wall clock in UTC, for messages and certificate validity. It may step in either direction,
 /// and the protocol never depends on it.
 #[must_use]
@@ -67,6 +85,30 @@ pub struct VirtualClockGuard(PhantomData<Rc<()>>);
 thread_local! {
     /// The start of virtual time on this thread, or `None` if the thread uses the kernel's clock.
     static VIRTUAL_START: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
+
+    /// See `LentClock`.
+    static BORROWED_TIME: Cell<Option<Time>> = const { Cell::new(None) };
+}
+
+/// The virtual time of a thread, for another thread that works on its behalf. Outside of the
+/// simulator it is empty, and all threads have the same clock anyway.
+#[derive(Clone, Copy)]
+pub struct LentClock(#[cfg(feature = "hooks")] Option<Time>);
+
+impl LentClock {
+    #[must_use]
+    pub fn of_current_thread() -> LentClock {
+        LentClock(
+            #[cfg(feature = "hooks")]
+            virtual_now(),
+        )
+    }
+
+    /// The calling thread's clock shows this time, until it adopts another.
+    pub fn adopt(self) {
+        #[cfg(feature = "hooks")]
+        BORROWED_TIME.set(self.0);
+    }
 }
 
 #[cfg(feature = "hooks")]
@@ -86,9 +128,20 @@ impl Drop for VirtualClockGuard {
     }
 }
 
+/// Whether the thread runs in the simulator's virtual time.
+#[must_use]
+pub fn is_virtual() -> bool {
+    #[cfg(feature = "hooks")]
+    return VIRTUAL_START.get().is_some();
+    #[cfg(not(feature = "hooks"))]
+    false
+}
+
 #[cfg(feature = "hooks")]
 fn virtual_now() -> Option<Time> {
-    let passed = runtime_now().duration_since(VIRTUAL_START.get()?);
+    // A thread without virtual time may be running its destructors, when Tokio's clock panics.
+    let Some(start) = VIRTUAL_START.get() else { return BORROWED_TIME.get() };
+    let passed = runtime_now().duration_since(start);
     let passed = u64::try_from(passed.as_nanos()).expect("tests end within centuries");
     Some(Time(3_600_000_000_000 + passed))
 }

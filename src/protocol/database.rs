@@ -1,6 +1,7 @@
 //! Numbered databases, as the Redis sidecar's `SELECT` names them (rule 57).
 //!
-//! A key of database N is stored as `\0tandem{dbN}/NAME`. Database 0 has no prefix.
+//! A key of database N is stored as `\0tandem{dbN}/NAME`. Database 0 has no prefix, and stores
+//! the empty name as `EMPTY_NAME_KEY`.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -10,6 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::system::is_system;
 use crate::types::Key;
+
+/// A stored key cannot be empty. This one needs format 3.
+pub const EMPTY_NAME_KEY: &[u8] = b"\0tandem{db0}/";
 
 /// Indexed by the number of the database.
 const PREFIXES: [&[u8]; Database::COUNT as usize] = [
@@ -71,6 +75,16 @@ impl Database {
     #[must_use]
     #[inline]
     pub fn key(self, name: &Key) -> Key {
+        match self {
+            Database::DEFAULT if name.is_empty() => Key::from_static(EMPTY_NAME_KEY),
+            _ => self.key_prefix(name),
+        }
+    }
+
+    /// The prefix of the stored keys whose names start with `name`.
+    #[must_use]
+    #[inline]
+    pub fn key_prefix(self, name: &Key) -> Key {
         if self == Database::DEFAULT { name.clone() } else { [self.prefix(), name].concat().into() }
     }
 
@@ -79,15 +93,18 @@ impl Database {
     #[inline]
     pub fn split(key: &[u8]) -> (Database, &[u8]) {
         let named = |&it: &Database| Some((it, key.strip_prefix(it.prefix())?));
-        let numbered = key.starts_with(b"\0tandem{db").then(|| &Database::ALL[1..]);
-        numbered.and_then(|it| it.iter().find_map(named)).unwrap_or((Database::DEFAULT, key))
+        if !key.starts_with(b"\0tandem{db") {
+            return (Database::DEFAULT, key);
+        }
+        let name = if key == EMPTY_NAME_KEY { &key[key.len()..] } else { key };
+        Database::ALL[1..].iter().find_map(named).unwrap_or((Database::DEFAULT, name))
     }
 
-    /// Whether `key` is a stored key of one of the databases 1 to 15.
+    /// Whether `key` is a stored key of one of the databases 1 to 15, or `EMPTY_NAME_KEY`.
     #[must_use]
     #[inline]
     pub fn is_numbered(key: &[u8]) -> bool {
-        Database::split(key).0 != Database::DEFAULT
+        Database::split(key).1.len() != key.len()
     }
 }
 

@@ -12,6 +12,9 @@ use super::time::Span;
 /// key in 16 bits, and two bytes of that key identify the key set.
 pub const KEY_BYTES_MAX: u32 = u16::MAX as u32 - 2;
 
+/// The lowest limit on the value of a row, if longer values are stored in pages (rule 63).
+pub const INLINE_BYTES_MIN: u32 = 1 << 10;
+
 /// The most key sets that a cluster can have.
 pub const KEY_SETS_MAX: u16 = 4_096;
 
@@ -26,6 +29,9 @@ pub const LARGE_BYTES: usize = 4 << 20;
 /// minimum outlasts a failover, and the maximum bounds how long a dead client holds locks.
 pub const INTENT_TIMEOUT_MIN: Span = Span::from_millis(500);
 pub const INTENT_TIMEOUT_MAX: Span = Span::from_millis(4_000);
+
+/// A reservation ends after this time without a request of its transaction (rule 62).
+pub const RESERVATION_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// How much a log entry can exceed `SizeLimits::batch_bytes_max`. This is 64 KiB for the header of
 /// an intent, and the rest for the two lists of revisions in the entry that commits a transaction.
@@ -50,8 +56,10 @@ const COPYING_BYTES_MAX: usize = 256 << 20;
 pub struct ServerLimits {
     /// Maximum key length, in bytes.
     pub key_bytes_max: u32,
-    /// Maximum value length, in bytes.
+    /// Maximum length of a value that is stored in one row, in bytes.
     pub value_bytes_max: u32,
+    /// Maximum length of a value that is stored in pages (rule 63). 0 if none is.
+    pub paged_bytes_max: u32,
     /// Maximum number of prepared but uncommitted writes per key set.
     pub window_ops_max: usize,
     /// Maximum bytes of keys and values in a key set's window.
@@ -102,6 +110,12 @@ pub struct ServerLimits {
     /// Maximum number and bytes of write intents per key set (rule 36).
     pub intents_max: usize,
     pub intents_bytes_max: usize,
+    /// A part of a large transaction's intent ends at this many rows or bytes (rule 61). Each part
+    /// delays the other writes of its worker by the time of its sync.
+    pub intent_part_rows_max: usize,
+    pub intent_part_bytes_max: usize,
+    /// Maximum bytes of the large transactions and reservations at the primaries of a worker.
+    pub large_transactions_bytes_max: u32,
     /// New batches wait while a key set has this many bytes of recorded outcomes (rule 49).
     pub outcomes_bytes_max: usize,
     /// A full table drops the outcomes that their sessions have not claimed for this long.
@@ -147,6 +161,7 @@ impl Default for ServerLimits {
         ServerLimits {
             key_bytes_max: 1 << 10,
             value_bytes_max: 1 << 20,
+            paged_bytes_max: 0,
             window_ops_max: 4_096,
             window_bytes_max: 16 << 20,
             queue_requests_max: 4_096,
@@ -170,6 +185,9 @@ impl Default for ServerLimits {
             recent_deletes_max: 65_536,
             intents_max: 1_024,
             intents_bytes_max: 16 << 20,
+            intent_part_rows_max: 4_096,
+            intent_part_bytes_max: 512 << 10,
+            large_transactions_bytes_max: 2_000_000_000,
             outcomes_bytes_max: 64 << 20,
             outcome_timeout: Span::from_millis(30_000),
             leases_bytes_max: 64 << 20,
@@ -191,7 +209,13 @@ impl ServerLimits {
         self.key_bytes_max as usize + self.value_bytes_max as usize
     }
 
-    /// The maximum key and value lengths.
+    /// The length of the longest value that users can store at the latest format.
+    #[must_use]
+    pub fn longest_value(&self) -> u32 {
+        self.value_bytes_max.max(self.paged_bytes_max)
+    }
+
+    /// The maximum lengths of the key and the value of a row.
     #[must_use]
     pub fn sizes(&self) -> SizeLimits {
         let ServerLimits { key_bytes_max, value_bytes_max, .. } = *self;

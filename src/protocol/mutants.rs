@@ -376,6 +376,18 @@ mutants! {
         "a primary sends chunks to a learner that has paused the resync";
     ResyncNotResumed "resync-not-resumed"
         "a primary does not continue a resync that its learner has resumed";
+    PartNumberUnchecked "part-number-unchecked"
+        "a new primary repeats a stage of which its predecessor has logged some parts";
+    LostUploadIgnored "lost-upload-ignored"
+        "a stage runs without the steps that were uploaded to the previous primary";
+    PartsConfirmedEarly "parts-confirmed-early"
+        "a participant confirms a resolution while parts of the intent remain";
+    KeyResolvedBeforePages "key-resolved-before-pages"
+        "a large transaction unlocks a collection before its pages are applied";
+    MovedPagesDetached "moved-pages-detached"
+        "a renamed collection's pages become garbage";
+    ReservationNotTaken "reservation-not-taken"
+        "an older transaction waits for the reservation of a younger one";
 }
 
 #[cfg(feature = "mutants")]

@@ -18,11 +18,13 @@ pub enum FormatVersion {
     V1,
     /// Adds system rows, and rows that store their expiration.
     V2,
+    /// Adds intents in several parts, reservations, moves of collections, and paged values.
+    V3,
 }
 
 impl FormatVersion {
     /// The highest version that this build supports.
-    pub const LATEST: FormatVersion = FormatVersion::V2;
+    pub const LATEST: FormatVersion = FormatVersion::V3;
 
     /// The number that users see.
     #[must_use]
@@ -30,12 +32,13 @@ impl FormatVersion {
         match self {
             FormatVersion::V1 => 1,
             FormatVersion::V2 => 2,
+            FormatVersion::V3 => 3,
         }
     }
 
     #[must_use]
     pub fn from_number(number: u64) -> Option<FormatVersion> {
-        [FormatVersion::V1, FormatVersion::V2]
+        [FormatVersion::V1, FormatVersion::V2, FormatVersion::V3]
             .into_iter()
             .find(|it| number == u64::from(it.number()))
     }
@@ -92,7 +95,7 @@ impl Expiration {
 #[must_use]
 pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
     if kind.is_collection() {
-        CollectionSummary::of(value).map_or(0, |it| it.len)
+        CollectionSummary::of(value).map_or(0, |it| it.length(kind))
     } else {
         value.len() as u64
     }

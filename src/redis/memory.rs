@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Bytes of commands and replies that all connections may buffer, beyond one full reply buffer.
+/// Bytes of commands and replies that all connections may buffer, beyond one full reply buffer,
+/// unless one command may be larger.
 const BUFFERED_BYTES_MAX: usize = 1 << 30;
 
 /// A connection that buffers at most this much is exempt from the shared limit.
@@ -20,8 +21,8 @@ pub struct BufferBudget {
 }
 
 impl BufferBudget {
-    pub fn new(reply_bytes_max: usize) -> Arc<BufferBudget> {
-        let bytes_max = BUFFERED_BYTES_MAX.saturating_add(reply_bytes_max);
+    pub fn new(command_bytes_max: usize, reply_bytes_max: usize) -> Arc<BufferBudget> {
+        let bytes_max = BUFFERED_BYTES_MAX.max(command_bytes_max).saturating_add(reply_bytes_max);
         Arc::new(BufferBudget { bytes_max, reserved_bytes: AtomicUsize::new(0) })
     }
 

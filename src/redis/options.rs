@@ -18,6 +18,11 @@ pub struct SidecarOptions {
     pub reply_bytes_max: usize,
     /// The limit on a script's processor time.
     pub script_time_max: Duration,
+    /// The limit on a script's heap, and on its reply.
+    pub script_bytes_max: usize,
+    /// The limit on a command, on the commands of a `MULTI`, and on the reads and on the writes of
+    /// a script.
+    pub transaction_bytes_max: usize,
     /// The initial threshold of `SLOWLOG`. `None` disables the log.
     pub slowlog_threshold: Option<Duration>,
     /// The connection limit.

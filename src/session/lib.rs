@@ -14,5 +14,6 @@ pub mod blocking;
 pub mod coordinator;
 pub mod cut;
 pub mod pipeline;
+pub mod segments;
 pub mod session;
 pub mod watch;

@@ -2,6 +2,7 @@
 //! they build quickly and start no process.
 
 mod format_2;
+mod format_3;
 mod idle;
 mod orphans;
 mod pauses;

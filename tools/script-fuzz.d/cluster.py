@@ -8,6 +8,9 @@ from pathlib import Path
 
 from launcher import IN_MEMORY, Cluster
 
+# Small limits, so that a script that is not stopped shows within a second.
+LIMITS = ["--resp-script-time=400ms", "--resp-script-memory=64MiB", "--resp-transaction-size=256KiB"]
+
 
 @dataclass
 class Sidecar:
@@ -49,4 +52,4 @@ def running(binary: Path) -> Iterator[Sidecar]:
         cluster.configure("script-fuzz", free_ports(3), settings, servers=1)
         cluster.start()
         path = cluster.folder / "resp.sock"
-        yield Sidecar(cluster.start_sidecar(path), path, cluster.folder / "sidecar.log")
+        yield Sidecar(cluster.start_sidecar(path, *LIMITS), path, cluster.folder / "sidecar.log")

@@ -279,9 +279,9 @@ impl ArchiveSegment {
         if let SegmentMarker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
     }
 
-    /// Raises the format before the first cuts are logged, so that an older version names the
-    /// format instead of reporting a corrupt log.
-    pub fn allow_cuts(&mut self) -> io::Result<()> {
+    /// Raises the format before the first cuts or parts of intents are logged, so that an older
+    /// version names the format instead of reporting a corrupt log, or ignoring the parts.
+    pub fn raise_format(&mut self) -> io::Result<()> {
         if self.metadata().is_some_and(|it| it.format == FORMAT_WITH_CUTS) {
             return Ok(());
         }

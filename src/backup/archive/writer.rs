@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use tandem_client::RowEvent;
+use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Value};
 use tandem_session::cut::OrderedCut;
@@ -125,12 +126,18 @@ impl SegmentWriter {
         if changes.is_empty() {
             return Ok(());
         }
+        let is_part = |row: &ArchivedRow| {
+            matches!(ResidentKey::decode(&row.change.key), Some(ResidentKey::IntentPart(..)))
+        };
+        if changes.iter().any(is_part) {
+            self.segment.raise_format()?;
+        }
         self.log.append(&ArchiveRecord::of_rows(KeySet(set), changes))
     }
 
     /// Appends the cuts of the checkpoint that follows.
     pub fn append_cuts(&mut self, proven: &ProvenCuts, now: ClockReadings) -> io::Result<()> {
-        self.segment.allow_cuts()?;
+        self.segment.raise_format()?;
         self.write_batch()?;
         self.timeline.observe(now);
         let archived = |cut: &OrderedCut| ArchivedCut {

@@ -7,10 +7,10 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Map, Value as JsonValue};
-use tandem_client::{Error, ErrorKind, Session, block_on};
+use tandem_client::{Error, ErrorKind, ScannedKey, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::row::ScannedKey;
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 
@@ -143,7 +143,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
     /// Prints the current value of a key that was a collection when it was last seen.
     fn print_collection(&mut self, record: &ScannedKey) -> Result<(), ExportError> {
         let key = &record.key;
-        if !self.filter.admits(key, record.kind)? {
+        if !self.filter.admits(key, record.kind.into())? {
             return Ok(());
         }
         let mut downloaded = block_on(download(&self.session, key))?;
@@ -154,12 +154,16 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
             downloaded = block_on(download_in_turn(&self.session, key))?;
         }
         match downloaded {
-            Downloaded::Collection(collection, version) => {
-                if let Some(view) = collection.view() {
+            Downloaded::Collection(collection, version) => match collection.view() {
+                Some(view) if view.kind == ValueKind::PagedString => {
+                    self.print_string(key, &view.string(key)?, version)?
+                }
+                Some(view) => {
                     let fields = self.json_fields(key, None, version)?;
                     write_collection(&mut self.out, key, fields, &view)?;
                 }
-            }
+                None => {}
+            },
             Downloaded::String(value, version) => self.print_string(key, &value, version)?,
             Downloaded::Absent => {}
             Downloaded::Changed => {

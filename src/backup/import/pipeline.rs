@@ -97,7 +97,11 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
 /// A key stays in its database.
 fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
     let (database, name) = Database::split(key);
-    [database.prefix(), prefix, name].concat().into()
+    if key.is_empty() && prefix.is_empty() {
+        // The cluster refuses it. Only an RDB file or an export has the empty name of a database.
+        return Bytes::new();
+    }
+    database.key(&[prefix, name].concat().into())
 }
 
 fn open<'a>(import: &'a ImportOptions, context: &BackupContext) -> Result<ImportInput<'a>, String> {
@@ -108,7 +112,7 @@ fn open<'a>(import: &'a ImportOptions, context: &BackupContext) -> Result<Import
         copy.warning.into_iter().for_each(|warning| frontend.warn(warning));
         return Ok(ImportInput::Rdb(copy.files));
     }
-    let value_max = limits.value_bytes_max as usize;
+    let value_max = limits.longest_value() as usize;
     let length_max =
         CHARACTERS_PER_BYTE_MAX * (limits.key_bytes_max as usize + value_max) + LINE_OVERHEAD_BYTES;
     let length_max = length_max.max(LINE_BYTES_MIN);

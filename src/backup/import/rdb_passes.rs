@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use tandem_client::block_on;
 use tandem_protocol::database::Database;
+use tandem_protocol::message::SizeLimits;
 
 use super::ImportOptions;
 use crate::context::Metered;
@@ -38,7 +39,13 @@ pub fn checked_items(
         prefix: import.prefix.clone(),
         database: import.server.as_ref().and_then(|it| it.url.database),
         slots: None,
-        limits: context.limits.sizes(),
+        limits: SizeLimits {
+            value_bytes_max: context.limits.longest_value(),
+            ..context.limits.sizes()
+        },
+        // An unreachable cluster is reported by the first write.
+        allows_empty_key: tandem_client::block_on(context.session().supports_format_3(b""))
+            .unwrap_or(true),
         now_ms,
     };
     let files: Rc<[RdbFile]> = files.into();

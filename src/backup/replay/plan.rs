@@ -155,7 +155,7 @@ impl ReplayPlan {
         let mut reader = ArchiveLogReader::open(&self.log)?;
         match self.format {
             FormatVersion::V1 => self.find_prefixes(&mut reader, end)?,
-            FormatVersion::V2 => {
+            FormatVersion::V2 | FormatVersion::V3 => {
                 self.find_cut(&mut reader, CutSearch::new(manifest.cut()), end)?;
                 self.apply_intents(&mut reader, &mut system)?;
             }

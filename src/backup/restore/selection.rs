@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::database::Database;
-use tandem_protocol::row::ValueKind;
+use tandem_protocol::row::{ValueKind, length_of};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Value};
@@ -49,7 +49,7 @@ impl RestoreSelection<'_> {
     pub(super) fn prefixes_in_all_databases(&self) -> Vec<Key> {
         let mut all = self.prefixes.to_vec();
         for prefix in self.prefixes.iter().filter(|it| !Database::is_numbered(it)) {
-            all.extend(Database::ALL[1..].iter().map(|database| database.key(prefix)));
+            all.extend(Database::ALL[1..].iter().map(|database| database.key_prefix(prefix)));
         }
         all
     }
@@ -100,6 +100,8 @@ fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, num
         };
         let (value_bytes, paged_header) = if !kind.is_collection() {
             (value.len(), None)
+        } else if kind == ValueKind::PagedString {
+            (length_of(kind, &value) as usize, paged_id(&value).map(|_| value))
         } else if paged_id(&value).is_some() {
             (0, Some(value))
         } else {

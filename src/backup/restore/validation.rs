@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
+use tandem_client::{
+    Error, ErrorKind, Expect, Only, Session, Ttl, Unknown, Value, WriteBatch, block_on,
+};
 use tandem_protocol::database::Database;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
@@ -41,7 +43,7 @@ impl RestoreRequirements {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
         for (key, version) in index.iter().filter(|it| !is_reserved(it.0)) {
-            if version.kind.is_collection() || Database::is_numbered(key) {
+            if version.kind.visible().is_collection() || Database::is_numbered(key) {
                 self.needs_format_2.get_or_insert_with(|| key.clone());
             }
             if key.len() > self.longest_key.len() {
@@ -116,13 +118,24 @@ pub(super) fn check(
 }
 
 /// Asks whether the cluster accepts a write of this size. The servers' limits may be lower than
-/// those in this client's `cluster.toml`, so it sends a compare-and-swap that cannot succeed: no
+/// those in this client's `cluster.toml`, so it sends a write that cannot succeed: no
 /// key has revision 0.0.
 fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupError> {
-    let impossible = Expect::Revision(Revision::default());
-    let value = Some(vec![0; value_bytes].into());
-    let error = match block_on(session.cas(key.clone(), impossible, value)) {
-        Ok(_) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
+    let value = Value::from(vec![0; value_bytes]);
+    let result = block_on(async {
+        // The client would evaluate the compare-and-swap of a paged value itself.
+        if session.supports_format_3(key).await? {
+            let impossible =
+                WriteBatch::new().require(key.clone(), Only::Revision(Revision::default()));
+            return session
+                .write_many(impossible.put(key.clone(), value, Ttl::Endless))
+                .await
+                .map(drop);
+        }
+        session.cas(key.clone(), Expect::Revision(Revision::default()), Some(value)).await.map(drop)
+    });
+    let error = match result {
+        Ok(()) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
         Err(error) => error,
     };
     let (part, bytes, setting, limit) = match (error.kind(), error.size_limit()) {

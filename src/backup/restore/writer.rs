@@ -202,7 +202,13 @@ impl<'a> RestoreWriter<'a> {
                     continue;
                 };
                 index.remove(&key);
-                if kind.is_collection() {
+                let value = match kind {
+                    ValueKind::PagedString => CollectionView { kind, header: value, pages: &pages }
+                        .string(&key)
+                        .map_err(fail)?,
+                    _ => value,
+                };
+                if kind.visible().is_collection() {
                     let ttl_ms = self.leases.ttl_ms(saved);
                     self.start_collection(key, kind, value, ttl_ms, pages.clone())?;
                 } else if let Some(expiration) = self.leases.expiration(&key, saved) {
@@ -310,7 +316,8 @@ impl<'a> RestoreWriter<'a> {
         match request {
             KeyRequest::Command(command) => self.pipeline.submit(command, self.next_tag),
             KeyRequest::Attach(batch) => {
-                self.attaches.push((self.next_tag, Box::pin(self.session.execute_batch(batch))));
+                self.attaches
+                    .push((self.next_tag, Box::pin(self.session.execute_batch_of_any_size(batch))));
             }
         }
     }

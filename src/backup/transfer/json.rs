@@ -104,7 +104,7 @@ fn encode_bytes(bytes: &Bytes) -> Value {
 /// Returns `None` unless `value` is an element of this type.
 pub fn decode(kind: ValueKind, value: &Value) -> Option<Element> {
     Some(match kind {
-        ValueKind::String => return None,
+        ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart => return None,
         ValueKind::List | ValueKind::Set => Element::Item(decode_bytes(value)?),
         ValueKind::Hash => decode_pair(value).map(|(field, value)| Element::Field(field, value))?,
         ValueKind::SortedSet => {

@@ -40,7 +40,7 @@ pub fn list_elements(
 ) -> ListingResult {
     let mut lister = ElementLister { collection, emit };
     match collection.kind {
-        ValueKind::String => Err(INVALID),
+        ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart => Err(INVALID),
         ValueKind::List | ValueKind::SortedSet => lister.by_rank(),
         ValueKind::Hash | ValueKind::Set => lister.by_scan(),
         ValueKind::Stream => lister.stream(),

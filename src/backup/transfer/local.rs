@@ -5,6 +5,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::stream::StreamFailure;
+use tandem_protocol::collections::string::{StringOperation, StringReply};
 use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, Executed, ExecutionContext, Operation,
     OperationReply, Stop, ValueKind, execute,
@@ -83,6 +84,15 @@ pub enum CollectionMatch {
 }
 
 impl CollectionView<'_> {
+    /// The content of a paged string.
+    pub fn string(&self, key: &[u8]) -> Result<Bytes, BackupError> {
+        let all = Operation::String(StringOperation::Read { start: 0, end: u64::MAX });
+        match self.read(&all).map_err(|error| error.of_key(key))? {
+            OperationReply::String(StringReply::Content(content)) => Ok(content),
+            _ => Err(LocalCollectionError::Invalid.of_key(key)),
+        }
+    }
+
     /// Executes an operation that changes nothing.
     pub fn read(&self, operation: &Operation) -> Result<OperationReply, LocalCollectionError> {
         let stored = Some((self.kind, &self.header));

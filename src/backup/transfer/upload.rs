@@ -108,7 +108,7 @@ impl CollectionUpload<'_> {
         let digest = self.collection.digest().map_err(|it| self.refused(&format!("it {it}")))?;
         let put = self.update(Action::Put(Ttl::Endless), vec![0; digest.value_bytes()].into());
         let probe = self.batch(Only::Revision(Revision::default()), vec![put]);
-        let Err(error) = self.session.execute_batch(probe).await else { return Ok(()) };
+        let Err(error) = self.session.execute_batch_of_any_size(probe).await else { return Ok(()) };
         let message = format!("{error}; the key is unchanged");
         Err(match BackupError::from(error).kind {
             // The probe has no effect, whatever its outcome.
@@ -144,7 +144,7 @@ impl CollectionUpload<'_> {
     /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
     /// hold.
     async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, BackupError> {
-        let outcome = self.session.execute_batch(self.batch(only, steps)).await?;
+        let outcome = self.session.execute_batch_of_any_size(self.batch(only, steps)).await?;
         let BatchOutcome::Committed { results, position } = outcome else { return Ok(None) };
         let appended = Some(OperationReply::Raw(RawReply::Appended));
         let is_appended = |it: &StepResult| match it {

@@ -213,7 +213,10 @@ fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
         OutputFormat::Table => {
             let parts = [key, value].into_iter().flatten();
             let parts = parts.map(|it| format!("\t{}", text::escaped(it)));
-            let parts = parts.chain(collection.map(|name| format!("\t\t({name})")));
+            let parts = parts.chain(collection.map(|name| match name {
+                "string" => "\t\t(string, value omitted)".to_owned(),
+                name => format!("\t\t({name})"),
+            }));
             writeln!(out, "{kind}{}", parts.collect::<String>())?;
         }
     }

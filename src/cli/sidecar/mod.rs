@@ -85,8 +85,18 @@ pub struct Args {
     #[arg(help_heading = HEADING)]
     resp_reply_buffer: usize,
 
-    /// Maximum CPU time of a Lua script. The script's thread serves no other client meanwhile
-    /// [default: 400ms]
+    /// Maximum size of a command, of the commands of a MULTI, and of the data that a script or a
+    /// command such as RENAME reads, and writes.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size)]
+    #[arg(help_heading = HEADING)]
+    resp_transaction_size: usize,
+
+    /// Maximum memory of a Lua script. All running scripts together may use twice as much.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size)]
+    #[arg(help_heading = HEADING)]
+    resp_script_memory: usize,
+
+    /// Maximum CPU time of a Lua script [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = script_time, help_heading = HEADING)]
     resp_script_time: Option<Duration>,
 
@@ -140,6 +150,8 @@ impl Args {
             is_unordered: self.resp_unordered,
             reply_bytes_max: self.resp_reply_buffer,
             script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
+            script_bytes_max: self.resp_script_memory,
+            transaction_bytes_max: self.resp_transaction_size,
             slowlog_threshold: self.resp_slowlog.0,
             clients_max: self.resp_clients,
             threads: self.resp_threads,
@@ -208,6 +220,8 @@ pub struct RunSidecarTask {
     is_unordered: bool,
     reply_bytes_max: usize,
     script_time_max: Duration,
+    script_bytes_max: usize,
+    transaction_bytes_max: usize,
     slowlog_threshold: Option<Duration>,
     clients_max: usize,
     threads: NonZeroUsize,
@@ -258,6 +272,8 @@ impl RunSidecarTask {
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
             script_time_max: self.script_time_max,
+            script_bytes_max: self.script_bytes_max,
+            transaction_bytes_max: self.transaction_bytes_max,
             slowlog_threshold: self.slowlog_threshold,
             clients_max: self.clients_max,
             threads: self.threads,

@@ -118,6 +118,7 @@ impl ErrorContext {
             Command::Count { .. } => return of_key_set("count"),
             Command::WatchRows { .. } => return of_key_set("read of changes"),
             Command::HoldCommits { .. } => return of_key_set("read of the commit point"),
+            Command::KeepAlive { .. } => return of_key_set("transaction"),
             Command::Lease(it) => match it.action {
                 LeaseAction::Acquire { .. } => ("acquire", &it.key),
                 LeaseAction::Renew => ("renew", &it.key),
@@ -185,8 +186,8 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn read(&self, outcome: Option<SessionCallOutcome>) -> Result<Read> {
-        match self.answer(outcome)? {
+    pub(crate) fn read(&self, reply: Reply) -> Result<Read> {
+        match reply {
             Reply::Found { position, revision, value } => {
                 Ok(Read { position, item: Some(Item { value, revision }) })
             }
@@ -195,8 +196,8 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn write(&self, outcome: Option<SessionCallOutcome>) -> Result<Write> {
-        match self.answer(outcome)? {
+    pub(crate) fn write(&self, reply: Reply) -> Result<Write> {
+        match reply {
             Reply::Written { position, .. } => Ok(Write { position }),
             _ => self.unexpected_reply(),
         }
@@ -210,8 +211,8 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn cas(&self, outcome: Option<SessionCallOutcome>) -> Result<CasAnswer> {
-        match self.answer(outcome)? {
+    pub(crate) fn cas(&self, reply: Reply) -> Result<CasAnswer> {
+        match reply {
             Reply::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
             Reply::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
             _ => self.unexpected_reply(),

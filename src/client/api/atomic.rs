@@ -17,6 +17,7 @@ use super::answers::{ErrorContext, Item};
 use super::error::{Error, Result};
 use super::handle::Session;
 use super::removals::{REMOVAL_TIMEOUT, Recipient, takes_data, until_all_left};
+use super::staged::{self, StagedOutcome};
 use crate::runtime::mailbox::EventLoopMessage;
 
 /// The result of `Session::execute_batch`.
@@ -82,7 +83,10 @@ impl Session {
         let steps = keys.into_iter().map(|key| Step::get(key.into())).collect();
         let batch = Batch { conditions: Vec::new(), steps };
         let subject = ErrorContext::of_batch(&batch);
-        let results = self.read_batch(batch).await.map_err(Error::into_released)?;
+        let outcome = self.execute_batch_of_any_size(batch).await.map_err(Error::into_released)?;
+        let BatchOutcome::Committed { results, .. } = outcome else {
+            return subject.unexpected_reply();
+        };
         results.into_iter().map(|result| found_item(&subject, result)).collect()
     }
 
@@ -106,9 +110,36 @@ impl Session {
     /// # Errors
     /// See [`Error`]. An unmet condition is not an error. This needs format 2.
     pub async fn write_many(&self, batch: WriteBatch) -> Result<WriteBatchAnswer> {
-        Ok(match self.execute_batch(batch.0).await.map_err(Error::into_released)? {
+        Ok(match self.execute_writes(&batch.0, &mut false).await.map_err(Error::into_released)? {
             BatchOutcome::Committed { .. } => WriteBatchAnswer::Done,
             BatchOutcome::ConditionFailed { index } => WriteBatchAnswer::Unmet { condition: index },
+        })
+    }
+
+    /// Like `execute_batch` without results. At format 3, the batch may have any size. `is_large`
+    /// remembers that it had to be staged, so that a retry is staged at once.
+    pub(crate) async fn execute_writes(
+        &self,
+        batch: &Batch,
+        is_large: &mut bool,
+    ) -> Result<BatchOutcome> {
+        let key = batch.keys().next();
+        if !((*is_large || staged::is_large(batch)) && self.can_stage(key).await?) {
+            match self.execute_batch(batch.clone()).await {
+                Err(error) if error.is_oversized() && self.can_stage(key).await? => {}
+                outcome => return outcome,
+            }
+        }
+        *is_large = true;
+        Ok(match self.execute_staged(batch.clone()).await? {
+            StagedOutcome::Committed(position) => {
+                BatchOutcome::Committed { results: Vec::new(), position: Some(position) }
+            }
+            StagedOutcome::ConditionFailed(failed) => {
+                // A segment has its own copy of a reservation, which is the first condition.
+                let index = batch.conditions.iter().position(|condition| *condition == failed);
+                BatchOutcome::ConditionFailed { index: index.unwrap_or(0) }
+            }
         })
     }
 
@@ -215,7 +246,7 @@ pub(crate) fn found_item(subject: &ErrorContext, result: StepResult) -> Result<O
 }
 
 /// An outcome of `None` means that the client was closed.
-fn batch_result(
+pub(super) fn batch_result(
     subject: &ErrorContext,
     outcome: Option<TransactionOutcome>,
 ) -> Result<BatchOutcome> {

@@ -8,6 +8,7 @@ use tandem_config::{
     ResolvedClientConfig,
 };
 use tandem_net::LiveCredentials;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::FEATURES;
 use tandem_protocol::wire::compat::StrictUpdateFallback;
 
@@ -35,6 +36,7 @@ use crate::connect::transport::Events;
 pub struct ClientBuilder {
     options: ClientOptions,
     quic: QuicOptions,
+    paged_bytes_max: u32,
 }
 
 impl Client {
@@ -66,7 +68,7 @@ impl Client {
     /// # Errors
     /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
     pub fn builder(config: &ClusterConfig, name: &str) -> Result<ClientBuilder, ConnectError> {
-        Ok(ClientBuilder::new(ClientOptions::listed(config, name)?, EndpointResolver::of(config)))
+        Ok(ClientBuilder::listed(ClientOptions::listed(config, name)?, config))
     }
 }
 
@@ -75,7 +77,17 @@ impl ClientBuilder {
         let fallback = StrictUpdateFallback::Refuse;
         let (is_brief, learns_limits) = (false, false);
         let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES, fallback };
-        ClientBuilder { options, quic }
+        ClientBuilder { options, quic, paged_bytes_max: 0 }
+    }
+
+    /// Unlike `Client::connect`, it knows which values are paged, and does not try to send them.
+    fn listed(mut options: ClientOptions, config: &ClusterConfig) -> ClientBuilder {
+        let ServerLimits { value_bytes_max, paged_bytes_max, .. } = config.server_limits();
+        options.limits.value_bytes_max = value_bytes_max;
+        ClientBuilder {
+            paged_bytes_max,
+            ..ClientBuilder::new(options, EndpointResolver::of(config))
+        }
     }
 
     /// The last step of [`Client::from_config`], for a caller that selects the credentials itself.
@@ -84,8 +96,7 @@ impl ClientBuilder {
         let (authority, files) = (config.ca_file.clone(), own.files.clone());
         match &config.location {
             ClusterLocation::Listed(cluster) => {
-                let options = ClientOptions::of_cluster(cluster, authority, files);
-                ClientBuilder::new(options, EndpointResolver::of(cluster))
+                ClientBuilder::listed(ClientOptions::of_cluster(cluster, authority, files), cluster)
             }
             ClusterLocation::Endpoints(all) => {
                 let cluster = config.cluster_name.as_ref().unwrap_or(&own.identity.cluster);
@@ -163,7 +174,9 @@ impl ClientBuilder {
     /// # Errors
     /// The options or credentials are invalid, or a thread or socket cannot be created.
     pub fn connect(self) -> Result<Client, ConnectError> {
-        Client::start(&self.options, self.transport(draw()?)?)
+        let client = Client::start(&self.options, self.transport(draw()?)?)?;
+        client.set_paged_bytes_max(self.paged_bytes_max);
+        Ok(client)
     }
 
     /// Creates the client without an I/O thread; see [`Client::connect_local`].
@@ -178,7 +191,10 @@ impl ClientBuilder {
         self,
         random: u128,
     ) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
-        Client::start_local(&self.options, random, self.transport(random)?)
+        let (client, event_loop) =
+            Client::start_local(&self.options, random, self.transport(random)?)?;
+        client.set_paged_bytes_max(self.paged_bytes_max);
+        Ok((client, event_loop))
     }
 
     /// Loads the credentials, and returns a function that creates the transport on the I/O thread.

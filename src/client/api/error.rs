@@ -163,8 +163,8 @@ impl Error {
 
     /// Returns the type that the key holds, for [`ErrorKind::WrongType`].
     #[must_use]
-    pub fn found_type(&self) -> Option<ValueKind> {
-        if let Refusal::WrongKind { kind } = self.refusal()? { Some(kind) } else { None }
+    pub fn found_type(&self) -> Option<crate::ValueKind> {
+        if let Refusal::WrongKind { kind } = self.refusal()? { Some(kind.into()) } else { None }
     }
 
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {

@@ -55,6 +55,7 @@ pub(crate) struct SharedClientState {
     /// The random upper bits of all session IDs, which make them unique across clients.
     pub(crate) origin: u128,
     pub(crate) sessions: AtomicU32,
+    pub(crate) unique_ids: AtomicU64,
     /// The session for `SessionPurpose::Background`, which is opened on first use.
     pub(crate) background_slot: OnceLock<SessionSlot>,
     pub(crate) timeout: Span,
@@ -108,7 +109,22 @@ impl Client {
     #[inline]
     #[must_use]
     pub fn limits(&self) -> Limits {
+        let (rows, paged) = (self.row_limits(), &self.shared.mailbox.paged_bytes_max);
+        Limits { value_bytes_max: rows.value_bytes_max.max(paged.load(Ordering::Relaxed)), ..rows }
+    }
+
+    /// The limits of one request. A longer value is stored in pages (rule 63).
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn row_limits(&self) -> Limits {
         self.shared.mailbox.size_limits()
+    }
+
+    /// Sets the limit on values that are stored in pages.
+    #[doc(hidden)]
+    pub fn set_paged_bytes_max(&self, bytes_max: u32) {
+        self.shared.mailbox.paged_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Returns the latest cluster topology known to the client, and fetches it if none is cached.
@@ -327,7 +343,13 @@ impl Session {
         self.open.client.limits().value_bytes_max as usize
     }
 
-    /// The limit of the session's operations in flight.
+    /// The longest value in one request or reply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn inline_bytes_max(&self) -> usize {
+        self.open.client.row_limits().value_bytes_max as usize
+    }
+
     pub(crate) fn outstanding_max(&self) -> usize {
         self.open.client.shared.outstanding_max
     }
@@ -379,8 +401,7 @@ impl Session {
 
     /// Returns an ID that is unique across all calls and clients.
     pub(crate) fn unique_id(&self) -> u128 {
-        static CALLS: AtomicU64 = AtomicU64::new(0);
-        let calls = CALLS.fetch_add(1, Ordering::Relaxed);
+        let calls = self.open.client.shared.unique_ids.fetch_add(1, Ordering::Relaxed);
         self.open.client.shared.origin.wrapping_add(calls.into())
     }
 
@@ -487,7 +508,7 @@ impl Session {
     pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
         let command = Command::Get { key: key.into() };
         let subject = ErrorContext::of(&command);
-        subject.read(self.submit(command).await)
+        subject.read(self.submit_any_size(command).await?)
     }
 
     /// Sets the value of a key, and removes any TTL.
@@ -497,7 +518,7 @@ impl Session {
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
         let command = Command::Put { key: key.into(), value: value.into() };
         let subject = ErrorContext::of(&command);
-        subject.write(self.submit(command).await)
+        subject.write(self.submit_any_size(command).await?)
     }
 
     /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
@@ -515,7 +536,7 @@ impl Session {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::PutWithTtl { key, value, ttl_ms };
         let subject = ErrorContext::of(&command);
-        subject.write(self.submit(command).await)
+        subject.write(self.submit_any_size(command).await?)
     }
 
     /// Deletes a key. A missing key is not an error.
@@ -542,7 +563,7 @@ impl Session {
     ) -> Result<CasAnswer> {
         let command = Command::Cas { key: key.into(), expect, value };
         let subject = ErrorContext::of(&command);
-        subject.cas(self.submit(command).await)
+        subject.cas(self.submit_any_size(command).await?)
     }
 
     /// Like [`Session::cas`], but the new value expires after `ttl`.
@@ -560,7 +581,7 @@ impl Session {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::CasWithTtl { key, expect, value, ttl_ms };
         let subject = ErrorContext::of(&command);
-        subject.cas(self.submit(command).await)
+        subject.cas(self.submit_any_size(command).await?)
     }
 
     /// Atomically adds `by` to a value that is a decimal integer. A missing key counts as 0. The
@@ -628,9 +649,7 @@ impl Session {
     /// The implementation of [`Session::begin`], on a typed command and reply.
     #[doc(hidden)]
     pub fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
-        let subject = ErrorContext::of(&command);
-        let outcome = self.submit(command);
-        async move { subject.answer(outcome.await) }
+        self.submit_any_size(command)
     }
 
     /// Iterates over all keys that start with `prefix`, in key order across all key sets.

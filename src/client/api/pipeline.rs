@@ -17,9 +17,10 @@ use slab::Slab;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
+use tandem_session::session::SessionCallOutcome;
 
 use super::answers::result_of;
-use super::error::Result;
+use super::error::{Error, Result};
 use super::handle::Session;
 
 /// A completed command of a `CommandPipeline`: its tag and its result.
@@ -57,8 +58,22 @@ impl CommandPipeline {
     /// Queues a command. Its result is returned with `tag`.
     #[inline]
     pub fn submit(&mut self, command: Command, tag: u64) {
-        self.queued.push(TaggedCommand { tag, command });
+        match self.session.needs_pages(&command) {
+            true => self.start_oversized(tag, command, None),
+            false => self.queued.push(TaggedCommand { tag, command }),
+        }
         self.in_flight += 1;
+    }
+
+    #[cold]
+    fn start_oversized(&self, tag: u64, command: Command, refusal: Option<Error>) {
+        let result = Some(result_of(&command, None));
+        let mut completion = LateCompletion { queue: self.queue.clone(), tag, result };
+        let session = self.session.clone();
+        self.session.spawn(async move {
+            let completion = &mut completion;
+            completion.result = Some(session.execute_oversized(command, refusal).await);
+        });
     }
 
     /// Returns the number of submitted operations whose results have not been collected.
@@ -81,6 +96,11 @@ impl CommandPipeline {
             return Poll::Ready(());
         }
         let mut completions = self.queue.lock();
+        while let Some((tag, command, refusal)) = completions.oversized.pop() {
+            drop(completions);
+            self.start_oversized(tag, command, Some(refusal));
+            completions = self.queue.lock();
+        }
         if completions.completed.is_empty() {
             match &mut completions.waker {
                 Some(waker) => waker.clone_from(context.waker()),
@@ -107,6 +127,20 @@ impl CommandPipeline {
     }
 }
 
+/// Delivers the result of an oversized command when its task ends or is aborted.
+struct LateCompletion {
+    queue: Arc<CompletionQueue>,
+    tag: u64,
+    result: Option<Result<Reply>>,
+}
+
+impl Drop for LateCompletion {
+    fn drop(&mut self) {
+        self.queue
+            .deliver(&mut Vec::from_iter(self.result.take().map(|result| (self.tag, result))));
+    }
+}
+
 impl Drop for CommandPipeline {
     fn drop(&mut self) {
         self.queue.is_dropped.store(true, Ordering::Relaxed);
@@ -129,6 +163,8 @@ struct CompletionQueueState {
     completed: Vec<Completion>,
     /// The arrival time of each result, if the pipeline records times.
     times: Option<VecDeque<Time>>,
+    /// The commands that were refused for their size, with their tags. They are still in flight.
+    oversized: Vec<(u64, Command, Error)>,
     waker: Option<Waker>,
 }
 
@@ -233,7 +269,13 @@ impl ActivePipelines {
     }
 
     /// Buffers the result of an operation until the next `deliver`.
-    pub(crate) fn end(&mut self, index: PipelineIndex, tag: u64, result: Result<Reply>) {
+    pub(crate) fn end(
+        &mut self,
+        index: PipelineIndex,
+        tag: u64,
+        command: &Command,
+        outcome: Option<SessionCallOutcome>,
+    ) {
         let pipe = self
             .pipelines
             .get_mut(index.0)
@@ -242,7 +284,12 @@ impl ActivePipelines {
             self.touched.push(index.0);
         }
         pipe.in_flight -= 1;
-        pipe.completed.push((tag, result));
+        match result_of(command, outcome) {
+            Err(error) if error.is_oversized() => {
+                pipe.queue.lock().oversized.push((tag, command.clone(), error))
+            }
+            result => pipe.completed.push((tag, result)),
+        }
     }
 
     /// Delivers all buffered results to their pipelines.

@@ -73,7 +73,7 @@ fn has_read_data(condition: &Condition) -> bool {
         Requirement::Key(only) | Requirement::Uncontended(only) => {
             !matches!(only, Only::Absent | Only::AbsentSince(_))
         }
-        Requirement::Lease { .. } => false,
+        Requirement::Lease { .. } | Requirement::Reserved(..) => false,
     }
 }
 
@@ -82,7 +82,9 @@ fn may_overwrite(step: &Step) -> bool {
         StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
             !matches!(update.action, Action::Append | Action::Increment(_) | Action::Check)
         }
-        StepAction::Collection(_) | StepAction::PutWithLease { .. } => step.is_write(),
+        StepAction::Collection(_) | StepAction::PutWithLease { .. } | StepAction::MoveIn => {
+            step.is_write()
+        }
         _ => false,
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::row::ScannedKey;
+use tandem_protocol::row::{ScannedKey, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record};
 
 use super::error::{Error, Result, describe};
@@ -98,7 +98,7 @@ impl Scan {
     /// [`ErrorKind::WrongType`](crate::ErrorKind::WrongType): the scan returns values, and the next
     /// key is a collection. Use [`Scan::next_key`] to read past that key.
     pub async fn next(&mut self) -> Result<Option<Record>> {
-        match self.next_key().await? {
+        match self.next_with_value().await? {
             Some(found) if found.kind.is_collection() && !self.keys_only => {
                 let error = Error::wrong_kind(describe("scan", &found.key), found.kind);
                 self.refused = Some(found);
@@ -112,7 +112,33 @@ impl Scan {
     ///
     /// # Errors
     /// A page could not be read. Calling `next_key` again retries that page.
-    pub async fn next_key(&mut self) -> Result<Option<ScannedKey>> {
+    pub async fn next_key(&mut self) -> Result<Option<crate::ScannedKey>> {
+        Ok(self.next_with_value().await?.map(Into::into))
+    }
+
+    /// Like `next_row`, and reads the value of a paged string.
+    async fn next_with_value(&mut self) -> Result<Option<ScannedKey>> {
+        loop {
+            let found = self.next_row().await?;
+            let Some(paged) = found.as_ref().filter(|it| it.kind == ValueKind::PagedString) else {
+                return Ok(found);
+            };
+            // A failed or cancelled call skips nothing.
+            self.refused = Some(paged.clone());
+            let current = match Box::pin(self.session.get(paged.key.clone())).await {
+                Ok(read) => read.item.map(|item| (item.value, item.revision, ValueKind::String)),
+                Err(error) => {
+                    Some((Bytes::new(), paged.revision, error.found_type().ok_or(error)?.into()))
+                }
+            };
+            self.refused = None;
+            if let Some((value, revision, kind)) = current {
+                return Ok(Some(ScannedKey { key: paged.key.clone(), value, revision, kind }));
+            }
+        }
+    }
+
+    pub(super) async fn next_row(&mut self) -> Result<Option<ScannedKey>> {
         if let Some(refused) = self.refused.take() {
             return Ok(Some(refused));
         }
@@ -157,7 +183,7 @@ impl Scan {
     /// Reads the next pages of the first key sets in `unknown`. If the buffered records would
     /// exceed `held_max` bytes, large pages are dropped except for their first key.
     async fn read(&mut self, held_max: usize) -> Result<()> {
-        let page_bytes = self.session.value_bytes_max() + PAGE_BYTES_MAX as usize;
+        let page_bytes = self.session.inline_bytes_max() + PAGE_BYTES_MAX as usize;
         let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
         let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
         let pages = sets.iter().map(|&set| Command::Scan {

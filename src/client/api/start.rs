@@ -98,6 +98,7 @@ impl Client {
             mailbox,
             origin: random >> 32 << 32,
             sessions: AtomicU32::new(0),
+            unique_ids: Default::default(),
             background_slot: OnceLock::new(),
             timeout: options.timeout.into(),
             outstanding_max: options.outstanding_max.min(tokio::sync::Semaphore::MAX_PERMITS),

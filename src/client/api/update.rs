@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tandem_protocol::message::{Command, Reply, Update};
-use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, Position, Revision, Value, Written};
 
 use super::answers::{ErrorContext, Item};
 use super::error::Result;
 use super::handle::Session;
+use crate::compat::ValueKind;
 
 /// The result of [`Session::update`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -83,7 +83,7 @@ impl Session {
     ) -> Result<UpdateAnswer> {
         let command = Command::update(key.into(), update.clone(), operand.into());
         let subject = ErrorContext::of(&command);
-        update_answer(subject.answer(self.submit(command).await)?)
+        update_answer(self.submit_any_size(command).await?)
             .map_or_else(|| subject.unexpected_reply(), Ok)
     }
 
@@ -95,7 +95,7 @@ impl Session {
     pub async fn get_with_ttl(&self, key: impl Into<Key>) -> Result<ReadWithTtl> {
         let command = Command::GetWithTtl { key: key.into() };
         let subject = ErrorContext::of(&command);
-        match subject.answer(self.submit(command).await)? {
+        match self.submit_any_size(command).await? {
             Reply::FoundWithTtl { position, revision, value, ttl_ms, lease } => {
                 let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
                 Ok(ReadWithTtl { position, item: Some(Item { value, revision }), expires_in })
@@ -130,7 +130,7 @@ impl Session {
         match subject.answer(self.submit(command).await)? {
             Reply::Stat { revision, length, ttl_ms, lease, kind, .. } => {
                 let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
-                Ok(Some(KeyDescription { kind, length, revision, expires_in }))
+                Ok(Some(KeyDescription { kind: kind.into(), length, revision, expires_in }))
             }
             Reply::Absent { .. } => Ok(None),
             _ => subject.unexpected_reply(),

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
-use tandem_protocol::row::{LeaseId, ScannedKey, ValueKind};
+use tandem_protocol::row::{self, LeaseId, ScannedKey};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use tandem_session::cut::TimeBounds;
@@ -23,6 +23,7 @@ use super::handle::Session;
 use super::pipeline::CommandPipeline;
 use super::scan::{Scan, ScanOptions};
 use crate::compat::NotDone;
+use crate::compat::ValueKind;
 
 /// The timeout of a query. Servers answer sooner, even if nothing has changed.
 const TIMEOUT: Duration = Duration::from_secs(70);
@@ -70,6 +71,9 @@ pub enum WatchEvent {
     Present { key: Key, value: Value, revision: Revision },
     /// A collection was created or changed, and `key` now holds it. The event does not contain the
     /// elements. The deletion of a collection is a [`WatchEvent::Changed`] without a value.
+    ///
+    /// A string that is longer than the cluster's `inline_bytes_max` is also reported like this,
+    /// with [`ValueKind::String`].
     #[non_exhaustive]
     CollectionChanged {
         key: Key,
@@ -101,7 +105,7 @@ pub struct RowEvent {
     /// The TTL as of `at`.
     pub ttl: Option<Duration>,
     pub lease: Option<LeaseId>,
-    pub kind: ValueKind,
+    pub kind: row::ValueKind,
 }
 
 impl RowEvent {
@@ -304,7 +308,7 @@ impl Watch {
                 let RowEvent { key, value, revision, at, ttl, .. } =
                     RowEvent::new(set, change, served_at, served_within);
                 if kind.is_collection() && value.is_some() {
-                    WatchEvent::CollectionChanged { key, kind, revision, at, ttl }
+                    WatchEvent::CollectionChanged { key, kind: kind.into(), revision, at, ttl }
                 } else {
                     WatchEvent::Changed { key, value, revision, at, lifetime: ttl }
                 }
@@ -316,7 +320,7 @@ impl Watch {
             WatcherEvent::Present(ScannedKey { key, kind, revision, .. })
                 if kind.is_collection() =>
             {
-                WatchEvent::CollectionPresent { key, kind, revision }
+                WatchEvent::CollectionPresent { key, kind: kind.into(), revision }
             }
             WatcherEvent::Present(ScannedKey { key, value, revision, .. }) => {
                 WatchEvent::Present { key, value, revision }
@@ -348,7 +352,7 @@ impl Watch {
         if let WatchScope::Prefix(_) = self.watcher.scope() {
             let options = ScanOptions { after, ..ScanOptions::default() };
             let scan = self.scan.get_or_insert_with(|| self.session.scan(prefix, options));
-            return scan.next_key().await;
+            return scan.next_row().await;
         }
         let set = self.session.spread().await?.key_set(&prefix);
         let scan =

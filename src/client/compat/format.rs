@@ -1,13 +1,14 @@
-//! Finds out whether the cluster has format 2 (rule 35).
+//! Finds out which format the cluster has (rule 35).
 //!
-//! The version only grows. So a client remembers format 2 for good, and format 1 for a short time.
+//! The version only grows. So a client remembers that the cluster has a format permanently, and
+//! that it lacks one for a short time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tandem_os::clock;
-use tandem_protocol::message::Command;
+use tandem_protocol::message::{Command, TransactionNonce};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
@@ -15,8 +16,8 @@ use tandem_protocol::view::View;
 
 use crate::{Error, ErrorKind, Result, Session};
 
-/// How long a client assumes that a cluster is still at format 1.
-const FORMAT_1_TTL: Span = Span::from_millis(1_000);
+/// How long a client assumes that a cluster is still at an older format.
+const OLDER_FORMAT_TTL: Span = Span::from_millis(1_000);
 
 /// The probe is hedged: after each delay it also goes to another server, so that one unavailable
 /// key set does not delay operations on the others.
@@ -29,6 +30,8 @@ pub(crate) struct FormatCache {
     is_format_2: AtomicBool,
     /// A `Time`.
     format_1_until: AtomicU64,
+    is_format_3: AtomicBool,
+    below_format_3_until: AtomicU64,
 }
 
 impl FormatCache {
@@ -41,6 +44,10 @@ impl FormatCache {
         !self.is_format_2() && clock::now().0 < self.format_1_until.load(Relaxed)
     }
 
+    pub(crate) fn is_format_3(&self) -> bool {
+        self.is_format_3.load(Relaxed)
+    }
+
     pub(crate) fn on_format_2(&self) {
         if !self.is_format_2() {
             self.is_format_2.store(true, Relaxed);
@@ -48,7 +55,7 @@ impl FormatCache {
     }
 
     pub(crate) fn on_format_1(&self) {
-        self.format_1_until.store((clock::now() + FORMAT_1_TTL).0, Relaxed);
+        self.format_1_until.store((clock::now() + OLDER_FORMAT_TTL).0, Relaxed);
     }
 }
 
@@ -90,6 +97,25 @@ impl Session {
         }
         let find = Command::FindLease { lease: LeaseId { set, nonce: 0 } };
         self.learn_format(self.execute(find).await).map(drop)
+    }
+
+    /// Whether the cluster has format 3, which the primary of `key` is asked unless it is known.
+    /// True is final, and false may be up to a second old.
+    #[doc(hidden)]
+    pub async fn supports_format_3(&self, key: &[u8]) -> Result<bool> {
+        let format = self.format();
+        if !format.is_format_3() && clock::now().0 >= format.below_format_3_until.load(Relaxed) {
+            // No transaction has this nonce.
+            let (set, nonce) = (self.spread().await?.key_set(key), TransactionNonce(0));
+            match self.execute(Command::KeepAlive { set, nonce }).await {
+                Ok(_) => format.is_format_3.store(true, Relaxed),
+                Err(error) if error.is_refused_by_format() => {
+                    format.below_format_3_until.store((clock::now() + OLDER_FORMAT_TTL).0, Relaxed);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(format.is_format_3())
     }
 
     /// Runs a request that needs format 2. Returns none at format 1.

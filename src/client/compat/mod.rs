@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `operations.rs` | the calls that take an `Operation` or return an `Answer` |
 //! | `errors.rs` | the causes inside `Error` |
+//! | `kinds.rs` | the types of values |
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
 //! | `format.rs` | finds out which format the cluster has |
@@ -20,6 +21,7 @@ mod aliases;
 mod errors;
 pub(crate) mod format;
 pub(crate) mod format1;
+mod kinds;
 mod operations;
 mod options;
 pub(crate) mod transport;
@@ -27,6 +29,7 @@ pub(crate) mod ttl_list;
 
 pub(crate) use errors::OVERSIZED_TRANSACTION;
 pub use errors::{NotDone, Unknown};
+pub use kinds::{ScannedKey, ValueKind};
 pub use operations::{Ended, Pipeline};
 pub use tandem_protocol::wire::compat::released::{
     Answer, MetaAnswer, MetaRefusal, MetaRequest, Operation, ReadLevel, Refusal, Request,

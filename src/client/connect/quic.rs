@@ -19,8 +19,8 @@ use tandem_protocol::identity::IdentityRole;
 use tandem_protocol::merged::without_marks;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
-    FEATURE_FORMAT_2, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, Hello, HelloAck, Refusal, Reply,
-    Request,
+    FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, Hello, HelloAck,
+    Refusal, Reply, Request,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
@@ -249,6 +249,7 @@ impl Transport for QuicTransport {
         }
         let features = connection.ack().features;
         if features & FEATURE_FORMAT_2 == 0 && request.command.needs_format_2()
+            || features & FEATURE_FORMAT_3 == 0 && request.command.needs_format_3()
             || features & FEATURE_COMMIT_HOLDS == 0
                 && matches!(request.command, Command::HoldCommits { .. })
             || features & FEATURE_OUTCOMES == 0
@@ -389,9 +390,13 @@ impl FrameHandler for ResponseHandler {
         }
         if id == SIZE_LIMITS_ID && frame.kind == Kind::ClusterAnswer {
             let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
-            if let ClusterAnswer::SizeLimits(sizes) = answer {
-                self.events.size_limits.set(Some(sizes));
-            }
+            self.events.size_limits.set(match answer {
+                ClusterAnswer::SizeLimits(rows) => Some((rows, 0)),
+                ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max } => {
+                    Some((rows, paged_bytes_max))
+                }
+                _ => None,
+            });
             return Ok(());
         }
         if id != FAILOVER_POLL_ID {

@@ -118,8 +118,9 @@ pub struct Events {
     revocation: Rc<RefCell<Option<String>>>,
     /// The metaserver's certificate on a new connection, until the event loop takes it.
     pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
-    /// The size limits that a metaserver has reported, until the event loop takes them.
-    pub(crate) size_limits: Rc<Cell<Option<SizeLimits>>>,
+    /// The limits on rows and on paged values that a metaserver has reported, until the event loop
+    /// takes them.
+    pub(crate) size_limits: Rc<Cell<Option<(SizeLimits, u32)>>>,
     /// The cluster of the client's first view.
     pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
     /// The transport feeds these two, and the event loop reads them.

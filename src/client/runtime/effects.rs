@@ -14,7 +14,6 @@ use super::event_loop::ATTEMPT_BITS;
 use super::failover_polls::FailoverPolls;
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::transactions::{SessionTransactions, TransactionCall};
-use crate::api::answers::result_of;
 use crate::api::pipeline::ActivePipelines;
 use crate::compat::transport::ATTEMPTS_MAX;
 use crate::connect::pool::{LinkPool, LinkStatus, LinkedSession, SessionSlot};
@@ -137,7 +136,7 @@ impl<T: Transport> SessionHost for SessionEffectExecutor<'_, T> {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),
             Some(ReplyTo::Pipeline { pipe, tag }) => {
-                self.pipelines.end(pipe, tag, result_of(operation, Some(outcome)));
+                self.pipelines.end(pipe, tag, operation, Some(outcome));
             }
             Some(ReplyTo::Coordinator { transaction, call }) => {
                 self.transactions.on_completed(self.now, transaction, call, outcome);

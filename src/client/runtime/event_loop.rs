@@ -37,7 +37,6 @@ use super::effects::SessionEffectExecutor;
 use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::transactions::SessionTransactions;
-use crate::api::answers::result_of;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, TaggedCommand};
 use crate::compat::format::FormatCache;
@@ -206,7 +205,10 @@ impl<T: Transport> EventLoop<T> {
             if let Some(id) = events.metaserver_certificate.take() {
                 mailbox.set_metaserver_certificate(id);
             }
-            if let Some(sizes) = events.size_limits.take() {
+            if let Some((sizes, paged_bytes_max)) = events.size_limits.take() {
+                mailbox
+                    .paged_bytes_max
+                    .store(paged_bytes_max, std::sync::atomic::Ordering::Relaxed);
                 self.sizes = sizes;
                 mailbox.set_size_limits(sizes.key_bytes_max, sizes.value_bytes_max);
             }
@@ -475,7 +477,7 @@ impl<T: Transport> EventLoop<T> {
             self.batcher.on_end(slot, operation);
             // For `ReplyTo::One`, dropping the sender reports the same error.
             if let ReplyTo::Pipeline { pipe, tag } = reply_to {
-                self.pipelines.end(pipe, tag, result_of(operation, None));
+                self.pipelines.end(pipe, tag, operation, None);
             }
         }
     }
@@ -499,7 +501,7 @@ impl<T: Transport> EventLoop<T> {
             // The session is closed. Dropping the sender reports that.
             (None, ReplyTo::One(_) | ReplyTo::Coordinator { .. } | ReplyTo::Resolution) => {}
             (None, ReplyTo::Pipeline { pipe, tag }) => {
-                self.pipelines.end(pipe, tag, result_of(&request.command, None));
+                self.pipelines.end(pipe, tag, &request.command, None);
             }
         }
     }
@@ -714,6 +716,10 @@ fn track_format(format: &FormatCache, reply: &mut Reply) {
         Reply::Executed { .. } => format.on_format_2(),
         Reply::Refused(refusal @ Refusal::FormatNotFinalized) if format.is_format_2() => {
             *refusal = Refusal::Busy;
+        }
+        // A cluster at format 3 has no older servers.
+        Reply::Refused(refusal @ Refusal::Unsupported) if format.is_format_3() => {
+            *refusal = Refusal::Busy
         }
         _ => {}
     }

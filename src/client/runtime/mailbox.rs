@@ -1,6 +1,6 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
@@ -153,9 +153,13 @@ pub(crate) struct EventLoopMailbox {
     /// From the first view. It never changes.
     pub(crate) partitioner: OnceLock<Partitioner>,
     pub(crate) format: FormatCache,
+    /// No later reservation of this client is older (rule 62).
+    pub(crate) newest_reservation_us: AtomicU64,
     /// From the options, until a metaserver reports them.
     key_bytes_max: AtomicU32,
     value_bytes_max: AtomicU32,
+    /// As in `ServerLimits`.
+    pub(crate) paged_bytes_max: AtomicU32,
 }
 
 impl Default for EventLoopMailbox {
@@ -171,6 +175,8 @@ impl Default for EventLoopMailbox {
             format: FormatCache::default(),
             key_bytes_max: AtomicU32::new(0),
             value_bytes_max: AtomicU32::new(0),
+            paged_bytes_max: AtomicU32::new(0),
+            newest_reservation_us: AtomicU64::new(0),
         }
     }
 }

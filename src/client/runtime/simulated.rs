@@ -1,10 +1,11 @@
 //! Test builds only: an event loop that hands a client's operations to the simulator, whose
-//! sessions and coordinators run them. The cluster has format 2.
+//! sessions and coordinators run them. The cluster has format 2 or later.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use futures_util::future::BoxFuture;
 use tandem_os::clock;
 use tandem_protocol::message::{Batch, Command, Refusal};
 use tandem_protocol::time::Span;
@@ -17,7 +18,6 @@ use tokio::sync::oneshot;
 
 use super::alarms::Alarms;
 use super::mailbox::{EventLoopMessage, MailboxCloseGuard};
-use crate::api::answers::result_of;
 use crate::api::pipeline::{ActivePipelines, PipelineIndex, TaggedCommand};
 use crate::{Client, ClientOptions, Endpoint, TIMEOUT};
 
@@ -29,6 +29,9 @@ pub trait SimulatedSession {
 
     /// The application no longer waits for the operation.
     fn abandon(&mut self, operation: u64);
+
+    /// Runs a background task of the client.
+    fn spawn(&mut self, task: BoxFuture<'static, ()>);
 }
 
 /// The destination of an operation's outcome.
@@ -106,6 +109,7 @@ impl SimulatedEventLoop {
                 }
                 EventLoopMessage::View { reply, .. } => drop(reply.send(Ok(self.view.clone()))),
                 EventLoopMessage::Alarm { at, ring } => self.alarms.add(at, ring),
+                EventLoopMessage::Spawn { task } => session.spawn(task),
                 // All sessions of the client share one, and administrative requests fail.
                 _ => {}
             }
@@ -126,12 +130,12 @@ impl SimulatedEventLoop {
     /// Reports the outcome of a command. Returns false if the client did not submit it.
     pub fn on_outcome(&mut self, operation: u64, mut outcome: SessionCallOutcome) -> bool {
         if let SessionCallOutcome::NotDone(reason) = &mut outcome {
-            mask_old_format(reason);
+            self.mask_old_format(reason);
         }
         match self.waiters.remove(&operation) {
             Some(Waiter::Command(reply)) => drop(reply.send(outcome)),
             Some(Waiter::Pipeline { pipe, tag, command }) => {
-                self.pipelines.end(pipe, tag, result_of(&command, Some(outcome)));
+                self.pipelines.end(pipe, tag, &command, Some(outcome));
                 self.pipelines.deliver();
             }
             Some(Waiter::Transaction(_)) | None => return false,
@@ -141,17 +145,20 @@ impl SimulatedEventLoop {
 
     pub fn on_transaction_outcome(&mut self, operation: u64, mut outcome: TransactionOutcome) {
         if let TransactionOutcome::NotDone(reason) = &mut outcome {
-            mask_old_format(reason);
+            self.mask_old_format(reason);
         }
         if let Some(Waiter::Transaction(reply)) = self.waiters.remove(&operation) {
             drop(reply.send(outcome));
         }
     }
-}
 
-/// As in the real event loop, a server that still refuses format 2 is only unavailable.
-fn mask_old_format(reason: &mut NotDoneReason) {
-    if *reason == NotDoneReason::Refused(Refusal::FormatNotFinalized) {
-        *reason = NotDoneReason::Refused(Refusal::Busy);
+    /// As in the real event loop, a server that still refuses the known format is only unavailable.
+    fn mask_old_format(&self, reason: &mut NotDoneReason) {
+        let NotDoneReason::Refused(refusal) = reason else { return };
+        if *refusal == Refusal::FormatNotFinalized
+            || *refusal == Refusal::Unsupported && self.inbox.0.format.is_format_3()
+        {
+            *refusal = Refusal::Busy;
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::tree::Tree;
 
 /// A delivery is allowed on a full server and over a quota, so it creates its consumer only while
 /// the stream has fewer consumers than this.
-pub(super) const IMPLICIT_CONSUMERS_MAX: u64 = 1 << 16;
+pub(super) const IMPLICIT_CONSUMERS_MAX: u64 = if cfg!(test) { 1 << 10 } else { 1 << 22 };
 
 /// The stored state of a group.
 #[derive(Clone, Copy, Serialize, Deserialize)]

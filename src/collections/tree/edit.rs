@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::node::{ChildPage, Subtree, TreeEntry, TreeNode};
+use super::node::{ChildPage, TreeEntry, TreeNode};
 use super::pages::WorkingPages;
 use super::{Target, Tree, overlaps};
 use crate::collection::{CollectionLimits, Stop};
@@ -102,12 +102,20 @@ impl Tree<'_, '_> {
         let is_large_leaf =
             self.root.height() == 0 && self.root.data_bytes() > limits.page_bytes_max as u64;
         if is_large_leaf || is_overfull(self.root, limits) {
-            let (node, page) = (std::mem::take(self.root), self.pages.allocate());
-            let child_height = node.height();
-            let children = store(self.pages, page, Bytes::new(), node, place);
-            *self.root = TreeNode::Interior { child_height, children };
+            self.grow_root(place);
+        }
+        // A header has no extents.
+        while self.root.has_field_above(limits.field_bytes_max) {
+            self.grow_root(place);
         }
         Ok(())
+    }
+
+    fn grow_root(&mut self, place: EditPlace) {
+        let (node, page) = (std::mem::take(self.root), self.pages.allocate());
+        let child_height = node.height();
+        let children = store(self.pages, page, Bytes::new(), node, place);
+        *self.root = TreeNode::Interior { child_height, children };
     }
 
     /// Replaces a root that has one child by that child. A leaf must be at most half full, so that
@@ -122,6 +130,10 @@ impl Tree<'_, '_> {
             *self.root = match &children[..] {
                 [] => TreeNode::default(),
                 [only] if *child_height > 0 || is_small(only) => {
+                    if self.pages.get(only, *child_height)?.has_field_above(limits.field_bytes_max)
+                    {
+                        break;
+                    }
                     self.pages.take(only, *child_height)?
                 }
                 _ => break,
@@ -172,7 +184,7 @@ fn remove_from(
                 let ChildPage { page, separator, len, .. } = children[index].clone();
                 // The path to a single entry is deleted right away, so a pop leaves no garbage.
                 if ranks == (0..len) && !is_single {
-                    pages.detach(Subtree { page, height: *child_height });
+                    pages.detach(children[index].subtree(*child_height));
                     children.remove(index);
                     continue;
                 }

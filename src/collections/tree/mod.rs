@@ -6,6 +6,7 @@
 
 mod edit;
 pub mod node;
+mod overflow;
 pub mod pages;
 mod size;
 #[cfg(test)]
@@ -18,7 +19,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use self::node::{ChildPage, PageNumber, TreeEntry, TreeNode};
-use self::pages::WorkingPages;
+use self::pages::{LoadedNode, WorkingPages};
 use crate::collection::Stop;
 use crate::part::cost;
 
@@ -231,11 +232,13 @@ impl RangeRead {
             TreeNode::Interior { child_height, children } => {
                 for (index, ranks) in overlaps(children, ranks) {
                     let child = &children[index];
-                    if let Some(node) = pages.try_get(child, *child_height)? {
-                        self.collect(pages, &node, ranks)?;
-                        continue;
+                    match pages.try_get(child, *child_height)? {
+                        LoadedNode::Complete(node) => {
+                            self.collect(pages, &node, ranks)?;
+                            continue;
+                        }
+                        LoadedNode::Lacks(missing) => self.missing.extend(missing),
                     }
-                    self.missing.push(child.page);
                     if ranks == (0..child.len) {
                         self.bytes = self.bytes.saturating_add(child.bytes);
                     }

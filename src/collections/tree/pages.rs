@@ -4,12 +4,12 @@
 //! undone, so that it can run again once its missing pages are loaded.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::node::{ChildPage, PageNumber, Subtree, TreeNode};
+use super::overflow::{LoadedExtents, NodeEncoder};
 use crate::collection::{CollectionLimits, ExecutionContext, Stop};
 use crate::execution::WorkSlice;
 use crate::header::CollectionId;
@@ -21,6 +21,10 @@ pub(crate) struct PageCache {
     /// Pages from this number on were created by the operation.
     first_new_page: PageNumber,
     decoded: BTreeMap<PageNumber, DecodedPage>,
+    /// The long fields of the stored pages that were decoded.
+    extents: BTreeMap<PageNumber, LoadedExtents>,
+    /// Those of the changed pages, once the encoding has started.
+    released: LoadedExtents,
     encoded: Vec<(PageNumber, Option<Bytes>)>,
     detached: Vec<Subtree>,
     counters: PageCounters,
@@ -54,6 +58,12 @@ struct PageCounters {
 pub(crate) struct WorkingPages<'a> {
     context: ExecutionContext<'a>,
     cache: &'a mut PageCache,
+}
+
+pub(crate) enum LoadedNode {
+    Complete(Rc<TreeNode>),
+    /// The node's page, or the pages of its extents.
+    Lacks(Vec<PageNumber>),
 }
 
 /// What remains of the pages after an operation.
@@ -110,12 +120,23 @@ impl PageCache {
 
     /// Encodes the changed pages and frees the others, until `slice` is used up. Returns true once
     /// none is left.
-    pub fn encode_some(&mut self, slice: &mut WorkSlice) -> bool {
+    pub fn encode_some(&mut self, field_bytes_max: usize, slice: &mut WorkSlice) -> bool {
+        for (number, extents) in std::mem::take(&mut self.extents) {
+            if self.decoded.get(&number).is_some_and(|page| page.changed_in.is_some()) {
+                self.released.extend(extents);
+            }
+        }
         while let Some((number, DecodedPage { node, changed_in })) = self.decoded.pop_first() {
             slice.spend(cost::DESCENT);
             let is_stored = node.is_some() || number < self.first_new_page;
             if changed_in.is_some() && is_stored && self.counters.is_changed {
-                let page = node.map(|it| it.encode());
+                let mut encoder = NodeEncoder {
+                    field_bytes_max,
+                    released: &mut self.released,
+                    next_page: &mut self.counters.next_page,
+                    pages: &mut self.encoded,
+                };
+                let page = node.map(|node| encoder.encode(&node));
                 let bytes = page.as_ref().map_or(0, Bytes::len) as u64;
                 slice.spend(cost::PAGE + bytes / cost::BYTES_PER_UNIT);
                 self.encoded.push((number, page));
@@ -128,7 +149,9 @@ impl PageCache {
     }
 
     /// Must follow `encode_some`.
-    pub fn finish(self) -> ChangedPages {
+    pub fn finish(mut self) -> ChangedPages {
+        let unused = self.released.iter().flat_map(|(extent, _)| extent.pages());
+        self.encoded.extend(unused.map(|page| (page, None)));
         let PageCounters { id, next_page, .. } = self.counters;
         ChangedPages { id, next_page, pages: self.encoded, detached: self.detached }
     }
@@ -169,26 +192,52 @@ impl<'a> WorkingPages<'a> {
         if is_within { Ok(()) } else { Err(Stop::TooLarge) }
     }
 
-    /// The node that `child` refers to, or `None` if its page is not loaded. The checks make every
-    /// traversal finite, and every rank below a node's length valid.
-    pub fn try_get(&mut self, child: &ChildPage, height: u8) -> Result<Option<Rc<TreeNode>>, Stop> {
-        let node = match self.cache.decoded.entry(child.page) {
-            Entry::Occupied(page) => page.get().node.clone().ok_or(Stop::Corrupt)?,
-            Entry::Vacant(slot) => {
-                let id = self.cache.counters.id.ok_or(Stop::Corrupt)?;
-                let Some(page) = self.context.pages.page(id, child.page) else { return Ok(None) };
-                let node = Rc::new(TreeNode::decode(&page)?);
-                slot.insert(DecodedPage { node: Some(node.clone()), changed_in: None });
-                self.spend(cost::PAGE);
-                node
-            }
+    /// The node that `child` refers to. The checks make every traversal finite, and every rank
+    /// below a node's length valid.
+    pub fn try_get(&mut self, child: &ChildPage, height: u8) -> Result<LoadedNode, Stop> {
+        let node = match self.cache.decoded.get(&child.page) {
+            Some(page) => page.node.clone().ok_or(Stop::Corrupt)?,
+            None => match self.decode(child.page)? {
+                LoadedNode::Complete(node) => node,
+                incomplete => return Ok(incomplete),
+            },
         };
         let is_valid = node.height() == height && height < u8::MAX && node.len() == child.len;
-        if is_valid && child.len > 0 { Ok(Some(node)) } else { Err(Stop::Corrupt) }
+        if is_valid && child.len > 0 { Ok(LoadedNode::Complete(node)) } else { Err(Stop::Corrupt) }
+    }
+
+    fn decode(&mut self, number: PageNumber) -> Result<LoadedNode, Stop> {
+        let (id, source) = (self.cache.counters.id.ok_or(Stop::Corrupt)?, self.context.pages);
+        let Some(page) = source.page(id, number) else {
+            return Ok(LoadedNode::Lacks(vec![number]));
+        };
+        let (mut node, overflow) = TreeNode::decode(&page)?;
+        if overflow.has_extents() {
+            if !self.cache.extents.contains_key(&number) {
+                self.check_read(0, overflow.bytes())?;
+                let missing =
+                    Vec::from_iter(overflow.pages().filter(|&it| source.page(id, it).is_none()));
+                if !missing.is_empty() {
+                    return Ok(LoadedNode::Lacks(missing));
+                }
+                self.cache.extents.insert(number, overflow.load(|page| source.page(id, page))?);
+                self.spend(overflow.bytes() / cost::BYTES_PER_UNIT);
+            }
+            overflow.fill(&mut node, &self.cache.extents[&number])?;
+        }
+        let node = Rc::new(node);
+        self.cache
+            .decoded
+            .insert(number, DecodedPage { node: Some(node.clone()), changed_in: None });
+        self.spend(cost::PAGE);
+        Ok(LoadedNode::Complete(node))
     }
 
     pub fn get(&mut self, child: &ChildPage, height: u8) -> Result<Rc<TreeNode>, Stop> {
-        self.try_get(child, height)?.ok_or_else(|| self.missing(vec![child.page]))
+        match self.try_get(child, height)? {
+            LoadedNode::Complete(node) => Ok(node),
+            LoadedNode::Lacks(pages) => Err(self.missing(pages)),
+        }
     }
 
     pub fn missing(&self, pages: Vec<PageNumber>) -> Stop {
@@ -203,7 +252,9 @@ impl<'a> WorkingPages<'a> {
     }
 
     pub fn put(&mut self, page: PageNumber, separator: Bytes, node: TreeNode) -> ChildPage {
-        let child = ChildPage { separator, page, len: node.len(), bytes: node.data_bytes() };
+        let has_extents = node.has_extents(self.context.limits.field_bytes_max);
+        let child =
+            ChildPage { separator, page, len: node.len(), bytes: node.data_bytes(), has_extents };
         self.replace(page, Some(Rc::new(node)));
         child
     }

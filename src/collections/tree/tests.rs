@@ -38,7 +38,7 @@ impl TestTree {
         let mut cache = PageCache::new(header.id, header.next_page);
         let mut pages = WorkingPages::new(context, &mut cache);
         let result = body(&mut Tree::new(&mut header.roots[0], &mut pages))?;
-        cache.encode_some(&mut WorkSlice::new(u64::MAX));
+        cache.encode_some(usize::MAX, &mut WorkSlice::new(u64::MAX));
         let mut changed = cache.finish();
         (header.id, header.next_page) = (changed.id, changed.next_page);
         let header = header.encode();

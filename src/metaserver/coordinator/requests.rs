@@ -123,7 +123,8 @@ impl MetaServer {
                 self.apply_changed_settings();
                 (answer, true)
             }
-            ClusterRequest::FinalizeFormat => (self.finalize_format(now), false),
+            ClusterRequest::FinalizeFormat => (self.raise_format(now, FormatVersion::V2), false),
+            ClusterRequest::RaiseFormat(format) => (self.raise_format(now, format), false),
             ClusterRequest::Revive { sets } => (self.repair.revive(cx, sets), true),
             ClusterRequest::TakeBack { set, from } => (self.repair.take_back(cx, set, from), true),
             ClusterRequest::AcceptLoss { sets } => (repair::accept_loss(cx.ledger, &sets), false),
@@ -163,10 +164,10 @@ impl MetaServer {
         }
     }
 
-    fn finalize_format(&mut self, now: Time) -> ClusterAnswer {
+    fn raise_format(&mut self, now: Time, format: FormatVersion) -> ClusterAnswer {
         if self.format.status(self.state(now), &self.settings).is_some_and(|it| it.can_finalize()) {
             let cx = &mut context!(self, now);
-            self.settings.raise_format(cx, FormatVersion::LATEST, SettingsChangeSource::Finalize);
+            self.settings.raise_format(cx, format, SettingsChangeSource::Finalize);
             self.apply_changed_settings();
         }
         self.format.answer(self.state(now), &self.settings)

@@ -86,7 +86,7 @@ fn a_restart_before_the_first_server_does_not_change_the_format_of_a_new_cluster
 fn a_new_cluster_whose_first_server_is_older_stays_at_format_1() {
     let mut cluster = without_servers(V2);
     let link = LinkId(cluster.link_last + 1);
-    cluster.input(MetaInput::OlderServer { link, server: ServerId(1) });
+    cluster.input(MetaInput::OlderServer { link, server: ServerId(1), format: V1 });
     cluster.start(ServerId(1));
     cluster.input(MetaInput::ServerDown { link });
     cluster.start(ServerId(2));
@@ -109,7 +109,7 @@ fn older_and_absent_servers_block_the_finalization() {
     let mut cluster = created(V1);
     // An older process blocks even before it registers, and even if it is not listed.
     let link = cluster.new_link();
-    cluster.input(MetaInput::OlderServer { link, server: ServerId(9) });
+    cluster.input(MetaInput::OlderServer { link, server: ServerId(9), format: V1 });
     cluster.fake(2).up = false;
     cluster.run(SETTLED);
     let blockers =

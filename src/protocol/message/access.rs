@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, KeyFootprint, KeyUpdate};
+use super::{BatchRole, Command, KeyFootprint, KeyUpdate, ReservationUse};
 use crate::database::Database;
 use crate::system::NotificationKind;
 use crate::types::Key;
@@ -73,7 +73,7 @@ impl Grant {
     pub fn written_prefixes(&self) -> impl Iterator<Item = Key> {
         self.write.iter().flat_map(|prefix| {
             let count = if Database::is_numbered(prefix) { 1 } else { Database::ALL.len() };
-            Database::ALL.into_iter().take(count).map(move |it| it.key(prefix))
+            Database::ALL.into_iter().take(count).map(move |it| it.key_prefix(prefix))
         })
     }
 
@@ -94,8 +94,13 @@ impl Grant {
             KeyFootprint::Batch(batch) => {
                 let allows =
                     |key, is_write| if is_write { self.writes(key) } else { self.reads(key) };
-                batch.conditions.iter().all(|it| allows(&it.key, it.uses_lease()))
-                    && batch.steps.iter().all(|it| allows(&it.key, it.is_write()))
+                // A client that may only read must not block writers for long (rules 61 and 62).
+                let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)));
+                let stages = matches!(command, Command::Batch(it)
+                    if matches!(it.role, BatchRole::Upload { .. } | BatchRole::Stage { .. }));
+                batch.conditions.iter().all(|it| allows(&it.key, reserves || it.uses_lease()))
+                    && batch.steps.iter().all(|it| allows(&it.key, reserves || it.is_write()))
+                    && !(stages && self.write.is_empty())
             }
             KeyFootprint::ById { .. } => !command.is_internal(),
         }

@@ -5,7 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Only, Rejection, SizeLimits, Update, bounded};
+use super::{
+    Action, Only, Rejection, Reservation, ReservationUse, SizeLimits, Ttl, Update, bounded,
+};
 use crate::collections::{
     EncodedOperation, EncodedReply, KeyEvent, Operation, OperationAccess, PageNumber,
 };
@@ -58,6 +60,9 @@ pub enum Requirement {
     },
     /// As `Key`, and no reader has the turn on the key (rule 37).
     Uncontended(Only),
+    /// The batch belongs to the transaction with this reservation, and no older one has reserved a
+    /// key that the batch writes (rule 62). It must be the first condition, and needs format 3.
+    Reserved(Reservation, ReservationUse),
 }
 
 /// One operation of a batch. If it fails, the other steps still run.
@@ -105,6 +110,14 @@ pub enum StepAction {
     /// The batch merges several transactions that write the key (rule 24). Has the ascending number
     /// of the transaction of each later step that `writes_key`. Needs `FEATURE_MERGED_WRITES`.
     Merged(#[serde(deserialize_with = "bounded::list::<_, _, BATCH_STEPS_MAX>")] Vec<u32>),
+    /// Deletes the key, and passes its collection to the next step, which must be `MoveIn`
+    /// (rule 53). Needs format 3.
+    MoveOut,
+    /// Replaces the key by the collection of the preceding `MoveOut`, without a TTL.
+    MoveIn,
+    /// Continues the `payload` of the preceding step, which has the same key. Only in an upload
+    /// (rule 63).
+    Extend(Value),
 }
 
 /// The result of a `Step`.
@@ -138,6 +151,7 @@ pub enum StepResult {
 pub struct KeyMetadata {
     /// `None` if an earlier step has changed the key, because revisions are assigned at the commit.
     pub revision: Option<Revision>,
+    /// Only `StepAction::Fetch` reports a paged string as such.
     pub kind: ValueKind,
     /// The bytes of a string, or the elements of a collection.
     pub length: u32,
@@ -171,6 +185,16 @@ impl Batch {
         !self.steps.iter().any(Step::is_write) && !self.conditions.iter().any(Condition::uses_lease)
     }
 
+    /// The reservation of the batch's transaction, if it has one.
+    #[must_use]
+    #[inline]
+    pub fn reservation(&self) -> Option<(Reservation, ReservationUse)> {
+        match self.conditions.first()?.requires {
+            Requirement::Reserved(reservation, usage) => Some((reservation, usage)),
+            Requirement::Key(_) | Requirement::Lease { .. } | Requirement::Uncontended(_) => None,
+        }
+    }
+
     /// The keys of all conditions and steps, with repetitions.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.conditions.iter().map(|it| &it.key).chain(self.steps.iter().map(|it| &it.key))
@@ -185,10 +209,7 @@ impl Batch {
     /// An upper bound on the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let condition = |it: &Condition| it.key.len() + it.value().map_or(0, Value::len);
-        let data =
-            self.conditions.iter().map(condition).chain(self.steps.iter().map(Step::data_bytes));
-        data.map(|bytes| STEP_OVERHEAD_BYTES + bytes).sum()
+        self.conditions.iter().map(Condition::bytes).chain(self.steps.iter().map(Step::bytes)).sum()
     }
 }
 
@@ -198,12 +219,18 @@ impl Condition {
         Condition { key, requires: Requirement::Key(only) }
     }
 
+    /// An upper bound on the encoded size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        STEP_OVERHEAD_BYTES + self.key.len() + self.value().map_or(0, Value::len)
+    }
+
     /// The value that the key is compared with, if any.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match &self.requires {
             Requirement::Key(only) | Requirement::Uncontended(only) => only.value(),
-            Requirement::Lease { .. } => None,
+            Requirement::Lease { .. } | Requirement::Reserved(..) => None,
         }
     }
 
@@ -257,7 +284,10 @@ impl Step {
             }
             StepAction::PutWithLease { .. }
             | StepAction::Publish { .. }
-            | StepAction::Describe(_) => true,
+            | StepAction::Describe(_)
+            | StepAction::MoveOut
+            | StepAction::MoveIn
+            | StepAction::Extend(_) => true,
             StepAction::Collection(operation) => operation.access() != OperationAccess::Read,
             StepAction::Merged(_) => false,
         }
@@ -277,10 +307,21 @@ impl Step {
             StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
                 update.action.stores()
             }
-            StepAction::PutWithLease { .. } => true,
+            StepAction::PutWithLease { .. } | StepAction::MoveIn => true,
+            // The step that it extends decides.
+            StepAction::Extend(_) => false,
             StepAction::Collection(operation) => operation.access() == OperationAccess::Store,
-            StepAction::Publish { .. } | StepAction::Describe(_) | StepAction::Merged(_) => false,
+            StepAction::Publish { .. }
+            | StepAction::Describe(_)
+            | StepAction::Merged(_)
+            | StepAction::MoveOut => false,
         }
+    }
+
+    /// An upper bound on the encoded size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        STEP_OVERHEAD_BYTES + self.data_bytes()
     }
 
     /// The bytes of the key, the values and the operation.
@@ -288,6 +329,7 @@ impl Step {
     pub fn data_bytes(&self) -> usize {
         let operation = match &self.action {
             StepAction::Collection(operation) => operation.bytes(),
+            StepAction::Extend(bytes) => bytes.len(),
             StepAction::Pages(numbers) => 10 * numbers.len(),
             StepAction::Describe(events) => events.len(),
             StepAction::Merged(transactions) => 5 * transactions.len(),
@@ -304,6 +346,9 @@ impl Step {
             | StepAction::Fetch
             | StepAction::Describe(_)
             | StepAction::Merged(_)
+            | StepAction::MoveOut
+            | StepAction::MoveIn
+            | StepAction::Extend(_)
             | StepAction::Pages(_) => (None, None),
             StepAction::Update { update, operand }
             | StepAction::UpdateString { update, operand } => (Some(operand), update.only.value()),
@@ -320,7 +365,7 @@ impl StepAction {
     #[must_use]
     pub fn needs_string(&self) -> bool {
         match self {
-            StepAction::Get | StepAction::UpdateString { .. } => true,
+            StepAction::Get | StepAction::UpdateString { .. } | StepAction::Extend(_) => true,
             StepAction::Update { update, .. } => update.needs_string(),
             StepAction::Stat
             | StepAction::PutWithLease { .. }
@@ -329,12 +374,35 @@ impl StepAction {
             | StepAction::Publish { .. }
             | StepAction::Describe(_)
             | StepAction::Merged(_)
+            | StepAction::MoveOut
+            | StepAction::MoveIn
             | StepAction::Pages(_) => false,
+        }
+    }
+
+    /// The value of an unconditional put, a message, or an encoded operation.
+    pub fn payload(&mut self) -> Option<&mut Value> {
+        match self {
+            StepAction::Update { update, operand } if update.is_unconditional_put() => {
+                Some(operand)
+            }
+            StepAction::PutWithLease { value, .. } | StepAction::Publish { message: value, .. } => {
+                Some(value)
+            }
+            StepAction::Collection(operation) => Some(operation.bytes_mut()),
+            _ => None,
         }
     }
 }
 
 impl Update {
+    /// Whether the update stores its operand, whatever the key holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unconditional_put(&self) -> bool {
+        self.only == Only::Always && matches!(self.action, Action::Put(ttl) if ttl != Ttl::EXPIRED)
+    }
+
     /// Whether the update depends on the value, and so does not apply to a collection.
     #[doc(hidden)]
     #[must_use]
@@ -354,8 +422,12 @@ impl KeyMetadata {
     pub fn of(kind: ValueKind, value: &Value, length: usize) -> KeyMetadata {
         let summary =
             kind.is_collection().then(|| crate::collections::CollectionSummary::of(value));
-        let (length, bytes) =
-            summary.flatten().map_or((length as u64, length as u64), |it| (it.len, it.bytes));
+        let (length, bytes) = match summary.flatten() {
+            Some(summary) if kind != ValueKind::PagedString => (summary.len, summary.bytes),
+            Some(summary) => (summary.length(kind), summary.length(kind)),
+            None => (length as u64, length as u64),
+        };
+        let kind = kind.visible();
         let length = u32::try_from(length).unwrap_or(u32::MAX);
         KeyMetadata { revision: None, kind, length, bytes, ttl_ms: None, lease: None }
     }

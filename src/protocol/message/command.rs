@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Action, Batch, BatchCommand, BatchRole, KeyUpdate, LeaseAction, LeaseCommand, Only, Outcome,
-    OutcomeRelease, Reply, ResolveCommand, SetRevision, Step, TransactionId, Update,
+    OutcomeRelease, Reply, ResolveCommand, SetRevision, Step, TransactionId, TransactionNonce,
+    Update,
 };
 use crate::database::Database;
 use crate::placement::Partitioner;
@@ -92,6 +93,9 @@ pub enum Command {
     DeleteLeaseKeys { set: KeySet, lease: LeaseId, cause: SetRevision, after: Option<Key> },
     /// Frees the outcomes that a session has received (rule 49). Needs `FEATURE_OUTCOMES`.
     ReleaseOutcomes(Box<OutcomeRelease>),
+    /// Restarts the timeouts of a large transaction (rule 61) or of a reservation (rule 62) in
+    /// `set`. Needs format 3.
+    KeepAlive { set: KeySet, nonce: TransactionNonce },
 }
 
 /// The condition of a compare-and-swap.
@@ -213,7 +217,9 @@ impl Command {
             }
             Command::Batch(it) => match it.role {
                 BatchRole::Standalone => CommandLabel::Batch,
-                BatchRole::Prepare { .. } => CommandLabel::Prepare,
+                BatchRole::Prepare { .. } | BatchRole::Upload { .. } | BatchRole::Stage { .. } => {
+                    CommandLabel::Prepare
+                }
                 BatchRole::Commit { .. } => CommandLabel::Commit,
             },
             Command::Resolve(_) => CommandLabel::Resolve,
@@ -222,6 +228,7 @@ impl Command {
             }
             Command::QueryTransaction { .. }
             | Command::DeleteLeaseKeys { .. }
+            | Command::KeepAlive { .. }
             | Command::ReleaseOutcomes(_) => CommandLabel::Internal,
         };
         label as usize
@@ -271,9 +278,9 @@ impl Command {
             Command::ReleaseOutcomes(it) => KeyFootprint::ById { set: it.set },
             Command::FindLease { lease } => KeyFootprint::ById { set: lease.set },
             Command::QueryTransaction { id, .. } => KeyFootprint::ById { set: id.record_set },
-            Command::LeaseKeys { set, .. } | Command::DeleteLeaseKeys { set, .. } => {
-                KeyFootprint::ById { set: *set }
-            }
+            Command::LeaseKeys { set, .. }
+            | Command::DeleteLeaseKeys { set, .. }
+            | Command::KeepAlive { set, .. } => KeyFootprint::ById { set: *set },
         }
     }
 
@@ -325,6 +332,7 @@ impl Command {
             Command::Batch(_)
             | Command::Resolve(_)
             | Command::ReleaseOutcomes(_)
+            | Command::KeepAlive { .. }
             | Command::QueryTransaction { .. }
             | Command::DeleteLeaseKeys { .. } => {
                 matches!(reply, Reply::Executed { .. })
@@ -363,7 +371,18 @@ impl Command {
                 | Command::HoldCommits { .. }
                 | Command::QueryTransaction { .. }
                 | Command::DeleteLeaseKeys { .. }
+                | Command::KeepAlive { .. }
         )
+    }
+
+    /// Returns true for the commands that are refused below format 3 (rule 35).
+    #[must_use]
+    #[inline]
+    pub fn needs_format_3(&self) -> bool {
+        match self {
+            Command::Batch(it) => it.needs_format_3(),
+            _ => matches!(self, Command::KeepAlive { .. }),
+        }
     }
 
     /// Returns true for the commands that only servers and administrators may send.
@@ -491,6 +510,11 @@ impl Command {
     pub fn set_in(&self, partitioner: Partitioner) -> KeySet {
         match self.footprint() {
             KeyFootprint::Range { set, .. } | KeyFootprint::ById { set } => set,
+            _ if let Command::Batch(it) = self
+                && let Some(set) = it.named_set() =>
+            {
+                set
+            }
             // Every server refuses a transaction without keys.
             _ => partitioner.key_set(self.key().map_or(&[][..], |key| key)),
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::row::FormatVersion;
 use crate::types::ServerId;
 
-/// The answer to `ClusterRequest::FinalizeFormat`, and a section of the overview.
+/// The answer to `ClusterRequest::RaiseFormat`, and a section of the overview.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct FormatStatus {
     pub version: FormatVersion,
@@ -32,7 +32,8 @@ pub enum FormatBlocker {
     OlderServer(ServerId),
     /// This server is listed or holds replicas, but is not up, so its version is unknown.
     ServerDown(ServerId),
-    /// This standby metaserver is listed, but not registered. Older versions do not register.
+    /// This standby metaserver is listed, but has not registered with support for the latest
+    /// format.
     StandbyMissing(u16),
 }
 

@@ -154,6 +154,9 @@ pub const FEATURE_ABANDONED_COPIES: u64 = 1 << 39;
 /// A server that accepts `StepAction::Merged`.
 pub const FEATURE_MERGED_WRITES: u64 = 1 << 36;
 
+/// A process that supports format 3 (rule 35), and the commands and rows that need it.
+pub const FEATURE_FORMAT_3: u64 = 1 << 40;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -192,6 +195,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_ABANDONED_COPIES
     | FEATURE_MERGED_WRITES
     | FEATURE_FORMAT_2
+    | FEATURE_FORMAT_3
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
 

@@ -91,14 +91,16 @@ pub enum ClusterRequest {
     SetMembership { server: ServerId, membership: Membership },
     /// Checks that the peer is alive. The answer is `Noted`.
     Ping,
-    /// Raises the cluster to the latest format, unless the answer lists blockers (rule 35). Repeat
-    /// the request until no server is pending. Administrators only.
+    /// `RaiseFormat` to format 2, as version 0.1.2 sends it.
     FinalizeFormat,
     /// The maximum sizes of keys and values. Metaserver only.
     SizeLimits,
     /// Repeat the request until the answer is `Moving { left: 0 }`. The answer to a dry run is a
     /// `Plan`. Administrators only.
     SetReplication { change: ReplicationChange, dry_run: bool },
+    /// Raises the cluster to this format, unless the answer lists blockers (rule 35). Repeat the
+    /// request until no server is pending. Administrators only.
+    RaiseFormat(crate::row::FormatVersion),
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -184,6 +186,7 @@ impl ClusterRequest {
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::FinalizeFormat
+            | ClusterRequest::RaiseFormat(_)
             | ClusterRequest::Elastic(_)
             | ClusterRequest::Settings(_) => ClusterRequestClass::Admin,
             ClusterRequest::Revive { .. }
@@ -245,6 +248,11 @@ pub enum ClusterAnswer {
     Settings(Box<SettingsReport>),
     Format(FormatStatus),
     SizeLimits(SizeLimits),
+    /// `SizeLimits` of a cluster that stores longer values in pages (rule 63).
+    PagedSizeLimits {
+        rows: SizeLimits,
+        paged_bytes_max: u32,
+    },
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

@@ -32,6 +32,7 @@ mod overview;
 mod peer;
 mod reply;
 mod request;
+mod reservation;
 mod revocation;
 mod settings;
 mod state_report;
@@ -65,9 +66,9 @@ pub use hello::{
     FEATURE_ABANDONED_COPIES, FEATURE_ACCESS, FEATURE_ACTIVITY, FEATURE_CLIENT_LIMITS,
     FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
     FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
-    FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES,
-    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, FEATURE_OVERVIEW,
-    FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
+    FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_HISTORIES, FEATURE_IDLE,
+    FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES,
+    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
     FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
     FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
     FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
@@ -87,6 +88,7 @@ pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, ReadConsistency, Request};
+pub use reservation::{Reservation, ReservationUse};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};

@@ -31,6 +31,10 @@ pub enum Outcome {
     LeaseKeysDeleted { resume_after: Option<Key> },
     /// The primary has dropped the outcomes that a session has received.
     Released,
+    /// The intent of a large transaction now has this many parts (rule 61).
+    Staged { parts: u32 },
+    /// A large transaction has been applied, and its last key has this revision (rule 61).
+    Applied { revision: Revision },
 }
 
 /// The reply to a write, which replicas keep until its session has received it (rule 49).
@@ -80,6 +84,8 @@ impl Outcome {
             | Outcome::Pending
             | Outcome::Resolved
             | Outcome::Released
+            | Outcome::Staged { .. }
+            | Outcome::Applied { .. }
             | Outcome::Lease(None)
             | Outcome::LeaseKeysDeleted { resume_after: None } => 0,
         };

@@ -202,7 +202,7 @@ impl Reply {
     /// or length. A reader that knows only strings must treat that as an error (rule 53).
     #[must_use]
     pub fn collection_kind(&self) -> Option<ValueKind> {
-        let is_collection = |kind: &ValueKind| kind.is_collection();
+        let is_collection = |kind: &ValueKind| *kind != ValueKind::String;
         match self {
             Reply::Stat { kind, .. } => Some(*kind).filter(is_collection),
             Reply::Page { records, keys_only: false, .. } => {

@@ -106,7 +106,14 @@ impl Request {
                 }
                 updates.iter().try_for_each(|it| validate_value(&it.operand, limits))?;
             }
-            KeyFootprint::Batch(batch) => validate_batch(batch, limits)?,
+            KeyFootprint::Batch(batch) => {
+                let names_set =
+                    matches!(&self.command, Command::Batch(it) if it.named_set().is_some());
+                if batch.is_empty() && !names_set {
+                    return Err(Refusal::Malformed);
+                }
+                validate_batch(batch, limits)?;
+            }
             KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => {}
         }
         let (is_get, is_write) =
@@ -163,7 +170,7 @@ fn validate_batch(batch: &Batch, limits: SizeLimits) -> Result<(), Refusal> {
     let bytes_max = limits.batch_bytes_max();
     let is_unordered =
         |step: &Step| matches!(&step.action, StepAction::Merged(it) if !it.is_sorted());
-    if batch.is_empty() || batch.steps.iter().any(is_unordered) {
+    if batch.steps.iter().any(is_unordered) {
         Err(Refusal::Malformed)
     } else if batch.conditions.len().max(batch.steps.len()) > BATCH_STEPS_MAX {
         Err(Refusal::TooManySteps { steps_max: BATCH_STEPS_MAX as u32 })

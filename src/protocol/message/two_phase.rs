@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BATCH_STEPS_MAX, Batch, bounded};
+use super::{BATCH_STEPS_MAX, Batch, Condition, Requirement, Step, StepAction, bounded};
 use crate::limits::KEY_SETS_MAX;
 use crate::types::{KeySet, Revision};
 
@@ -63,6 +63,12 @@ pub enum BatchRole {
         #[serde(deserialize_with = "bounded::list::<_, _, { KEY_SETS_MAX as usize }>")]
         intents: Vec<SetRevision>,
     },
+    /// Not yet. The primary keeps the steps in memory for the `Stage` that starts with the part
+    /// `first_part` (rule 61). Pieces are numbered from 0. Needs format 3.
+    Upload { nonce: TransactionNonce, first_part: u32, piece: u32 },
+    /// As further parts of a large transaction's intent, numbered from `first_part`. The steps of
+    /// the uploaded `pieces` run before those of the batch. Needs format 3.
+    Stage { id: TransactionId, set: KeySet, first_part: u32, pieces: u32 },
 }
 
 /// Ends the intents of transactions whose outcome is known. This is idempotent.
@@ -96,6 +102,36 @@ impl BatchCommand {
     /// Whether the command gets a log entry if its conditions hold.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        self.role != BatchRole::Standalone || !self.batch.is_read_only()
+        match self.role {
+            BatchRole::Standalone => !self.batch.is_read_only(),
+            BatchRole::Upload { .. } => false,
+            BatchRole::Prepare { .. } | BatchRole::Commit { .. } | BatchRole::Stage { .. } => true,
+        }
+    }
+
+    /// The key set that the role names. The batch of such a role may have no keys.
+    #[must_use]
+    #[inline]
+    pub fn named_set(&self) -> Option<KeySet> {
+        match self.role {
+            BatchRole::Commit { id, .. } => Some(id.record_set),
+            BatchRole::Stage { set, .. } => Some(set),
+            BatchRole::Standalone | BatchRole::Prepare { .. } | BatchRole::Upload { .. } => None,
+        }
+    }
+
+    /// Whether the command is refused below format 3 (rule 35).
+    #[must_use]
+    pub fn needs_format_3(&self) -> bool {
+        let is_new = |step: &Step| {
+            matches!(step.action, StepAction::MoveOut | StepAction::MoveIn | StepAction::Extend(_))
+        };
+        let is_reserved = |it: &Condition| matches!(it.requires, Requirement::Reserved(..));
+        let commits_own_intent = matches!(&self.role, BatchRole::Commit { id, intents }
+            if self.batch.is_empty() && intents.last().is_some_and(|it| it.set == id.record_set));
+        matches!(self.role, BatchRole::Upload { .. } | BatchRole::Stage { .. })
+            || commits_own_intent
+            || self.batch.conditions.iter().any(is_reserved)
+            || self.batch.steps.iter().any(is_new)
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 pub use tandem_collections::number::canonical_integer;
 
-use super::Rejection;
+use super::{Command, Expect, KeyFootprint, Rejection};
 use crate::collections::KeyEvent;
 use crate::types::{Change, Expiry, Key, Revision, Value, Written};
 
@@ -158,6 +158,28 @@ pub enum UpdateOutcome {
     Rejected(Rejection),
 }
 
+impl Command {
+    /// The update of a put, a delete or a compare-and-swap, whose operand is the command's value. A
+    /// TTL has been validated not to be zero.
+    #[must_use]
+    pub fn put_or_delete(&self) -> Option<Update> {
+        let KeyFootprint::Write { value, expect, ttl_ms, .. } = self.footprint() else {
+            return None;
+        };
+        let only = match expect {
+            None => Only::Always,
+            Some(Expect::Absent) => Only::Absent,
+            Some(Expect::Value(value)) => Only::Value(value.clone()),
+            Some(Expect::Revision(revision)) => Only::Revision(*revision),
+        };
+        let ttl = ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
+        Some(Update {
+            only,
+            action: value.map_or(Action::UNCONDITIONAL_DELETE, |_| Action::Put(ttl)),
+        })
+    }
+}
+
 impl Update {
     /// Evaluates the update at time `now`, with values limited to `bytes_max` bytes.
     #[must_use]
@@ -301,7 +323,7 @@ impl Action {
 
 impl Only {
     /// Returns the value that the condition compares with.
-    pub(super) fn value(&self) -> Option<&Value> {
+    pub(crate) fn value(&self) -> Option<&Value> {
         if let Only::Value(value) = self { Some(value) } else { None }
     }
 

@@ -17,8 +17,8 @@ mod resident;
 
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
 pub use notifications::{
-    NOTIFICATION_PREFIX, NotificationKind, decode_key_events, is_notification, key_events_row,
-    remove_notifications,
+    MessageAssembler, NOTIFICATION_PREFIX, NotificationKind, decode_key_events, is_notification,
+    key_events_row, message_part, remove_notifications,
 };
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};

@@ -5,14 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Intent, ResidentKey, ResidentRow};
+use super::{Intent, ResidentKey};
 use crate::collections::KeyEvent;
-use crate::row::RowChange;
+use crate::row::{RowChange, ValueKind};
 use crate::types::{Key, Value};
 
 /// The prefix of all notification rows. In a watch history, a change of exactly this key marks that
 /// notifications were evicted.
 pub const NOTIFICATION_PREFIX: &[u8] = b"\0tandem{\0\xf0";
+
+const MESSAGE_PART_BYTES_MAX: usize = 256 << 10;
 
 /// The namespace of a notification. Append-only.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
@@ -55,6 +57,44 @@ pub fn is_notification(key: &[u8]) -> bool {
     key.first() == Some(&0) && key.starts_with(NOTIFICATION_PREFIX)
 }
 
+/// A message above `bytes_max` takes several rows, each of which starts with the message's length
+/// and its own offset (rule 63). Returns the row at `offset`, and the offset of the next one.
+#[must_use]
+pub fn message_part(
+    row: &RowChange,
+    offset: usize,
+    bytes_max: usize,
+) -> (RowChange, Option<usize>) {
+    let Some(message) = row.value.as_ref().filter(|it| it.len() > bytes_max) else {
+        return (row.clone(), None);
+    };
+    let end = message.len().min(offset + bytes_max.clamp(1, MESSAGE_PART_BYTES_MAX));
+    let [length, start] = [message.len(), offset].map(|it| (it as u32).to_be_bytes());
+    let value = Some([&length, &start, &message[offset..end]].concat().into());
+    let part = RowChange { value, kind: ValueKind::MessagePart, ..row.clone() };
+    (part, (end < message.len()).then_some(end))
+}
+
+/// Joins the consecutive rows of a long message.
+#[derive(Debug, Default)]
+pub struct MessageAssembler(Vec<u8>);
+
+impl MessageAssembler {
+    /// Returns the message if `part` completes it. A message whose start was missed is dropped.
+    pub fn add(&mut self, part: &[u8]) -> Option<Value> {
+        let (length, rest) = part.split_first_chunk()?;
+        let (offset, content) = rest.split_first_chunk()?;
+        let [length, offset] = [length, offset].map(|it| u32::from_be_bytes(*it) as usize);
+        if offset != self.0.len() {
+            self.0 = Vec::new();
+        }
+        if offset == self.0.len() {
+            self.0.extend_from_slice(content);
+        }
+        (self.0.len() == length).then(|| std::mem::take(&mut self.0).into())
+    }
+}
+
 /// The row that explains a change of `key`.
 #[must_use]
 pub fn key_events_row(key: &[u8], events: &[KeyEvent]) -> RowChange {
@@ -70,12 +110,12 @@ pub fn decode_key_events(value: &[u8]) -> Option<Vec<KeyEvent>> {
 
 /// Removes the notifications from a row that is an intent, because a backup must not have them.
 pub fn remove_notifications(key: &[u8], value: &mut Value) {
-    if let Some(ResidentKey::Intent(_)) = ResidentKey::decode(key)
+    if ResidentKey::decode(key).is_some_and(|key| key.intent_nonce().is_some())
         && let Some(mut intent) = Intent::decode(value)
         && intent.rows.iter().any(|row| is_notification(&row.key))
     {
         intent.rows.retain(|row| !is_notification(&row.key));
-        *value = ResidentRow::Intent(intent).put().value.expect("the change is a put");
+        *value = intent.encode();
     }
 }
 

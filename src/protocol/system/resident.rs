@@ -21,6 +21,8 @@ pub enum ResidentKey {
     Lease(u64),
     HasPages,
     Garbage(PageKey),
+    /// With the number of the part. Needs format 3.
+    IntentPart(TransactionNonce, u32),
 }
 
 /// A decoded resident row.
@@ -45,6 +47,8 @@ pub enum ResidentRow {
     /// The key set has had a page, so every put must read the row that it replaces (rule 54).
     HasPages,
     Garbage(GarbagePages),
+    /// One of the rows of a large transaction's intent, with its number (rule 61).
+    IntentPart(Intent, u32),
 }
 
 /// A prepared transaction's locks and changes in one key set (rule 36).
@@ -112,6 +116,15 @@ impl ResidentKey {
         rest.is_empty().then_some(decoded)
     }
 
+    /// The transaction of an intent, or of a part of one.
+    #[must_use]
+    pub fn intent_nonce(self) -> Option<TransactionNonce> {
+        match self {
+            ResidentKey::Intent(nonce) | ResidentKey::IntentPart(nonce, _) => Some(nonce),
+            _ => None,
+        }
+    }
+
     /// The change that deletes this row.
     #[must_use]
     pub fn delete(self) -> RowChange {
@@ -131,6 +144,9 @@ impl ResidentRow {
             ResidentRow::Lease { nonce, .. } => ResidentKey::Lease(*nonce),
             ResidentRow::HasPages => ResidentKey::HasPages,
             ResidentRow::Garbage(garbage) => ResidentKey::Garbage(garbage.name),
+            ResidentRow::IntentPart(intent, number) => {
+                ResidentKey::IntentPart(intent.id.nonce, *number)
+            }
         }
     }
 
@@ -142,7 +158,9 @@ impl ResidentRow {
             ResidentRow::AbortWatermark(revision) => postcard::to_stdvec(revision),
             ResidentRow::Dependencies(revisions)
             | ResidentRow::Record { intents: revisions, .. } => postcard::to_stdvec(revisions),
-            ResidentRow::Intent(intent) => postcard::to_stdvec(intent),
+            ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _) => {
+                postcard::to_stdvec(intent)
+            }
             ResidentRow::Lease { record, .. } => postcard::to_stdvec(record),
             ResidentRow::HasPages => Ok(Vec::new()),
             ResidentRow::Garbage(garbage) => postcard::to_stdvec(&garbage.subtrees),
@@ -159,6 +177,9 @@ impl ResidentRow {
             ResidentKey::AbortWatermark => ResidentRow::AbortWatermark(from_bytes(value).ok()?),
             ResidentKey::Dependencies => ResidentRow::Dependencies(from_bytes(value).ok()?),
             ResidentKey::Intent(_) => ResidentRow::Intent(Intent::decode(value)?),
+            ResidentKey::IntentPart(_, number) => {
+                ResidentRow::IntentPart(Intent::decode(value)?, number)
+            }
             ResidentKey::Record(nonce) => {
                 ResidentRow::Record { nonce, intents: from_bytes(value).ok()? }
             }
@@ -187,6 +208,12 @@ impl Intent {
         };
         let (shared, rows) = (shared.into_iter().map(share), rows.into_iter().map(row));
         Some(Intent { id, timeout_ms, shared: shared.collect(), rows: rows.collect() })
+    }
+
+    /// The value of the intent's row.
+    #[must_use]
+    pub fn encode(&self) -> Value {
+        postcard::to_stdvec(self).expect("encoding into memory cannot fail").into()
     }
 
     /// The keys that the transaction changes.
@@ -228,7 +255,12 @@ mod tests {
             deadline: Expiry(6),
             sets: vec![set],
         };
-        let rows: [(ResidentRow, &[u8], &[u8]); 6] = [
+        let rows: [(ResidentRow, &[u8], &[u8]); 7] = [
+            (
+                ResidentRow::IntentPart(Intent { rows: Vec::new(), ..intent.clone() }, 4),
+                b"\x08\x09\x04",
+                b"\x09\x03\x01\x02\x07\x01\x01a\0",
+            ),
             (ResidentRow::Format(FormatVersion::V2), b"\0", b"\x01"),
             (ResidentRow::AbortWatermark(revision), b"\x01", b"\x01\x02"),
             (ResidentRow::Dependencies(intents.clone()), b"\x02", b"\x01\x03\x01\x02"),

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, IdentityRole};
-use crate::message::{FEATURE_FORMAT_2, FEATURES, Hello, HelloAck, LinkPurpose};
+use crate::message::{FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURES, Hello, HelloAck, LinkPurpose};
 use crate::row::FormatVersion;
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
@@ -183,11 +183,20 @@ pub fn is_status_link(party: &Identity, acceptor: IdentityRole, hello: &Hello) -
 /// # Errors
 /// The server is too old.
 pub fn check_format(format: FormatVersion, features: u64) -> Result<(), HelloRefusal> {
-    match format {
-        FormatVersion::V2 if features & FEATURE_FORMAT_2 == 0 => {
-            Err(HelloRefusal::OlderServer { format })
-        }
-        FormatVersion::V1 | FormatVersion::V2 => Ok(()),
+    if format <= latest_format(features) {
+        Ok(())
+    } else {
+        Err(HelloRefusal::OlderServer { format })
+    }
+}
+
+/// The highest format that a process with these features supports.
+#[must_use]
+pub fn latest_format(features: u64) -> FormatVersion {
+    match (features & FEATURE_FORMAT_2 != 0, features & FEATURE_FORMAT_3 != 0) {
+        (true, true) => FormatVersion::V3,
+        (true, false) => FormatVersion::V2,
+        (false, _) => FormatVersion::V1,
     }
 }
 

@@ -28,7 +28,7 @@ pub use frame::{
 };
 pub use hello::{
     AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_format, check_identity,
-    client_hello, is_status_link,
+    client_hello, is_status_link, latest_format,
 };
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{

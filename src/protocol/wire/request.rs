@@ -20,7 +20,7 @@ use crate::limits::LARGE_BYTES;
 use crate::message::{
     AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand, OutcomeRelease,
     ReadConsistency, Request, ResolveCommand, SetRevision, TRANSACTION_KEYS_MAX, TransactionId,
-    Update, bounded,
+    TransactionNonce, Update, bounded,
 };
 use crate::row::LeaseId;
 use crate::types::{KeySet, Origin, Position, Revision, Value};
@@ -146,6 +146,10 @@ enum CommandHeader<'a> {
         set: KeySet,
         hold_ms: u32,
     },
+    KeepAlive {
+        set: KeySet,
+        nonce: TransactionNonce,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -252,6 +256,7 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
             (Header::ScanRows { set, after, items_max, bytes_max }, None)
         }
         Command::HoldCommits { set, hold_ms } => (Header::HoldCommits { set, hold_ms }, None),
+        Command::KeepAlive { set, nonce } => (Header::KeepAlive { set, nonce }, None),
         Command::WatchRows { set, after, bytes_max } => {
             (Header::WatchRows { set, after, bytes_max }, None)
         }
@@ -325,6 +330,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
             Command::ScanRows { set, after: after.map(share), items_max, bytes_max }
         }
         Header::HoldCommits { set, hold_ms } => Command::HoldCommits { set, hold_ms },
+        Header::KeepAlive { set, nonce } => Command::KeepAlive { set, nonce },
         Header::WatchRows { set, after, bytes_max } => Command::WatchRows { set, after, bytes_max },
         Header::QueryTransaction { id, may_abort } => {
             Command::QueryTransaction { id: Box::new(id), may_abort }

@@ -99,13 +99,19 @@ fn parse_offset(arg: &[u8], width: u32) -> Result<u64, RespReply> {
 /// The smallest range of bytes that contains all writes. None if there are only reads.
 pub fn written_bytes(operations: &[BitfieldOperation]) -> Option<Range<usize>> {
     let writes = operations.iter().filter(|it| it.action != BitfieldAction::Get);
-    let bytes = writes.map(|it| it.offset as usize / 8..it.bits().end.div_ceil(8) as usize);
+    let bytes = writes.map(|it| it.within_its_bytes().0);
     bytes.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
 }
 
 impl BitfieldOperation {
     fn bits(&self) -> Range<u64> {
         self.offset..self.offset + u64::from(self.width)
+    }
+
+    /// The bytes that have the field, and the same operation on only those.
+    pub fn within_its_bytes(&self) -> (Range<usize>, BitfieldOperation) {
+        let bytes = self.offset as usize / 8..self.bits().end.div_ceil(8) as usize;
+        (bytes, BitfieldOperation { offset: self.offset % 8, ..*self })
     }
 
     /// Returns the reply. `value` must include `written_bytes`. Bits after its end read as 0.

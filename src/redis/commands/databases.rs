@@ -3,12 +3,14 @@
 //! Parsers, procedures and scripts see only the names that the client uses. `CommandScope::bind`
 //! turns a parsed command into one whose steps have the stored keys.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::CommandFlag::{RemovesElements, SelectsDatabase};
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
@@ -34,6 +36,9 @@ pub const COMMANDS: &[CommandSpec] = &[
         Err(RespReply::error("ERR SWAPDB is not supported: a database is a prefix of its keys"))
     }),
 ];
+
+/// A shortened key keeps the prefix of its database.
+const KEPT_BYTES_MIN: usize = 16;
 
 /// The state of the connection or script on which the meaning of a command depends.
 #[derive(Clone, Debug, Default)]
@@ -84,8 +89,16 @@ struct DatabaseExecutor<'a> {
 }
 
 impl StepExecutor for DatabaseExecutor<'_> {
+    fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {
+        self.inner.get_range(&self.database.key(key), range)
+    }
+
     fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {
         self.inner.step(Step { key: self.database.key(&step.key), ..step })
+    }
+
+    fn move_collection(&mut self, from: &Bytes, to: &Bytes) -> Result<bool, Interrupted> {
+        self.inner.move_collection(&self.database.key(from), &self.database.key(to))
     }
 }
 
@@ -109,6 +122,41 @@ pub fn check_name(database: Database, name: &[u8]) -> Result<(), RespReply> {
     Ok(())
 }
 
+/// The longest name of a key in a database, if stored keys have at most `key_bytes_max` bytes.
+pub fn name_bytes_max(database: Database, key_bytes_max: usize) -> usize {
+    key_bytes_max.saturating_sub(database.prefix().len())
+}
+
+pub fn name_too_long(database: Database, key_bytes_max: usize) -> RespReply {
+    let bytes_max = name_bytes_max(database, key_bytes_max);
+    RespReply::error(format!(
+        "ERR the key is too large; the limit is {bytes_max} bytes (key_bytes_max)"
+    ))
+}
+
+/// Makes the operations that store nothing miss if their key is too long to exist. Each gets a key
+/// that nobody uses, with the same prefix and therefore the same permissions. Returns false if the
+/// command has other operations on such a key, or is a procedure.
+pub fn shorten_missing_keys(parsed: &mut ParsedCommand, key_bytes_max: usize) -> bool {
+    let operations = match parsed {
+        ParsedCommand::SingleKey(operation) => std::slice::from_mut(operation),
+        ParsedCommand::Compound(operations, _) => operations,
+        _ => return false,
+    };
+    for KeyCommand { key, op, .. } in
+        operations.iter_mut().filter(|it| it.key.len() > key_bytes_max)
+    {
+        let hash = xxh3_128(key).to_be_bytes();
+        match key_bytes_max.checked_sub(hash.len()) {
+            Some(kept) if kept >= KEPT_BYTES_MIN && !op.step(key.clone()).stores() => {
+                *key = [&key[..kept], &hash].concat().into()
+            }
+            _ => return false,
+        }
+    }
+    true
+}
+
 impl CommandScope {
     /// Makes a parsed command refer to stored keys. Its names have passed `check_name`.
     ///
@@ -130,13 +178,14 @@ impl CommandScope {
         }
         let ParsedCommand::Atomic(procedure) = parsed else { return Ok(parsed) };
         let stored = spec.store_event.map(|event| (args[1].clone(), event));
-        self.bind_procedure(procedure, stored).map(ParsedCommand::Atomic)
+        let has_empty_name = spec.keys_of(args).any(|name| name.is_empty());
+        self.bind_procedure(procedure, stored, has_empty_name).map(ParsedCommand::Atomic)
     }
 
     fn bind_operation(&self, KeyCommand { key, op, format }: &mut KeyCommand) {
         if let KeyOp::Publish { is_sharded, .. } = *op {
             *format = ReplyFormat::Receivers(self.subscribers.receivers(is_sharded, key));
-        } else if self.database != Database::DEFAULT {
+        } else if self.database != Database::DEFAULT || key.is_empty() {
             *key = self.database.key(key);
         }
     }
@@ -145,6 +194,7 @@ impl CommandScope {
         &self,
         procedure: AtomicCommand,
         stored: Option<(Bytes, KeyEvent)>,
+        has_empty_name: bool,
     ) -> Result<AtomicCommand, RespReply> {
         let database = self.database;
         let distinct = |from: &Bytes, to: &Bytes, target: Database| {
@@ -163,7 +213,9 @@ impl CommandScope {
                 let (from, to) = distinct(&key, &key, target)?;
                 AtomicCommand::Database(DatabaseProcedure::Move { from, to })
             }
-            procedure if database == Database::DEFAULT && stored.is_none() => procedure,
+            procedure if database == Database::DEFAULT && stored.is_none() && !has_empty_name => {
+                procedure
+            }
             AtomicCommand::PutNew(pairs) => AtomicCommand::PutNew(
                 pairs.into_iter().map(|(key, value)| (database.key(&key), value)).collect(),
             ),

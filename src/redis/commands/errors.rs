@@ -21,7 +21,9 @@ pub fn error_reply(error: &Error) -> RespReply {
         }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";
-            return RespReply::error(format!("{message}: the limit is {bytes_max} bytes"));
+            return RespReply::error(format!(
+                "{message}: the limit is {bytes_max} bytes (value_bytes_max)"
+            ));
         }
         ErrorKind::KeyTooLarge
         | ErrorKind::EmptyKey
@@ -85,6 +87,11 @@ pub fn is_unavailable(error: &RespReply) -> bool {
 #[must_use]
 pub fn wrong_type() -> RespReply {
     RespReply::error("WRONGTYPE Operation against a key holding the wrong kind of value")
+}
+
+#[must_use]
+pub fn corrupt() -> RespReply {
+    RespReply::error("ERR the stored collection is corrupt")
 }
 
 #[must_use]

@@ -45,6 +45,7 @@ pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespR
         return Ok(RespReply::Null);
     };
     Ok(RespReply::bulk(match kind {
+        ValueKind::PagedString | ValueKind::MessagePart => "raw",
         ValueKind::String if bytes > EMBEDDED_BYTES_MAX => "raw",
         ValueKind::String => match keys.get(key)?.ok().flatten().and_then(|it| integer(&it)) {
             Some(_) => "int",

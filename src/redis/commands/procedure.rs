@@ -1,7 +1,8 @@
 //! Procedures: commands whose later steps depend on the results of earlier ones.
 //!
-//! A procedure never waits. If its executor lacks data, the procedure is interrupted, its writes
-//! are undone, and it runs again once the data is there.
+//! Nothing undoes the writes of a procedure, so it makes all checks before its first write.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update};
@@ -12,13 +13,30 @@ use crate::commands::errors::{unexpected_result, wrong_type};
 use crate::commands::key_command::{KeyOp, KeyOutcome};
 use crate::resp::reply::RespReply;
 
-/// The executor lacks data. A procedure must return this error.
+/// The transaction has aborted. A procedure must return this error.
 #[derive(Clone, Copy, Debug)]
 pub struct Interrupted;
 
 /// Runs steps that take effect atomically. Each sees the changes of the earlier ones.
 pub trait StepExecutor {
     fn step(&mut self, step: Step) -> Result<StepResult, Interrupted>;
+
+    /// Some bytes of a key that holds a string or does not exist, as far as it has them.
+    fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {
+        Ok(copy_range(self.step(Step::get(key.clone()))?, range))
+    }
+
+    /// Replaces `to` by the collection at `from`, without its TTL, if that is possible without
+    /// copying it. Otherwise it changes nothing and returns false.
+    fn move_collection(&mut self, _from: &Bytes, _to: &Bytes) -> Result<bool, Interrupted> {
+        Ok(false)
+    }
+}
+
+/// A part of the result of a `Get`. A slice would keep the string from being edited in place.
+pub fn copy_range(result: StepResult, range: Range<usize>) -> Bytes {
+    let StepResult::Found(value, _) = result else { return Bytes::new() };
+    Bytes::copy_from_slice(&value[range.start.min(value.len())..range.end.min(value.len())])
 }
 
 impl dyn StepExecutor + '_ {

@@ -13,6 +13,9 @@ use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
 
+/// A copy reads this much of a collection at a time.
+const COPY_CHUNK_BYTES: u32 = 4 << 20;
+
 impl AtomicCommand {
     pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
         Ok(match self {
@@ -39,10 +42,13 @@ impl AtomicCommand {
                     return Ok(RespReply::Integer(0));
                 }
                 if from != to {
-                    if let Err(error) = copy_key(keys, from, source, to)? {
+                    if keys.move_collection(from, to)? {
+                        set_ttl(keys, to, source)?;
+                    } else if let Err(error) = copy_key(keys, from, source, to)? {
                         return Ok(error);
+                    } else {
+                        keys.delete(from)?;
                     }
-                    keys.delete(from)?;
                     keys.describe(from, KeyEvent::RenameFrom)?;
                     keys.describe(to, KeyEvent::RenameTo)?;
                 }
@@ -97,22 +103,31 @@ pub(super) fn copy_key(
         let value = keys.get(from)?.ok().flatten().unwrap_or_default();
         return keys.put(to, value, ttl).map(Ok);
     }
-    let (mut chunks, mut cursor) = (Vec::new(), Some(RawCursor::default()));
+    keys.delete(to)?;
+    let mut cursor = Some(RawCursor::default());
     while let Some(start) = cursor {
-        let read = Operation::Raw(RawOperation::Read { from: start, bytes_max: u32::MAX });
+        let read = Operation::Raw(RawOperation::Read { from: start, bytes_max: COPY_CHUNK_BYTES });
         match keys.collection(from, &read)? {
             Ok(OperationReply::Raw(RawReply::Chunk { chunk, next })) => {
-                chunks.push(chunk);
+                if let Err(error) =
+                    keys.collection(to, &Operation::Raw(RawOperation::Append(chunk)))?
+                {
+                    return Ok(Err(error));
+                }
                 cursor = next;
             }
             other => return Ok(Err(other.err().unwrap_or_else(unexpected_result))),
         }
     }
-    keys.delete(to)?;
-    for chunk in chunks {
-        if let Err(error) = keys.collection(to, &Operation::Raw(RawOperation::Append(chunk)))? {
-            return Ok(Err(error));
-        }
-    }
-    keys.update(to, Action::Expire(ttl, When::Always), Bytes::new()).map(Ok)
+    set_ttl(keys, to, source).map(Ok)
+}
+
+/// Gives a key without a TTL that of `source`.
+fn set_ttl(
+    keys: &mut dyn StepExecutor,
+    key: &Bytes,
+    source: KeyMetadata,
+) -> Result<(), Interrupted> {
+    let Some(ttl_ms) = source.ttl_ms else { return Ok(()) };
+    keys.update(key, Action::Expire(Ttl::Milliseconds(ttl_ms), When::Always), Bytes::new())
 }

@@ -63,6 +63,28 @@ impl ReplyFormat {
         matches!(self, ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. })
     }
 
+    /// Whether `narrowed` can select a part of a string.
+    #[must_use]
+    pub fn reads_part(self) -> bool {
+        matches!(self, ReplyFormat::Bit(_) | ReplyFormat::Substring(..))
+    }
+
+    /// The bytes of a string of this length that the reply needs, and the format for just those.
+    #[must_use]
+    pub fn narrowed(self, length: usize) -> (std::ops::Range<usize>, ReplyFormat) {
+        match self {
+            ReplyFormat::Bit(offset) => {
+                let byte = (offset / 8) as usize;
+                (byte..byte + 1, ReplyFormat::Bit(offset % 8))
+            }
+            ReplyFormat::Substring(first, last) if is_reversed(first, last) => (0..0, self),
+            ReplyFormat::Substring(first, last) => {
+                (byte_range(first, last, length), ReplyFormat::Value)
+            }
+            _ => (0..length, self),
+        }
+    }
+
     /// Like `reply`, but also builds the replies that repeat a part of the command.
     #[must_use]
     pub fn reply_to(self, stored_key: &[u8], op: &KeyOp, outcome: KeyOutcome) -> RespReply {

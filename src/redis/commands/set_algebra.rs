@@ -142,10 +142,6 @@ impl SetCombination {
     }
 
     pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
-        // A missing destination would otherwise interrupt the procedure after all of its work.
-        if let CombinedOutput::Store(key) = &self.output {
-            keys.stat(key)?;
-        }
         let scores = match self.evaluate(keys) {
             Ok(scores) => scores,
             Err(CombinationStop::Interrupted) => return Err(Interrupted),

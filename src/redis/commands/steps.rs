@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 use tandem_protocol::types::Written;
 
-use crate::commands::errors::{rejected, unexpected_result};
+use crate::commands::errors::{corrupt, rejected, unexpected_result};
 use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
@@ -45,13 +45,6 @@ impl ParsedCommand {
     #[must_use]
     pub fn has_write_step(&self) -> bool {
         self.operations().any(|it| it.op.is_write())
-    }
-
-    /// Whether `error` says that the command is too large for a batch, and it may still fit in an
-    /// optimistic transaction.
-    #[must_use]
-    pub fn is_oversized(&self, error: &tandem_client::Error) -> bool {
-        error.transaction_limit().is_some() && self.operations().any(|it| it.op.is_collection())
     }
 
     /// Takes one result for each of the command's steps, and returns its reply. As in Redis, an
@@ -134,9 +127,7 @@ impl KeyOp {
                 return Err(RespReply::error("ERR string exceeds maximum allowed size"));
             }
             StepResult::Rejected(reason) => return Err(rejected(reason)),
-            StepResult::Corrupt => {
-                return Err(RespReply::error("ERR the stored collection is corrupt"));
-            }
+            StepResult::Corrupt => return Err(corrupt()),
             StepResult::Pages(_) => return Err(unexpected_result()),
         })
     }

@@ -1,4 +1,4 @@
-//! Commands that the sidecar computes from whole strings: `BITOP`, `BITFIELD` and `LCS`.
+//! Commands that the sidecar computes from strings: `BITOP`, `BITFIELD` and `LCS`.
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update};
@@ -8,6 +8,7 @@ use super::bitfield::{self, BitfieldOperation};
 use super::lcs::LcsOptions;
 use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, quoted, syntax_error};
+use crate::commands::errors::wrong_type;
 use crate::commands::key_command::KeyOp;
 use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::resp::reply::RespReply;
@@ -134,25 +135,32 @@ fn run_bitfield(
     key: &Bytes,
     operations: &[BitfieldOperation],
 ) -> Result<RespReply, Interrupted> {
-    let old = match keys.get(key)? {
-        Ok(value) => value.unwrap_or_default(),
-        Err(error) => return Ok(error),
+    let length = match keys.stat(key)? {
+        Some(metadata) if metadata.kind.is_collection() => return Ok(wrong_type()),
+        metadata => metadata.map_or(0, |it| it.length as usize),
     };
     let written = bitfield::written_bytes(operations).unwrap_or(0..0);
-    let mut value = old.to_vec();
-    if written.end > value.len() {
+    let mut is_changed = written.end > length;
+    if is_changed {
         // The value is extended by a step first, which enforces the size limit.
         let action = Action::Overwrite(written.end as u32 - 1);
         let extend = KeyOp::Update(Update { only: Only::Always, action }, Bytes::from_static(&[0]));
         if let Err(error) = extend.step_outcome(keys.step(extend.step(key.clone()))?) {
             return Ok(error);
         }
-        value.resize(written.end, 0);
     }
-    let replies = operations.iter().map(|it| it.apply(&mut value)).collect();
-    if value != old {
-        let action = Action::Overwrite(written.start as u32);
-        keys.update(key, action, Bytes::copy_from_slice(&value[written]))?;
+    let mut replies = Vec::with_capacity(operations.len());
+    for operation in operations {
+        let (bytes, field) = operation.within_its_bytes();
+        let old = keys.get_range(key, bytes.clone())?;
+        let mut value = old.to_vec();
+        replies.push(field.apply(&mut value));
+        if value != old {
+            keys.update(key, Action::Overwrite(bytes.start as u32), value.into())?;
+            is_changed = true;
+        }
+    }
+    if is_changed {
         keys.describe(key, KeyEvent::SetBit)?;
     }
     Ok(RespReply::Array(replies))

@@ -8,7 +8,6 @@ use super::RespConnection;
 use crate::commands::errors::{cancelled, is_unavailable};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
-use crate::execution::offload::{ELEMENTS_MIN, offload};
 use crate::plan::{Route, StepsStrategy, plan};
 use crate::resp::parser::RespRequest;
 use crate::resp::reply::{RespReply, RespVersion};
@@ -110,19 +109,13 @@ impl RespConnection {
         self.socket.reply(error).await;
     }
 
-    /// A large command is parsed on another thread, unless it uses this thread's script compiler.
     pub(super) async fn parse(&self, call: &CommandCall) -> ParsedCommand {
         let spec = call.spec;
         if spec.has(CommandFlag::RepliesAsMessage) && call.args.len() <= 2 && self.is_subscriber() {
             let text = RespReply::Bulk(call.args.get(1).cloned().unwrap_or_default());
             return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
         }
-        if call.args.len() < ELEMENTS_MIN || spec.has(CommandFlag::UsesScriptCache) {
-            return self.server.cluster.parse(call);
-        }
-        let args = call.args.clone();
-        let parsed = Box::pin(offload(move || spec.parse(&args))).await;
-        self.server.cluster.bind(call, parsed)
+        self.server.cluster.parse_any_size(call).await
     }
 
     /// Runs the queued commands. If that takes time, `call` is parsed again, because an absolute

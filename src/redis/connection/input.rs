@@ -133,7 +133,7 @@ impl ConnectionReader {
 
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.parser.received.len() + self.ahead_bytes
+        self.parser.buffered_bytes() + self.ahead_bytes
     }
 
     /// The offset of the end of all input so far.

@@ -31,7 +31,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::execution::executor::Executor;
+use crate::execution::executor::{Executor, InfoSource};
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
 use crate::state::clients::ClientRecord;
@@ -71,7 +71,13 @@ impl RespConnection {
     ) -> RespConnection {
         let (recipient, guard) = Recipient::new();
         let recipient = (!planted(Mutant::RemovalTimesOut)).then_some(recipient);
-        let executor = Executor::new(server.cluster.clone(), session.with_recipients(recipient));
+        let described = server.clone();
+        let info: InfoSource = Rc::new(move |sections| {
+            let server = described.clone();
+            Box::pin(async move { crate::introspection::info::run(&server, &sections).await })
+        });
+        let executor =
+            Executor::new(server.cluster.clone(), session.with_recipients(recipient), info);
         RespConnection {
             queue: CommandQueue::new(ConnectionId(record.id), executor.clone()),
             socket: ClientSocket::new(server.clone(), record, halves, guard),

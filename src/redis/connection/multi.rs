@@ -13,13 +13,11 @@ use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{CommandCall, CommandFlag};
 use crate::execution::executor::CommandResult;
 use crate::execution::multi::{self, ExecOutcome, WatchGuards, parse_steps};
+use crate::memory::BufferReservation;
 use crate::plan::{Mode, Route, StepsStrategy, plan};
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
-
-/// The maximum number of commands in a transaction.
-const COMMANDS_MAX: usize = 1 << 16;
 
 /// The commands since `MULTI`. They are parsed when they run, because Redis checks their arguments
 /// only then.
@@ -27,6 +25,7 @@ const COMMANDS_MAX: usize = 1 << 16;
 pub struct MultiState {
     calls: Vec<CommandCall>,
     bytes: usize,
+    reservation: Option<BufferReservation>,
     is_aborted: bool,
     /// The database of the latest valid `SELECT` in the queue.
     selected: Option<Database>,
@@ -50,22 +49,38 @@ impl MultiState {
         }
         args.get(1).map_or(Ok(()), |subcommand| spec.check_queued_subcommand(subcommand))?;
         // Each argument counts with its overhead, because empty ones take memory too.
+        self.bytes += size_of::<CommandCall>();
         self.bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
         let bytes_max = server.limits().command_bytes_max;
-        if self.calls.len() >= COMMANDS_MAX || self.bytes > bytes_max {
+        if self.bytes > bytes_max {
             return Err(RespReply::error(format!(
-                "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
+                "ERR a transaction can queue at most {bytes_max} bytes (--resp-transaction-size)"
             )));
+        }
+        if !self
+            .reservation
+            .get_or_insert_with(|| server.shared.buffers.reserve())
+            .resize(self.bytes)
+        {
+            return Err(RespReply::no_effect(
+                "not queued: the sidecar's memory for commands and replies is full",
+            ));
         }
         if spec.has(CommandFlag::SelectsDatabase) {
             self.selected = database(&args[1]).ok().or(self.selected);
         }
         let database = self.selected.unwrap_or(call.database);
         // Redis would accept the key, so the other writes must not be applied without this one.
-        if spec.is_write {
-            call.key_names().try_for_each(|key| server.cluster.check_key(database, key))?;
+        let queued = CommandCall { spec, args: args.clone(), database };
+        if spec.is_write
+            && let Err(error) =
+                call.key_names().try_for_each(|key| server.cluster.check_key(database, key))
+            && (spec.has(CommandFlag::UsesScriptCache)
+                || matches!(server.cluster.parse(&queued), ParsedCommand::Reply(_)))
+        {
+            return Err(error);
         }
-        self.calls.push(CommandCall { spec, args: args.clone(), database });
+        self.calls.push(queued);
         Ok(())
     }
 }

@@ -98,7 +98,7 @@ impl CommandQueue {
             self.push_steps(socket, ParsedCommand::Reply(cancelled())).await;
         } else if !socket.is_closing {
             self.scripts.keys.extend(self.executor.cluster.stored_keys(call));
-            self.scripts.commands.push(command);
+            self.scripts.commands.push((command, call.database));
         }
     }
 
@@ -109,7 +109,7 @@ impl CommandQueue {
         let is_unordered = cluster.options.is_unordered;
         !self.coalesced.is_empty()
             && (cluster.is_format_2() || !self.coalesced.writes(&command.key))
-            && self.coalesced.accepts(command, is_unordered, cluster.value_bytes_max())
+            && self.coalesced.accepts(command, is_unordered, cluster.session.inline_bytes_max())
             && !cluster.is_contended(parsed)
     }
 
@@ -123,6 +123,7 @@ impl CommandQueue {
         // A lone command is one plain request, to which primary-only acknowledgement applies.
         if let [ParsedCommand::SingleKey(lone)] = &self.pipelined.commands[..]
             && !lone.op.is_collection()
+            && !lone.format.reads_part()
             && let Some(ParsedCommand::SingleKey(command)) = self.pipelined.commands.pop()
         {
             self.coalesced.add(command);
@@ -188,7 +189,9 @@ impl CommandQueue {
                     }
                     executor.reply_to(command, &mut results).await
                 }
-                CommandOutcome::Failed(error) if command.is_oversized(&error) => {
+                CommandOutcome::Failed(error)
+                    if executor.is_oversized(std::slice::from_ref(&command), &error).await =>
+                {
                     let run =
                         async || Box::pin(script_groups::run_oversized(executor, command)).await;
                     let result = socket.while_connected(run).await;

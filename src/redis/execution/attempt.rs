@@ -182,7 +182,7 @@ impl BlockingAttempt {
         let probes = Batch { conditions: Vec::new(), steps };
         let mut probed = Vec::new();
         if !probes.is_empty() {
-            match Box::pin(self.executor.session.execute_batch(probes)).await {
+            match Box::pin(self.executor.session.execute_batch_of_any_size(probes)).await {
                 Ok(BatchOutcome::Committed { results, .. }) => probed = results,
                 Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("there is no condition"),
                 Err(error) => return BlockingProgress::of_error(&error),

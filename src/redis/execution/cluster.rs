@@ -12,18 +12,23 @@ use tandem_client::{Client, Session};
 use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::types::KeySet;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::blocked_clients::{BlockedClients, SharedWaitQueues};
 use super::cursors::ScanCursorTable;
 use super::key_locks::KeyLocks;
+use super::offload::{ELEMENTS_MIN, offload};
 use super::pipelines::PipelineRunner;
 use super::waiting_scripts::WaitingScripts;
-use crate::commands::CommandCall;
-use crate::commands::databases::{CommandScope, check_name};
+use crate::commands::databases::{
+    CommandScope, check_name, name_bytes_max, name_too_long, shorten_missing_keys,
+};
 use crate::commands::errors::error_reply;
 use crate::commands::parsed::ParsedCommand;
+use crate::commands::scripts::may_compile_slowly;
 use crate::commands::subscribers::SubscriberCounts;
+use crate::commands::{CommandCall, CommandFlag};
 use crate::options::SidecarOptions;
 use crate::plan::Mode;
 use crate::random::random_number;
@@ -33,11 +38,16 @@ use crate::resp::reply::{RespReply, value_bytes};
 const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
+/// The scripts and procedures that run, or wait for a read, at the same time.
+const EVALUATIONS_MAX: usize = 1_024;
+
 /// What the commands of all threads share.
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
     pub(super) key_locks: KeyLocks,
     pub(super) waiting_scripts: WaitingScripts,
+    /// Each evaluation holds a permit and a thread.
+    pub(super) evaluation_permits: Arc<Semaphore>,
     wait_queues: Arc<SharedWaitQueues>,
     subscribers: Arc<SubscriberCounts>,
 }
@@ -48,6 +58,7 @@ impl SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
             key_locks: KeyLocks::default(),
             waiting_scripts: WaitingScripts::default(),
+            evaluation_permits: Arc::new(Semaphore::new(EVALUATIONS_MAX)),
             wait_queues: Arc::default(),
             subscribers,
         })
@@ -102,7 +113,7 @@ impl ClusterAccess {
         Mode {
             is_format_2: self.is_format_2(),
             is_unordered: self.options.is_unordered,
-            value_bytes_max: self.value_bytes_max(),
+            value_bytes_max: self.session.inline_bytes_max(),
             is_alone: false,
         }
     }
@@ -153,6 +164,18 @@ impl ClusterAccess {
         self.bind(call, call.spec.parse(&call.args))
     }
 
+    /// Like `parse`. A large command or a long script is parsed on another thread.
+    pub async fn parse_any_size(&self, call: &CommandCall) -> ParsedCommand {
+        let spec = call.spec;
+        let may_compile = spec.has(CommandFlag::UsesScriptCache) && may_compile_slowly(&call.args);
+        if call.args.len() < ELEMENTS_MIN && !may_compile {
+            return self.parse(call);
+        }
+        let args = call.args.clone();
+        let parsed = Box::pin(offload(move || spec.parse(&args))).await;
+        self.bind(call, parsed)
+    }
+
     /// Checks the keys of a parsed command, and places them in its database.
     pub fn bind(
         &self,
@@ -160,13 +183,27 @@ impl ClusterAccess {
         parsed: Result<ParsedCommand, RespReply>,
     ) -> ParsedCommand {
         use ParsedCommand::{Atomic, Compound, SingleKey};
+        let (database, key_bytes_max) = (call.database, self.key_bytes_max());
         let bound = parsed.and_then(|parsed| {
-            if matches!(parsed, SingleKey(_) | Compound(..) | Atomic(_)) {
-                call.key_names().try_for_each(|key| self.check_key(call.database, key))?;
+            let has_keys = matches!(parsed, SingleKey(_) | Compound(..) | Atomic(_));
+            let mut names = call.key_names().filter(|_| has_keys);
+            names.try_for_each(|name| check_name(database, name))?;
+            let mut bound =
+                self.scopes[usize::from(database.index())].bind(call.spec, parsed, &call.args)?;
+            let is_too_long = |name: &Bytes| name.len() > name_bytes_max(database, key_bytes_max);
+            if has_keys
+                && call.key_names().any(is_too_long)
+                && !shorten_missing_keys(&mut bound, key_bytes_max)
+            {
+                return Err(name_too_long(database, key_bytes_max));
             }
-            self.scopes[usize::from(call.database.index())].bind(call.spec, parsed, &call.args)
+            Ok(bound)
         });
         bound.unwrap_or_else(ParsedCommand::Reply)
+    }
+
+    pub fn key_bytes_max(&self) -> usize {
+        self.client.limits().key_bytes_max as usize
     }
 
     /// The valid keys that a command names, as they are stored.
@@ -226,28 +263,26 @@ impl ClusterAccess {
     /// The cluster cannot store this key in the database.
     pub fn check_key(&self, database: Database, key: &[u8]) -> Result<(), RespReply> {
         check_name(database, key)?;
-        let key_bytes_max = self.client.limits().key_bytes_max as usize;
-        let bytes_max = key_bytes_max.saturating_sub(database.prefix().len());
-        if (1..=bytes_max).contains(&key.len()) {
-            return Ok(());
-        }
-        let cause = if key.is_empty() { "empty" } else { "too large" };
-        Err(RespReply::error(format!(
-            "ERR the key is {cause}; keys must be 1 to {bytes_max} bytes long"
-        )))
+        let fits = key.len() <= name_bytes_max(database, self.key_bytes_max());
+        if fits { Ok(()) } else { Err(name_too_long(database, self.key_bytes_max())) }
     }
 
-    /// # Errors
-    /// A reply with so many bytes of values cannot be buffered.
-    pub fn check_reply_size(&self, bytes: usize) -> Result<(), RespReply> {
-        if bytes > self.options.reply_bytes_max.max(self.value_bytes_max()) {
-            return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
-        }
-        Ok(())
+    /// The largest value always fits in a reply.
+    pub fn reply_bytes_max(&self) -> usize {
+        self.options.reply_bytes_max.max(self.value_bytes_max())
     }
 
     /// Replaces the reply to a read by an error if it cannot be buffered.
     pub fn limit_reply(&self, reply: RespReply) -> RespReply {
-        self.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply)
+        check_reply_size(self.reply_bytes_max(), value_bytes(&reply)).err().unwrap_or(reply)
     }
+}
+
+/// # Errors
+/// A reply with so many bytes of values cannot be buffered.
+pub fn check_reply_size(bytes_max: usize, bytes: usize) -> Result<(), RespReply> {
+    if bytes > bytes_max {
+        return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
+    }
+    Ok(())
 }

@@ -1,111 +1,304 @@
-//! Evaluates commands on an uncommitted transaction, and fetches the data that they need.
+//! Evaluates commands on an uncommitted transaction, on a thread of the pool.
+//!
+//! ```text
+//!   connection's thread                       thread of the pool
+//!     apply_all ---- commands, transaction ---> scripts and procedures
+//!     reads     <--- request, transaction -----+  blocks
+//!               ---- answer, transaction ----->+
+//!               <--- replies, transaction -----
+//! ```
+//!
+//! Only one side has the transaction at any time, and only the connection's thread sends requests.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, MissingData, Transaction};
-use tandem_os::clock;
-use tandem_protocol::message::Step;
+use tandem_client::Transaction;
+use tandem_os::clock::{self, LentClock};
+use tandem_protocol::database::Database;
+use tandem_protocol::mutants::{Mutant, planted};
+use tokio::sync::Notify;
 
-use super::cluster::ClusterAccess;
-use super::offload::{YIELD_INTERVAL, offload};
-use crate::commands::errors::{error_reply, oversized};
+use super::cluster::{ClusterAccess, check_reply_size};
+use super::executor::Executor;
+use super::listing::{self, UndrawnNames};
+use super::thread_pool;
+use crate::commands::errors::{contended, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
-use crate::commands::transactional::try_apply;
+use crate::commands::transactional::{
+    Abort, ClusterAnswer, ClusterLink, ClusterRequest, Evaluation, EvaluationLimits,
+    EvaluationSignals, check_transaction_size,
+};
 use crate::resp::reply::{RespReply, value_bytes};
-
-/// The sidecar holds all values of a transaction in memory.
-const READ_BYTES_MAX: usize = 1 << 30;
 
 /// The keys that are read before their size is checked.
 const KEYS_PER_READ: usize = 256;
 
-/// A command that has fetched this many pages, or has this many bytes of arguments, takes a few
-/// milliseconds or more. It runs on another thread, so that the other connections do not wait.
-const LARGE_PAGES_MIN: usize = 128;
-const LARGE_BYTES_MIN: usize = 16 << 10;
+/// A running evaluation checks its reads after this time, and again whenever its time has doubled.
+const FIRST_CHECK_AFTER: Duration = Duration::from_millis(250);
 
-/// What counts as one transaction for a watch.
+/// What counts as one transaction for a watch, and what a script's failure aborts.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub enum Unit {
     AllCommands,
     EachCommand,
 }
 
+/// A command, and the database of its connection.
+pub type BoundCommand = (ParsedCommand, Database);
+
+/// Each result is a reply, or a local command that has not run.
+type EvaluationResult = Result<Vec<ParsedCommand>, Abort>;
+
+enum Message {
+    Request(Box<Transaction>, ClusterRequest),
+    Done(Box<Transaction>, EvaluationResult),
+    Panicked,
+}
+
 /// Reads keys in parallel. The commit validates only those that a command then uses.
 pub async fn read_in_advance(
-    keys: &[Bytes],
+    cluster: &ClusterAccess,
+    mut keys: Vec<Bytes>,
     transaction: &mut Transaction,
 ) -> Result<(), RespReply> {
-    let mut bytes = 0;
+    // The keys of one key set take one request.
+    if let Some(partitioner) = cluster.known_partitioner().filter(|_| keys.len() > KEYS_PER_READ) {
+        keys.sort_by_cached_key(|key| partitioner.key_set(key));
+    }
     for keys in keys.chunks(KEYS_PER_READ) {
-        if bytes > READ_BYTES_MAX {
-            return Err(oversized(&format!("{READ_BYTES_MAX} bytes of reads")));
-        }
         transaction.read_in_advance(keys).await.map_err(|error| error_reply(&error))?;
-        bytes += keys.iter().map(|key| transaction.read_bytes(key)).sum::<usize>();
+        check_transaction_size(transaction, cluster.options.transaction_bytes_max)?;
     }
     Ok(())
 }
 
-/// Applies commands in order. Each result is a reply, or a local command that has not run.
+/// Applies commands in order.
 pub async fn apply_all(
-    cluster: &ClusterAccess,
-    commands: impl Iterator<Item = ParsedCommand>,
+    executor: &Executor,
+    commands: Vec<BoundCommand>,
     unit: Unit,
     transaction: &mut Transaction,
-) -> Result<Vec<ParsedCommand>, RespReply> {
-    let mut results = Vec::new();
-    let mut reply_bytes = 0;
-    let mut yielded_at = clock::now();
-    for parsed in commands {
-        if unit == Unit::EachCommand && !results.is_empty() {
-            transaction.start_merged();
+) -> EvaluationResult {
+    let cluster = &executor.cluster;
+    let permit = cluster.shared.evaluation_permits.clone().acquire_owned();
+    let permit =
+        tokio::time::timeout(cluster.options.timeout, permit).await.map_err(|_| contended())?;
+    let (outbox, inbox) = message_channel();
+    let (answers, received_answers) = mpsc::channel();
+    let requests = outbox.clone();
+    let link: ClusterLink = Box::new(move |transaction, request| {
+        requests.send(Message::Request(transaction, request));
+        let (transaction, answer, clock) = received_answers.recv().ok()?;
+        LentClock::adopt(clock);
+        Some((transaction, answer))
+    });
+    let limits = EvaluationLimits {
+        transaction_bytes_max: cluster.options.transaction_bytes_max,
+        key_bytes_max: cluster.key_bytes_max(),
+        skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
+    };
+    let signals = CancelOnDrop(Arc::default());
+    let lent = Box::new(std::mem::replace(transaction, executor.session.transaction()));
+    let evaluation = Evaluation::new(lent, link, signals.0.clone(), limits);
+    let reply_bytes_max = cluster.reply_bytes_max();
+    let clock = LentClock::of_current_thread();
+    thread_pool::spawn(move || {
+        clock.adopt();
+        let (result, evaluation) = evaluate(&commands, unit, reply_bytes_max, evaluation);
+        drop(permit);
+        if let Some(transaction) = evaluation.into_transaction() {
+            outbox.send(Message::Done(transaction, result));
         }
-        results.push(match parsed {
-            local @ ParsedCommand::Local(..) => local,
-            parsed => {
-                let reply =
-                    apply(parsed, transaction).await.map_err(|error| error_reply(&error))?;
-                reply_bytes += value_bytes(&reply);
-                ParsedCommand::Reply(reply)
+    })
+    .map_err(|error| {
+        RespReply::no_effect(format!("not applied: cannot start a thread: {error}"))
+    })?;
+    let mut serving = pin!(async {
+        let mut undrawn = UndrawnNames::new();
+        loop {
+            match inbox.receive().await {
+                Message::Request(mut lent, request) => {
+                    let answer = Box::pin(serve(executor, &mut lent, &mut undrawn, request)).await;
+                    let clock = LentClock::of_current_thread();
+                    answers
+                        .send((lent, answer, clock))
+                        .expect("the evaluation waits for its answer");
+                }
+                Message::Done(returned, result) => return (returned, result),
+                Message::Panicked => panic!("the evaluation of a script or procedure has panicked"),
             }
-        });
-        cluster.check_reply_size(reply_bytes)?;
-        if clock::now().since(yielded_at) >= YIELD_INTERVAL {
-            tokio::task::yield_now().await;
-            yielded_at = clock::now();
         }
+    });
+    let mut delay = FIRST_CHECK_AFTER;
+    loop {
+        if let Ok((returned, result)) = tokio::time::timeout(delay, &mut serving).await {
+            *transaction = *returned;
+            return result;
+        }
+        signals.0.should_check_reads.store(true, Relaxed);
+        delay *= 2;
     }
-    Ok(results)
 }
 
-/// Fails if a key could not be read.
-async fn apply(
-    mut parsed: ParsedCommand,
+async fn serve(
+    executor: &Executor,
     transaction: &mut Transaction,
-) -> Result<RespReply, Error> {
-    if let ParsedCommand::Eval(script) = parsed {
-        return crate::script::run(&script, transaction).await;
+    undrawn: &mut UndrawnNames,
+    request: ClusterRequest,
+) -> Result<ClusterAnswer, RespReply> {
+    let failed = |error| error_reply(&error);
+    match request {
+        ClusterRequest::Keys(keys) => read_in_advance(&executor.cluster, keys, transaction).await?,
+        ClusterRequest::Data(missing) => transaction.fetch(&missing).await.map_err(failed)?,
+        ClusterRequest::CheckReads => transaction.check_reads().await.map_err(failed)?,
+        ClusterRequest::CanMove { from, to } => {
+            return transaction
+                .can_move(&from, &to)
+                .await
+                .map(ClusterAnswer::CanMove)
+                .map_err(failed);
+        }
+        ClusterRequest::Keyspace(database, command) => {
+            return listing::run(executor, transaction, undrawn, database, &command)
+                .await
+                .map(ClusterAnswer::Reply);
+        }
+        ClusterRequest::Info(sections) => {
+            return Ok(ClusterAnswer::Reply((executor.info)(sections).await));
+        }
     }
-    let is_large = |step: Step| step.data_bytes() >= LARGE_BYTES_MIN;
-    let has_many_elements =
-        parsed.operations().any(|it| it.op.is_collection()) && parsed.steps().any(is_large);
-    let mut fetched_pages = 0;
+    check_transaction_size(transaction, executor.cluster.options.transaction_bytes_max)?;
+    if transaction.is_stale() { Err(contended()) } else { Ok(ClusterAnswer::Done) }
+}
+
+/// Runs on a thread of the pool, until a run has made no wrong guess.
+fn evaluate(
+    commands: &[BoundCommand],
+    unit: Unit,
+    reply_bytes_max: usize,
+    mut evaluation: Evaluation,
+) -> (EvaluationResult, Evaluation) {
+    // The errors that replace the scripts of a group that were killed.
+    let mut killed = BTreeMap::new();
     loop {
         let result;
-        if has_many_elements || fetched_pages >= LARGE_PAGES_MIN {
-            let mut copy = transaction.clone();
-            let work = move || (try_apply(&parsed, &mut copy), parsed, copy);
-            (result, parsed, *transaction) = offload(work).await;
-        } else {
-            result = try_apply(&parsed, transaction);
-        }
-        let missing = match result {
-            Ok(reply) => return Ok(reply),
-            Err(missing) => missing,
+        (result, evaluation) = run_once(commands, unit, reply_bytes_max, &mut killed, evaluation);
+        let result = match result {
+            Err(Abort::Failed(ref error)) if is_unavailable(error) => result,
+            Err(Abort::Killed(_) | Abort::WrongGuess) => result,
+            Ok(_) | Err(Abort::Failed(_) | Abort::ScriptLimit(_)) => {
+                evaluation.check_guesses().and(result)
+            }
         };
-        if let MissingData::Pages(_, pages) = &missing {
-            fetched_pages += pages.len();
+        if !matches!(result, Err(Abort::WrongGuess)) {
+            return (result, evaluation);
         }
-        transaction.fetch(&missing).await?;
+    }
+}
+
+/// If a script of a group is stopped, the other commands run again without it, on the same reads.
+fn run_once(
+    commands: &[BoundCommand],
+    unit: Unit,
+    reply_bytes_max: usize,
+    killed: &mut BTreeMap<usize, RespReply>,
+    mut evaluation: Evaluation,
+) -> (EvaluationResult, Evaluation) {
+    let mut stopped = killed.clone();
+    let is_group = unit == Unit::EachCommand && commands.len() > 1;
+    let (mut results, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
+    while let Some((command, database)) = commands.get(results.len()) {
+        if is_group
+            && !results.is_empty()
+            && let Ok(transaction) = evaluation.transaction()
+        {
+            transaction.start_merged();
+        }
+        let result;
+        (result, evaluation) = match command {
+            _ if let Some(error) = stopped.get(&results.len()) => (Ok(error.clone()), evaluation),
+            ParsedCommand::Local(..) => {
+                results.push(command.clone());
+                continue;
+            }
+            ParsedCommand::Eval(script) => crate::script::run(script, evaluation),
+            command => (evaluation.apply(command, *database), evaluation),
+        };
+        match result {
+            Ok(reply) => {
+                reply_bytes += value_bytes(&reply);
+                if let Err(error) = check_reply_size(reply_bytes_max, reply_bytes) {
+                    return (Err(error.into()), evaluation);
+                }
+                results.push(ParsedCommand::Reply(reply));
+            }
+            Err(ref abort @ (Abort::ScriptLimit(ref error) | Abort::Killed(ref error)))
+                if is_group && let Ok(transaction) = evaluation.transaction() =>
+            {
+                transaction.discard_writes();
+                stopped.insert(results.len(), error.clone());
+                if let Abort::Killed(_) = abort {
+                    killed.insert(results.len(), error.clone());
+                }
+                (results, reply_bytes) = (Vec::new(), 0);
+            }
+            Err(abort) => return (Err(abort), evaluation),
+        }
+    }
+    (Ok(results), evaluation)
+}
+
+/// Stops the evaluation of a connection that has ended.
+struct CancelOnDrop(Arc<EvaluationSignals>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Relaxed);
+    }
+}
+
+#[derive(Clone)]
+struct Outbox(mpsc::Sender<Message>, Arc<Notify>);
+
+struct Inbox(mpsc::Receiver<Message>, Arc<Notify>);
+
+fn message_channel() -> (Outbox, Inbox) {
+    let ((sender, receiver), arrival) = (mpsc::channel(), Arc::new(Notify::new()));
+    (Outbox(sender, arrival.clone()), Inbox(receiver, arrival))
+}
+
+impl Outbox {
+    fn send(&self, message: Message) {
+        // The connection may have ended.
+        let _ = self.0.send(message);
+        self.1.notify_one();
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.send(Message::Panicked);
+        }
+    }
+}
+
+impl Inbox {
+    async fn receive(&self) -> Message {
+        // Work takes no virtual time, so the simulator must not run anything else meanwhile.
+        if clock::is_virtual() {
+            return self.0.recv().unwrap_or(Message::Panicked);
+        }
+        loop {
+            if let Ok(message) = self.0.try_recv() {
+                return message;
+            }
+            self.1.notified().await;
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use tandem_client::{BatchOutcome, Error, Only, Session};
 use tandem_protocol::message::{Batch, Condition, StepResult};
 use tandem_session::pipeline::{ConnectionId, RecentKeySets};
@@ -27,17 +28,21 @@ use crate::resp::reply::RespReply;
 /// data, such as `WRONGTYPE`, is an ordinary reply.
 pub type CommandResult = Result<RespReply, RespReply>;
 
+/// Runs `INFO` with these sections, for a script.
+pub type InfoSource = Rc<dyn Fn(Vec<Bytes>) -> LocalBoxFuture<'static, RespReply>>;
+
 #[derive(Clone)]
 pub struct Executor {
     pub cluster: Rc<ClusterAccess>,
     pub session: Session,
     /// The key sets whose commits the connection may share with others.
     pub recent_sets: Rc<RefCell<RecentKeySets>>,
+    pub(super) info: InfoSource,
 }
 
 impl Executor {
-    pub fn new(cluster: Rc<ClusterAccess>, session: Session) -> Executor {
-        Executor { cluster, session, recent_sets: Rc::default() }
+    pub fn new(cluster: Rc<ClusterAccess>, session: Session, info: InfoSource) -> Executor {
+        Executor { cluster, session, recent_sets: Rc::default(), info }
     }
 
     /// An executor of the same connection, with other timeouts.
@@ -64,7 +69,9 @@ impl Executor {
         let mode = Mode { is_alone: true, ..self.cluster.mode() };
         match (plan(call, &parsed, mode), parsed) {
             (_, ParsedCommand::Reply(reply)) => Ok(reply),
-            (Route::Keyspace, ParsedCommand::Keyspace(command)) => self.scan(call, &command).await,
+            (Route::Keyspace, ParsedCommand::Keyspace(command)) => {
+                keyspace::run(self, call.database, &command).await
+            }
             (Route::Steps(Request), ParsedCommand::SingleKey(command)) => self.send(command).await,
             (Route::Steps(PerKeySet), ParsedCommand::Compound(operations, aggregation)) => {
                 per_key_set::run(&self.cluster, &self.session, operations, aggregation).await
@@ -82,7 +89,9 @@ impl Executor {
         }
     }
 
-    async fn scan(&self, call: &CommandCall, command: &KeyspaceCommand) -> CommandResult {
+    /// # Errors
+    /// The command deletes all keys, which is disabled.
+    pub(super) fn check_may_run(&self, command: &KeyspaceCommand) -> Result<(), RespReply> {
         let deletes =
             matches!(command, KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase);
         if deletes && !self.cluster.options.may_flush {
@@ -90,9 +99,24 @@ impl Executor {
                 "ERR this command deletes all keys and is disabled; enable it with --resp-flush",
             ));
         }
-        let cursors = &self.cluster.shared.cursors;
-        let reply = keyspace::run(&self.session, cursors, call.database, command).await?;
-        Ok(self.cluster.limit_reply(reply))
+        Ok(())
+    }
+
+    /// Whether `error` says that commands are too large for a batch, and an optimistic transaction
+    /// may still run them. It reads pages in several requests, and at format 3 stages its writes.
+    pub async fn is_oversized(&self, commands: &[ParsedCommand], error: &Error) -> bool {
+        let mut operations = commands.iter().flat_map(ParsedCommand::operations);
+        error.transaction_limit().is_some()
+            && operations.any(|operation| operation.op.is_collection())
+            || error.is_oversized() && self.can_stage(commands).await
+    }
+
+    /// Whether the primary of the commands' first key has format 3.
+    pub(super) async fn can_stage(&self, commands: &[ParsedCommand]) -> bool {
+        let Some(first) = commands.iter().flat_map(ParsedCommand::operations).next() else {
+            return false;
+        };
+        self.session.supports_format_3(&first.key).await.unwrap_or(false)
     }
 
     async fn send(&self, command: KeyCommand) -> CommandResult {
@@ -111,7 +135,9 @@ impl Executor {
             (Ok(results), parsed) => {
                 Ok(self.reply_to(parsed, &mut results.expect("there is no condition")).await)
             }
-            (Err(error), parsed) if parsed.is_oversized(&error) => {
+            (Err(error), parsed)
+                if self.is_oversized(std::slice::from_ref(&parsed), &error).await =>
+            {
                 Box::pin(script_groups::run_oversized(self, parsed)).await
             }
             (Err(error), ParsedCommand::Compound(operations, aggregation))
@@ -145,8 +171,22 @@ impl Executor {
             |(key, value)| KeyCommand { key, op: KeyOp::Put(value, None), format: ReplyFormat::Ok };
         let puts =
             ParsedCommand::Compound(pairs.into_iter().map(put).collect(), ReplyAggregation::Ok);
-        let results = self.execute_steps(&[puts], absent).await?;
-        Ok(RespReply::Integer(results.is_some().into()))
+        Ok(RespReply::Integer(self.write_if(absent, &[puts]).await?.into()))
+    }
+
+    /// Applies commands of any size atomically, and returns whether the conditions hold.
+    pub(super) async fn write_if(
+        &self,
+        conditions: Vec<Condition>,
+        commands: &[ParsedCommand],
+    ) -> Result<bool, Error> {
+        for command in commands {
+            self.cluster.await_transactions(command).await;
+        }
+        let batch =
+            Batch { conditions, steps: commands.iter().flat_map(ParsedCommand::steps).collect() };
+        let outcome = self.session.execute_batch_of_any_size(batch).await?;
+        Ok(matches!(outcome, BatchOutcome::Committed { .. }))
     }
 
     /// Runs the steps of commands as one batch, which waits for locks instead of retrying. Returns

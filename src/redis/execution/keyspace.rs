@@ -1,21 +1,22 @@
 //! Commands on all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tandem_client::{Error, Operation, Session};
-use tandem_protocol::collections::glob;
+use tandem_client::{Operation, Session};
+use tandem_protocol::collections::{ValueKind, glob};
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
 
-use super::cursors::{ScanCursorTable, ScanPosition};
-use super::database_range::{DatabaseRange, RangePage, RangePageSize};
+use super::cluster::check_reply_size;
+use super::cursors::ScanPosition;
+use super::database_range::{DatabaseRange, RangePageSize};
+use super::executor::{CommandResult, Executor};
 use crate::commands::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
-/// The maximum number of keys in a reply to `KEYS`, and the cap on the `COUNT` of `SCAN`.
-const KEYS_MAX: usize = 1 << 20;
+/// The cap on the `COUNT` of `SCAN`.
+const SCAN_COUNT_MAX: u32 = 1 << 20;
 
 /// `RANDOMKEY` chooses among the first keys that it finds.
 const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_per_set_max: 100 };
@@ -23,82 +24,107 @@ const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_pe
 /// # Errors
 /// The cluster did not serve a read or a delete.
 pub async fn run(
-    session: &Session,
-    cursors: &Mutex<ScanCursorTable>,
+    executor: &Executor,
     database: Database,
-    keys: &KeyspaceCommand,
-) -> Result<RespReply, RespReply> {
-    let result = match keys {
-        KeyspaceCommand::Matching(pattern) => matching(session, database, pattern).await,
-        KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
-            let start = cursors.lock().find(*cursor);
-            page(session, database, pattern, start, *count).await.map(|(found, next)| {
-                let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
-                let names = found.map(|it| name_of(&it.key));
-                let found = names.filter(|it| glob::matches(pattern, it));
-                let found = found.map(RespReply::Bulk).collect();
-                let next = next.map_or(0, |position| cursors.lock().issue(position));
-                RespReply::Array(vec![RespReply::bulk(next.to_string()), RespReply::Array(found)])
-            })
+    command: &KeyspaceCommand,
+) -> CommandResult {
+    executor.check_may_run(command)?;
+    let session = &executor.session;
+    let reply = match command {
+        KeyspaceCommand::Matching(pattern) => {
+            let mut names = matching(executor, database, pattern).await?;
+            names.sort_unstable();
+            RespReply::bulks(names)
         }
-        KeyspaceCommand::Count => count(session, database).await.map(RespReply::Integer),
-        KeyspaceCommand::Random => random(session, database).await,
-        KeyspaceCommand::DeleteDatabase => return delete(session, &[database]).await,
-        KeyspaceCommand::DeleteAll => return delete(session, &Database::ALL).await,
+        KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
+            let (next, names) = scan(executor, database, *cursor, pattern, *count, *kind).await?;
+            scan_reply(next, names)
+        }
+        KeyspaceCommand::Count => RespReply::Integer(count(session, database).await?),
+        KeyspaceCommand::Random => {
+            random(session, database).await?.map_or(RespReply::Null, RespReply::Bulk)
+        }
+        KeyspaceCommand::DeleteDatabase => delete(session, &[database]).await?,
+        KeyspaceCommand::DeleteAll => delete(session, &Database::ALL).await?,
     };
-    result.map_err(|error| error_reply(&error))
+    Ok(executor.cluster.limit_reply(reply))
 }
 
 /// A stored key without the prefix of its database.
-fn name_of(key: &Key) -> Bytes {
+pub fn name_of(key: &Key) -> Bytes {
     key.slice_ref(Database::split(key).1)
 }
 
-async fn matching(
-    session: &Session,
-    database: Database,
-    pattern: &Bytes,
-) -> Result<RespReply, Error> {
-    let mut scan = DatabaseRange::new(session, database, &glob::prefix(pattern)).await?.scan();
-    let mut found = Vec::new();
-    while let Some(keys) = scan.next(session).await? {
-        found.extend(keys.iter().map(name_of).filter(|it| glob::matches(pattern, it)));
-        if found.len() > KEYS_MAX {
-            return Ok(RespReply::error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
-        }
-    }
-    found.sort_unstable();
-    Ok(RespReply::Array(found.into_iter().map(RespReply::Bulk).collect()))
-}
-
-async fn count(session: &Session, database: Database) -> Result<i64, Error> {
-    let keys = session.count_keys_in(Some(database)).await?;
-    Ok(i64::try_from(keys).unwrap_or(i64::MAX))
-}
-
 /// Servers filter by the pattern's prefix, which is also all that `[access]` has to allow.
-async fn page(
+async fn range(
     session: &Session,
     database: Database,
     pattern: &[u8],
-    start: ScanPosition,
+) -> Result<DatabaseRange, RespReply> {
+    DatabaseRange::new(session, database, &glob::prefix(pattern))
+        .await
+        .map_err(|error| error_reply(&error))
+}
+
+/// All names that match, in no particular order.
+pub async fn matching(
+    executor: &Executor,
+    database: Database,
+    pattern: &[u8],
+) -> Result<Vec<Bytes>, RespReply> {
+    let session = &executor.session;
+    let mut scan = range(session, database, pattern).await?.scan();
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
+        for name in keys.iter().map(name_of).filter(|name| glob::matches(pattern, name)) {
+            bytes += name.len() + size_of::<Bytes>();
+            // A slice would keep the page's other keys in memory.
+            found.push(Bytes::copy_from_slice(&name));
+        }
+        check_reply_size(executor.cluster.reply_bytes_max(), bytes)?;
+    }
+    Ok(found)
+}
+
+pub async fn count(session: &Session, database: Database) -> Result<i64, RespReply> {
+    let keys = session.count_keys_in(Some(database)).await.map_err(|error| error_reply(&error))?;
+    Ok(i64::try_from(keys).unwrap_or(i64::MAX))
+}
+
+/// The next cursor, and the names of one page.
+pub async fn scan(
+    executor: &Executor,
+    database: Database,
+    cursor: u64,
+    pattern: &[u8],
     count: u32,
-) -> Result<RangePage, Error> {
-    let range = DatabaseRange::new(session, database, &glob::prefix(pattern)).await?;
-    let count = count.min(KEYS_MAX as u32);
-    range.page(session, start, RangePageSize { keys_wanted: count, keys_per_set_max: count }).await
+    kind: Option<ValueKind>,
+) -> Result<(u64, Vec<Bytes>), RespReply> {
+    let (session, cursors) = (&executor.session, &executor.cluster.shared.cursors);
+    let start = cursors.lock().find(cursor);
+    let count = count.min(SCAN_COUNT_MAX);
+    let size = RangePageSize { keys_wanted: count, keys_per_set_max: count };
+    let page = range(session, database, pattern).await?.page(session, start, size).await;
+    let (found, next) = page.map_err(|error| error_reply(&error))?;
+    let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
+    let names = found.map(|it| name_of(&it.key)).filter(|name| glob::matches(pattern, name));
+    Ok((next.map_or(0, |position| cursors.lock().issue(position)), names.collect()))
+}
+
+pub fn scan_reply(next: u64, names: Vec<Bytes>) -> RespReply {
+    RespReply::Array(vec![RespReply::bulk(next.to_string()), RespReply::bulks(names)])
 }
 
 /// One of the first keys of a random key set.
-async fn random(session: &Session, database: Database) -> Result<RespReply, Error> {
-    let range = DatabaseRange::new(session, database, b"").await?;
-    for range in range.split_randomly(random_number() as usize) {
-        let (found, _) = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await?;
+pub async fn random(session: &Session, database: Database) -> Result<Option<Bytes>, RespReply> {
+    for range in range(session, database, b"*").await?.split_randomly(random_number() as usize) {
+        let page = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await;
+        let (found, _) = page.map_err(|error| error_reply(&error))?;
         if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
-            return Ok(RespReply::Bulk(name_of(&found[index].key)));
+            return Ok(Some(name_of(&found[index].key)));
         }
     }
-    Ok(RespReply::Null)
+    Ok(None)
 }
 
 async fn delete(session: &Session, databases: &[Database]) -> Result<RespReply, RespReply> {

@@ -6,7 +6,7 @@
 //! | Route | Files |
 //! |---|---|
 //! | `Steps` | `pipelines.rs`, `coalescing.rs`, `executor.rs`, `per_key_set.rs`, by strategy |
-//! | `Procedure` | `optimistic.rs`, `evaluation.rs`; shared commits in `script_groups.rs` |
+//! | `Procedure` | `optimistic.rs`, `evaluation.rs`, `listing.rs`, `script_groups.rs` |
 //! | `Blocking` | `attempt.rs`, `blocked_clients.rs`, `push_back.rs` |
 //! | `Keyspace` | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
@@ -18,11 +18,12 @@ pub mod cluster;
 pub mod coalescing;
 mod cursors;
 pub mod database_range;
-mod evaluation;
+pub mod evaluation;
 pub mod executor;
 mod key_locks;
 mod keyspace;
 pub mod lease_ttls;
+mod listing;
 pub mod multi;
 pub mod offload;
 mod optimistic;
@@ -31,4 +32,5 @@ pub mod pipelines;
 pub mod push_back;
 mod reads;
 pub mod script_groups;
+mod thread_pool;
 pub mod waiting_scripts;

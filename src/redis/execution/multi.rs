@@ -3,7 +3,8 @@
 //! | The queued commands | `EXEC` is |
 //! |---|---|
 //! | all consist of steps | one batch, with the watches as conditions |
-//! | include a script or a procedure, or at format 1 | an optimistic transaction |
+//! | include a script, a procedure or a listing | an optimistic transaction |
+//! | are too large for a batch, or the cluster is at format 1 | the same |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,17 +50,38 @@ pub async fn watch(
     names.iter().try_for_each(|name| executor.cluster.check_key(database, name))?;
     let keys = names.iter().map(|name| database.key(name));
     let new: BTreeSet<Bytes> = keys.filter(|key| !guards.contains_key(key)).collect();
-    if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
-        let message = format!("ERR a client can watch at most {TRANSACTION_KEYS_MAX} keys");
-        return Err(RespReply::error(message));
-    }
-    let answers = submit_all(&executor.session, new.iter().map(|key| (key, &KeyOp::Stat))).await;
-    for (key, answer) in new.iter().zip(answers) {
-        let RevisionAtPosition { position, revision } = RevisionAtPosition::of(&answer)?;
-        let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
-        guards.insert(Bytes::copy_from_slice(key), only);
+    check_watch_size(executor, guards, &new).await?;
+    for keys in Vec::from_iter(new).chunks(TRANSACTION_KEYS_MAX) {
+        let answers =
+            submit_all(&executor.session, keys.iter().map(|key| (key, &KeyOp::Stat))).await;
+        for (key, answer) in keys.iter().zip(answers) {
+            let RevisionAtPosition { position, revision } = RevisionAtPosition::of(&answer)?;
+            let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
+            guards.insert(Bytes::copy_from_slice(key), only);
+        }
     }
     Ok(())
+}
+
+/// The watched keys count as reads of the transaction. They are added up once in 1,024 keys.
+async fn check_watch_size(
+    executor: &Executor,
+    guards: &WatchGuards,
+    new: &BTreeSet<Bytes>,
+) -> Result<(), RespReply> {
+    let rounds = |keys: usize| keys.saturating_sub(1) / TRANSACTION_KEYS_MAX;
+    if rounds(guards.len() + new.len()) == rounds(guards.len()) {
+        return Ok(());
+    }
+    let bytes: usize =
+        guards.keys().chain(new).map(|key| key.len() + size_of::<(Bytes, Only)>()).sum();
+    let bytes_max = executor.cluster.options.transaction_bytes_max;
+    let limit = match executor.cluster.fetch_format_2().await? {
+        false => format!("{TRANSACTION_KEYS_MAX} keys"),
+        true if bytes > bytes_max => format!("{bytes_max} bytes of keys (--resp-transaction-size)"),
+        true => return Ok(()),
+    };
+    Err(RespReply::error(format!("ERR a client can watch at most {limit}")))
 }
 
 /// Runs the queued commands atomically, if all guards hold.
@@ -79,15 +101,17 @@ pub async fn exec(
     }
     if is_format_2 && let Some(commands) = parse_steps(cluster, calls) {
         let conditions = guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
-        let mut operations = commands.iter().flat_map(ParsedCommand::operations);
-        let has_collections = operations.any(|operation| operation.op.is_collection());
-        drop(operations);
         match executor.execute_steps(&commands, conditions.collect()).await {
             Ok(results) => return Ok(results.map(|results| replies(commands, results)).into()),
-            Err(error) if error.transaction_limit().is_none() => return Err(error_reply(&error)),
-            Err(_) if may_split => return Ok(ExecOutcome::MustSplit),
-            // An optimistic transaction reads the pages of collections in several requests.
-            Err(_) if has_collections => {}
+            Err(error) if !error.is_oversized() => return Err(error_reply(&error)),
+            Err(error)
+                if may_split
+                    && error.transaction_limit().is_some()
+                    && !executor.can_stage(&commands).await =>
+            {
+                return Ok(ExecOutcome::MustSplit);
+            }
+            Err(error) if executor.is_oversized(&commands, &error).await => {}
             Err(error) => return Err(error_reply(&error)),
         }
     }
@@ -101,7 +125,9 @@ pub fn parse_steps(cluster: &ClusterAccess, calls: &[CommandCall]) -> Option<Vec
         return None;
     }
     let commands = calls.iter().map(|call| cluster.parse(call));
-    commands.map(|parsed| (!matches!(parsed, ParsedCommand::Atomic(_))).then_some(parsed)).collect()
+    let is_optimistic =
+        |parsed: &_| matches!(parsed, ParsedCommand::Atomic(_) | ParsedCommand::Keyspace(_));
+    commands.map(|parsed| (!is_optimistic(&parsed)).then_some(parsed)).collect()
 }
 
 fn replies(commands: Vec<ParsedCommand>, results: Vec<StepResult>) -> Vec<ParsedCommand> {

@@ -12,9 +12,9 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::{Commit, CommitError, Only, Session, Transaction};
+use tandem_client::{Commit, CommitError, Only, Session, Transaction, TransactionAttempts};
 use tandem_os::clock;
-use tandem_protocol::message::{BATCH_STEPS_MAX, TRANSACTION_KEYS_MAX};
+use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
@@ -22,13 +22,22 @@ use super::cluster::ClusterAccess;
 use super::evaluation::{Unit, apply_all, read_in_advance};
 use super::executor::Executor;
 use super::key_locks::KeyLock;
-use crate::commands::errors::{commit_failed, contended, error_reply, oversized};
+use super::offload::offload;
+use crate::commands::errors::{commit_failed, contended, error_reply};
 use crate::commands::parsed::ParsedCommand;
+use crate::commands::transactional::Abort;
 use crate::commands::{CommandCall, CommandFlag};
 use crate::resp::reply::RespReply;
 
-/// The limit at format 2. The sidecar copies the keys for each attempt of a script.
-const KEYS_MAX: usize = BATCH_STEPS_MAX;
+/// A transaction with more keys is large. It takes no locks in the sidecar, and its commit is
+/// prepared on another thread, because both would delay the other connections.
+pub const LOCKED_KEYS_MAX: usize = 4_096;
+
+/// A transaction that has written this much is large too.
+const LARGE_BYTES_MIN: usize = 4 << 20;
+
+/// A transaction gets this many attempts even if they take longer than the timeout.
+const ATTEMPTS_MIN: u32 = 4;
 
 /// For each command, its reply or a local command that has not run. `None` if a guard does not
 /// hold.
@@ -52,16 +61,19 @@ pub async fn run_calls(
     if is_read.len() > TRANSACTION_KEYS_MAX && !cluster.fetch_format_2().await? {
         return Err(error_reply(&session.transaction_too_large()));
     }
-    if is_read.len() > KEYS_MAX {
-        return Err(oversized(&format!("{KEYS_MAX} keys")));
-    }
-    let mut held = HeldKeys::lock(cluster, is_read.keys().cloned().collect()).await?;
+    let mut held =
+        HeldKeys::lock(cluster, is_read.keys().take(LOCKED_KEYS_MAX + 1).cloned().collect())
+            .await?;
     is_read.retain(|_, is_read| *is_read);
     let read_keys = Vec::from_iter(is_read.into_keys());
     let apply = async |transaction: &mut Transaction| {
-        read_in_advance(&read_keys, transaction).await?;
-        let commands = calls.iter().map(|call| cluster.parse(call));
-        apply_all(cluster, commands, Unit::AllCommands, transaction).await
+        read_in_advance(cluster, read_keys.clone(), transaction).await?;
+        let mut commands = Vec::with_capacity(calls.len());
+        for call in calls {
+            commands.push((cluster.parse_any_size(call).await, call.database));
+            tokio::task::coop::consume_budget().await;
+        }
+        apply_all(executor, commands, Unit::AllCommands, transaction).await
     };
     held.commit_with_retries(session, guards, apply).await
 }
@@ -86,9 +98,12 @@ impl<'a> HeldKeys<'a> {
 
     async fn lock_by(
         cluster: &'a Rc<ClusterAccess>,
-        keys: BTreeSet<Bytes>,
+        mut keys: BTreeSet<Bytes>,
         deadline: Time,
     ) -> Result<HeldKeys<'a>, RespReply> {
+        if keys.len() > LOCKED_KEYS_MAX {
+            keys.clear();
+        }
         let sets = cluster.sets_of(&keys);
         let locking = cluster.shared.key_locks.lock_unless_suspect(keys, &sets);
         let timeout = deadline.since(clock::now()).into();
@@ -106,17 +121,18 @@ impl<'a> HeldKeys<'a> {
         &mut self,
         session: &Session,
         guards: &BTreeMap<Bytes, Only>,
-        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, RespReply>,
+        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, Abort>,
     ) -> Result<TransactionResults, RespReply> {
         let cluster = self.cluster;
         let guarded = |mut transaction: Transaction| {
             guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
             transaction
         };
-        let mut attempts = session.transaction_attempts();
+        let mut attempts = session.transaction_attempts().kept_alive();
+        let mut conflicts = 0;
         loop {
             let evaluate = async {
-                // At format 2, a retry queues for the contended key at its primary (rule 37).
+                // A retry queues for its keys at their primaries (rules 37 and 62).
                 // Without that queue, a backoff would only let another sidecar win every race.
                 let mut transaction = guarded(match cluster.is_format_2() {
                     true => attempts.begin().await.map_err(|error| error_reply(&error))?,
@@ -124,28 +140,45 @@ impl<'a> HeldKeys<'a> {
                 });
                 match apply(&mut transaction).await {
                     // The commit of a stale transaction reports the conflict.
-                    Err(_) if transaction.is_stale() => Ok((transaction, Vec::new())),
-                    results => results.map(|results| (transaction, results)),
+                    Err(_) if transaction.is_stale() => Ok((transaction, Ok(Vec::new()))),
+                    // The error is final only if the script has seen a consistent state.
+                    Err(Abort::ScriptLimit(error)) => {
+                        transaction.discard_writes();
+                        Ok((transaction, Err(error)))
+                    }
+                    Err(Abort::Failed(error) | Abort::Killed(error)) => Err(error),
+                    Err(Abort::WrongGuess) => unreachable!("the evaluation has run again"),
+                    Ok(results) => Ok((transaction, Ok(results))),
                 }
             };
             let (transaction, results) = self.release_on_stall(Box::pin(evaluate)).await?;
-            let mut keys: BTreeSet<Bytes> = transaction.keys().cloned().collect();
-            let commit = Box::pin(attempts.commit(transaction));
-            let has_committed = is_committed(self.release_on_stall(commit).await)?;
+            let mut keys: BTreeSet<Bytes> =
+                transaction.keys().take(LOCKED_KEYS_MAX + 1).cloned().collect();
+            let is_large =
+                keys.len() > LOCKED_KEYS_MAX || transaction.written_bytes() >= LARGE_BYTES_MIN;
+            let outcome;
+            (outcome, attempts) =
+                self.release_on_stall(Box::pin(commit(attempts, transaction, is_large))).await;
+            // At format 1, a script's undeclared keys could replace its error by `CROSSSLOT`.
+            let has_committed = is_committed(outcome)
+                .map_err(|error| results.as_ref().err().cloned().unwrap_or(error))?;
             cluster.shared.key_locks.clear_suspicion(&self.sets);
             if has_committed {
-                return Ok(Some(results));
+                return results.map(Some);
             }
             let check_guards = Box::pin(guarded(session.transaction()).commit());
             if !is_committed(self.release_on_stall(check_guards).await)? {
                 return Ok(None);
             }
-            if clock::now() >= self.deadline {
+            conflicts += 1;
+            let is_overdue = clock::now() >= self.deadline;
+            if is_overdue && conflicts >= ATTEMPTS_MIN {
                 return Err(contended());
             }
-            // A script may have used keys that it did not declare.
+            // A script may have used keys that it did not declare. Waiting for their locks with a
+            // reservation could deadlock.
             keys.extend(self.locks.iter().map(|lock| lock.key().clone()));
-            if self.locks.len() < keys.len() {
+            if self.locks.len() < keys.len() && !is_overdue && !attempts.has_reservation() {
                 self.locks.clear();
                 *self = HeldKeys::lock_by(cluster, keys, self.deadline).await?;
             }
@@ -166,6 +199,18 @@ impl<'a> HeldKeys<'a> {
         }
         work.await
     }
+}
+
+async fn commit(
+    mut attempts: TransactionAttempts,
+    transaction: Transaction,
+    is_large: bool,
+) -> (Result<Commit, CommitError>, TransactionAttempts) {
+    let commit = async move { (attempts.commit(transaction).await, attempts) };
+    if !is_large || clock::is_virtual() {
+        return commit.await;
+    }
+    offload(move || tokio::runtime::Handle::current().block_on(commit)).await
 }
 
 /// Whether the transaction was committed; false after a conflict.

@@ -15,7 +15,7 @@ use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 
-use super::cluster::ClusterAccess;
+use super::cluster::{ClusterAccess, check_reply_size};
 use super::reads::{RevisionAtPosition, submit_all};
 use crate::commands::errors::{combine, commit_failed, contended, error_reply};
 use crate::commands::key_command::{KeyCommand, KeyOp, KeyOutcome};
@@ -44,7 +44,7 @@ pub async fn run(
     let distinct: BTreeMap<&Bytes, &KeyCommand> =
         key_commands.iter().map(|it| (&it.key, it)).collect();
     let partitioner = cluster.partitioner().await?;
-    let groups = group(distinct.values().copied(), partitioner, cluster.value_bytes_max());
+    let groups = group(distinct.values().copied(), partitioner, session.inline_bytes_max());
     let mut replies: HashMap<&Bytes, RespReply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {
@@ -75,7 +75,7 @@ pub async fn run(
                 |it: &&RespReply| key_commands[0].op.is_write() && **it != RespReply::Integer(0);
             return Err(combine(errors, replies.values().filter(is_change).count()));
         }
-        cluster.check_reply_size(reply_bytes)?;
+        check_reply_size(cluster.reply_bytes_max(), reply_bytes)?;
     }
     // A key that is named twice is read twice, but deleted once.
     Ok(aggregate.reply(match key_commands[0].op.is_write() {

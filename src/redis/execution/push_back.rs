@@ -57,9 +57,9 @@ impl PushBack {
         if let Some(ttl_ms) = self.ttl_ms {
             let absent = Condition::new(self.database.key(&name), Only::Absent);
             let expire = parse(vec!["pexpire".into(), name, ttl_ms.to_string().into()]);
-            match executor.execute_steps(&[push.clone(), expire], vec![absent]).await {
-                Ok(Some(_)) => return RespReply::OK,
-                Ok(None) => {}
+            match executor.write_if(vec![absent], &[push.clone(), expire]).await {
+                Ok(true) => return RespReply::OK,
+                Ok(false) => {}
                 Err(error) => return error_reply(&error),
             }
         }

@@ -9,11 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_client::Transaction;
+use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
-use super::evaluation::{Unit, apply_all, read_in_advance};
+use super::evaluation::{BoundCommand, Unit, apply_all, read_in_advance};
 use super::executor::{CommandResult, Executor};
-use super::optimistic::HeldKeys;
+use super::optimistic::{HeldKeys, LOCKED_KEYS_MAX};
 use super::waiting_scripts::{GroupReplies, GroupResults, OptimisticCommands};
 use crate::commands::errors::{cancelled, contended, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
@@ -53,11 +54,16 @@ pub async fn run(executor: &Executor, mut own: OptimisticCommands) -> Vec<Comman
 }
 
 /// Runs a command that a primary has refused as too large. Its reads then take several requests,
-/// and only its writes must fit in a batch.
+/// and its writes are staged if they do not fit in a batch (rule 61).
 pub async fn run_oversized(executor: &Executor, command: ParsedCommand) -> CommandResult {
-    let keys = command.operations().map(|operation| operation.key.clone()).collect();
+    let keys = command
+        .operations()
+        .take(LOCKED_KEYS_MAX + 1)
+        .map(|operation| operation.key.clone())
+        .collect();
     let held = HeldKeys::lock(&executor.cluster, keys).await?;
-    GroupRunner { executor, held }.run_one(command).await
+    // The keys of its steps have their database already.
+    GroupRunner { executor, held }.run_one((command, Database::DEFAULT)).await
 }
 
 async fn await_role<'a>(executor: &'a Executor, own: &OptimisticCommands) -> GroupRole<'a> {
@@ -127,7 +133,7 @@ impl GroupRunner<'_> {
     }
 
     /// Runs each command as its own transaction. None runs after a timeout (rule 44).
-    async fn run_each(&mut self, commands: Vec<ParsedCommand>) -> Vec<CommandResult> {
+    async fn run_each(&mut self, commands: Vec<BoundCommand>) -> Vec<CommandResult> {
         let mut results: Vec<CommandResult> = Vec::with_capacity(commands.len());
         for command in commands {
             results.push(match results.last() {
@@ -138,7 +144,7 @@ impl GroupRunner<'_> {
         results
     }
 
-    async fn run_one(&mut self, command: ParsedCommand) -> CommandResult {
+    async fn run_one(&mut self, command: BoundCommand) -> CommandResult {
         let alone = OptimisticCommands { commands: vec![command], ..Default::default() };
         self.run_together(&[&alone]).await.map(|mut replies| replies.remove(0))
     }
@@ -156,15 +162,15 @@ impl GroupRunner<'_> {
         let keys = Vec::from_iter(keys.into_iter().cloned());
         let is_foreign = |set: &KeySet| parts.iter().any(|part| !part.may_depend_on(*set));
         let apply = async |transaction: &mut Transaction| {
-            read_in_advance(&keys, transaction).await?;
-            let commands = parts.iter().flat_map(|part| &part.commands).cloned();
-            let results = apply_all(cluster, commands, Unit::EachCommand, transaction).await?;
+            read_in_advance(cluster, keys.clone(), transaction).await?;
+            let commands = parts.iter().flat_map(|part| &part.commands).cloned().collect();
+            let results = apply_all(executor, commands, Unit::EachCommand, transaction).await?;
             // A script may have used keys that it did not declare.
             let sets = cluster.sets_of(transaction.committed_keys());
             if !is_shared {
                 note_used(executor, &sets);
             } else if sets.last().is_some_and(is_foreign) {
-                return Err(contended());
+                return Err(contended().into());
             }
             Ok(results)
         };

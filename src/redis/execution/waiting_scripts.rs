@@ -18,11 +18,11 @@ use tandem_protocol::types::KeySet;
 use tandem_session::pipeline::RecentKeySets;
 use tokio::sync::oneshot;
 
+use super::evaluation::BoundCommand;
 use super::key_locks::KeyLocks;
-use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
 
-/// The most commands in a group. Each attempt of a script copies the group's transaction.
+/// The most commands in a group. A stopped script makes the others run again.
 pub const GROUP_COMMANDS_MAX: usize = 64;
 
 /// A connection that gets its locks looks at so many waiting connections.
@@ -31,7 +31,7 @@ const CANDIDATES_MAX: usize = 1_024;
 /// Consecutive scripts and procedures of one connection.
 #[derive(Clone, Debug, Default)]
 pub struct OptimisticCommands {
-    pub commands: Vec<ParsedCommand>,
+    pub commands: Vec<BoundCommand>,
     /// The keys that the commands declare.
     pub keys: BTreeSet<Bytes>,
     /// The key sets of `keys`.
@@ -144,9 +144,10 @@ mod tests {
     //! Method: offers of constant replies.
 
     use super::*;
+    use crate::commands::parsed::ParsedCommand;
 
     fn commands(count: usize, key: &'static str) -> OptimisticCommands {
-        let commands = vec![ParsedCommand::Reply(RespReply::OK); count];
+        let commands = vec![(ParsedCommand::Reply(RespReply::OK), Default::default()); count];
         OptimisticCommands { commands, keys: [Bytes::from(key)].into(), ..Default::default() }
     }
 

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use tandem_client::{Error, ErrorKind};
 use tandem_protocol::collections::glob;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
-use tandem_protocol::system::NotificationKind;
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::system::{MessageAssembler, NotificationKind};
 use tandem_protocol::types::{KeySet, Position, Revision};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -59,6 +60,7 @@ struct FeedListeners {
 
 #[derive(Default)]
 struct PolledKeySet {
+    long_message: MessageAssembler,
     listeners: usize,
     has_poll: bool,
     /// The position of the latest reply.
@@ -181,29 +183,45 @@ impl Feed {
             if self.scope.has_key_events() {
                 let classes = *pubsub.shared.notification_classes.lock();
                 for (channel, message) in notifications(entry, classes) {
-                    self.deliver(set, revision, &channel, &message);
+                    self.deliver(set, revision, &channel, || Bytes::copy_from_slice(&message));
                 }
                 continue;
             }
-            for ChangeEvent { key, value, .. } in entry {
-                if let (Some((_, channel)), Some(message)) = (NotificationKind::split(key), value) {
-                    self.deliver(set, revision, channel, message);
+            for ChangeEvent { key, value, kind, .. } in entry {
+                let (Some((_, channel)), Some(value)) = (NotificationKind::split(key), value)
+                else {
+                    continue;
+                };
+                if *kind != ValueKind::MessagePart {
+                    // A slice would keep the whole page in memory.
+                    self.deliver(set, revision, channel, || Bytes::copy_from_slice(value));
+                } else if let Some(message) = self.assemble(set, value) {
+                    self.deliver(set, revision, channel, || message.clone());
                 }
             }
         }
     }
 
-    fn deliver(&self, set: KeySet, revision: Revision, channel: &[u8], message: &[u8]) {
+    /// A key set applies one large transaction at a time, so the parts of messages do not mix.
+    fn assemble(&self, set: KeySet, part: &[u8]) -> Option<Bytes> {
+        self.listeners.borrow_mut().by_set.entry(set).or_default().long_message.add(part)
+    }
+
+    fn deliver(
+        &self,
+        set: KeySet,
+        revision: Revision,
+        channel: &[u8],
+        message: impl Fn() -> Bytes,
+    ) {
         let listeners = self.listeners.borrow();
         let patterns = listeners.patterns.iter().filter(|it| glob::matches(it.0, channel));
         let matching = listeners.channels.get(channel).into_iter().chain(patterns.map(|it| it.1));
-        // Copied once, because a slice would keep the whole page in memory.
         let mut copies = None;
         for listener in matching.flat_map(BTreeMap::values) {
             if listener.start_in(set).is_some_and(|start| start < revision) {
-                let (channel, message) = copies.get_or_insert_with(|| {
-                    (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(message))
-                });
+                let (channel, message) =
+                    copies.get_or_insert_with(|| (Bytes::copy_from_slice(channel), message()));
                 listener.inbox.push(&listener.topic, channel, message);
             }
         }

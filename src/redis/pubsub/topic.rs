@@ -79,7 +79,8 @@ impl Topic {
             return vec![source(NotificationKind::ShardMessage, literal, true, false)];
         }
         let keys = match (after_database(&literal, KEYSPACE), after_database(&literal, KEYEVENT)) {
-            (Some((database, name)), _) => Some((database.key(&name), !is_pattern)),
+            (Some((database, name)), _) if is_pattern => Some((database.key_prefix(&name), false)),
+            (Some((database, name)), _) => Some((database.key(&name), true)),
             (_, Some((database, _))) => Some((database.prefix().into(), false)),
             _ => (is_pattern && may_precede_database(&literal)).then(|| (Key::new(), false)),
         };

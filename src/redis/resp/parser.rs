@@ -20,7 +20,13 @@ pub enum RespRequest {
 }
 
 /// The maximum number of arguments, as in Redis.
-const ARGS_MAX: usize = 1 << 20;
+const ARGS_MAX: usize = i32::MAX as usize;
+
+/// The memory of an argument apart from its bytes, which counts towards the size of its command.
+const ARG_OVERHEAD_BYTES: usize = size_of::<(usize, usize)>() + size_of::<Bytes>();
+
+/// A connection keeps the space for this many arguments between commands.
+const KEPT_ARGS_MAX: usize = 4_096;
 
 /// An oversized argument up to this length is skipped. A longer one is a protocol error.
 const SKIPPED_BYTES_MAX: usize = 512 << 20;
@@ -102,7 +108,6 @@ impl RequestParser {
                             "invalid multibulk length"
                         }));
                     }
-                    self.args.clear();
                     self.args_missing = usize::try_from(count).unwrap_or(0);
                     if self.args_missing == 0 {
                         self.received.advance(end);
@@ -155,11 +160,20 @@ impl RequestParser {
         }
         let frame_bytes = self.received.split_to(self.at).freeze();
         self.at = 0;
-        if std::mem::take(&mut self.is_too_long) {
-            return Ok(Some(RespRequest::TooLong));
-        }
         let arg = |&(begin, length): &(usize, usize)| frame_bytes.slice(begin..begin + length);
-        Ok(Some(RespRequest::Command(self.args.iter().map(arg).collect())))
+        let request = match std::mem::take(&mut self.is_too_long) {
+            true => RespRequest::TooLong,
+            false => RespRequest::Command(self.args.iter().map(arg).collect()),
+        };
+        self.args.clear();
+        self.args.shrink_to(KEPT_ARGS_MAX);
+        Ok(Some(request))
+    }
+
+    /// The memory of the input that has not been returned as a command yet.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.received.len() + ARG_OVERHEAD_BYTES * self.args.len()
     }
 
     /// Checks the limits for an argument of `length` bytes at offset `begin`.
@@ -170,10 +184,11 @@ impl RequestParser {
         if length > SKIPPED_BYTES_MAX {
             return Err(protocol_error("invalid bulk length"));
         }
-        if length <= self.limits.arg_bytes_max && begin + length > self.limits.command_bytes_max {
+        let command_bytes = begin + length + ARG_OVERHEAD_BYTES * self.args.len();
+        if length <= self.limits.arg_bytes_max && command_bytes > self.limits.command_bytes_max {
             let limit = self.limits.command_bytes_max;
             return Err(protocol_error(&format!(
-                "the command exceeds the limit of {limit} bytes; split it into smaller commands"
+                "the command exceeds the limit of {limit} bytes (--resp-transaction-size)"
             )));
         }
         Ok(())
@@ -380,7 +395,6 @@ mod tests {
     fn malformed_requests_get_redis_errors() {
         for (sent, message) in [
             (&b"*3000000000\r\n"[..], "invalid multibulk length"),
-            (b"*20000000\r\n", "invalid multibulk length"),
             (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n", "expected '$', got 'f'"),
             (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$-10\r\n", "invalid bulk length"),
             (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$2000000000\r\n", "invalid bulk length"),

@@ -46,6 +46,11 @@ pub enum RespReply {
 }
 
 impl RespReply {
+    #[must_use]
+    pub fn bulks(values: impl IntoIterator<Item = Bytes>) -> RespReply {
+        RespReply::Array(values.into_iter().map(RespReply::Bulk).collect())
+    }
+
     pub const OK: RespReply = RespReply::Simple("OK");
 
     /// A `Failure::Other`. The message starts with an error code, as in `ERR syntax error`.

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use mlua::Value;
 use tandem_os::clock;
 
-use super::budget::ScriptStopReason;
 use super::convert::{self, error_table, tagged};
 use super::failure::raise;
 use super::native::{LuaLibraryBuilder, NativeLuaCall, as_number, until_nul};
@@ -53,8 +52,7 @@ pub fn define(redis: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::R
     }
     redis.table.raw_set("REDIS_VERSION", "7.2.0")?;
     redis.table.raw_set("SERVER_NAME", "tandem")?;
-    private.define("clock", |_| Ok(clock::thread_time().as_secs_f64()))?;
-    private.define("must_wait", must_wait)
+    private.define("clock", |_| Ok(clock::thread_time().as_secs_f64()))
 }
 
 /// The arguments as the arguments of a command, or the error reply.
@@ -93,15 +91,6 @@ fn command(call: &NativeLuaCall) -> mlua::Result<RespReply> {
 fn result(call: &NativeLuaCall, reply: &RespReply) -> mlua::Result<Value> {
     let version = call.host.execution().version;
     convert::value(call, reply, version)
-}
-
-/// Whether a dry run has to be suspended before this command.
-fn must_wait(call: &NativeLuaCall) -> mlua::Result<bool> {
-    // The last suspension failed, because a C function or a coroutine was in the way.
-    if !call.host.execution().missing.is_empty() {
-        return Err(call.host.budget.stop(ScriptStopReason::MissingKeys));
-    }
-    Ok(args(call)?.is_ok_and(|args| call.host.execution().must_wait(&args)))
 }
 
 /// The first word of the text is the error code. A single word gets the code `ERR`.
@@ -147,7 +136,7 @@ fn setresp(call: &NativeLuaCall) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Checks the arguments, but logs nothing: a restarted script would repeat its lines.
+/// Checks the arguments, but logs nothing: a retried script would repeat its lines.
 fn log(call: &NativeLuaCall) -> mlua::Result<()> {
     if call.count() < 2 {
         return Err(raise("ERR server.log() requires two arguments or more."));

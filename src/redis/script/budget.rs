@@ -1,112 +1,114 @@
 //! The limits on a script's processor time and memory.
 //!
 //! The interpreter's hook checks the budget before every function call and every few instructions,
-//! and library functions check it inside their loops. An exceeded limit is sticky: every later
-//! check fails too, so `pcall` and coroutines cannot continue the script.
+//! and library functions check it inside their loops. A stop is sticky: every later check fails
+//! too, so `pcall` and coroutines cannot continue the script.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 
-use crate::commands::scripts::limits::{BYTES_MAX, time_max};
+use crate::commands::scripts::kill::KillFlag;
+use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::transactional::Abort;
 use crate::resp::reply::RespReply;
 
 /// Replies are written and dropped recursively.
 pub const REPLY_DEPTH_MAX: usize = 128;
 
-/// Keys that are not in `KEYS`. Each may cost a round trip and a restart.
-pub const UNDECLARED_KEYS_MAX: usize = TRANSACTION_KEYS_MAX;
+/// A larger heap counts towards `LARGE_HEAPS`, in multiples of this size.
+pub const SMALL_HEAP_BYTES_MAX: usize = 8 << 20;
 
-/// A heap limit, and the interval between checks that is safe with it.
-///
-/// One instruction takes time in proportion to its operands, for example a comparison of two long
-/// strings. The product of both fields therefore bounds the time between two checks. A script
-/// starts in the small tier, and restarts in the large tier if it needs more memory.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct ScriptHeapTier {
-    pub heap_bytes: usize,
-    pub instructions_per_check: u32,
-}
-
-impl ScriptHeapTier {
-    pub const SMALL: ScriptHeapTier =
-        ScriptHeapTier { heap_bytes: BYTES_MAX / 8, instructions_per_check: 8 };
-    pub const LARGE: ScriptHeapTier =
-        ScriptHeapTier { heap_bytes: BYTES_MAX, instructions_per_check: 1 };
-}
-
-/// Why an attempt was stopped.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum ScriptStopReason {
-    /// The script needs keys that the transaction has not read.
-    MissingKeys,
-    Exceeded(ScriptLimit),
-}
+/// The large heaps of all running scripts. Together they may take twice the limit of one script.
+static LARGE_HEAPS: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ScriptLimit {
     Time,
     Memory,
+    SharedMemory,
     ReplyBytes,
     ReplyDepth,
-    WrittenBytes,
-    UndeclaredKeys,
 }
 
 impl ScriptLimit {
-    pub fn reply(self) -> RespReply {
-        let (milliseconds, mebibytes) = (time_max().as_millis(), BYTES_MAX >> 20);
+    fn reply(self, ScriptLimits { time_max, bytes_max }: ScriptLimits) -> RespReply {
+        let (milliseconds, mebibytes) = (time_max.as_millis(), bytes_max >> 20);
         let cause = match self {
-            ScriptLimit::Time => format!("ran for too long (over {milliseconds} ms of CPU time)"),
-            ScriptLimit::Memory => format!("needs over {mebibytes} MiB of memory"),
-            ScriptLimit::ReplyBytes => format!("returned a reply of over {mebibytes} MiB"),
+            ScriptLimit::Time => {
+                format!("ran for too long (over {milliseconds} ms of CPU time; --resp-script-time)")
+            }
+            ScriptLimit::Memory => {
+                format!("needs over {mebibytes} MiB of memory (--resp-script-memory)")
+            }
+            ScriptLimit::SharedMemory => format!(
+                "and the other running scripts need over {} MiB of memory \
+                 (twice --resp-script-memory)",
+                2 * mebibytes
+            ),
+            ScriptLimit::ReplyBytes => {
+                format!("returned a reply of over {mebibytes} MiB (--resp-script-memory)")
+            }
             ScriptLimit::ReplyDepth => {
                 format!("returned a reply nested over {REPLY_DEPTH_MAX} levels deep")
             }
-            ScriptLimit::WrittenBytes => format!("wrote over {mebibytes} MiB"),
-            ScriptLimit::UndeclaredKeys => format!(
-                "reads too many keys that are not in KEYS (over {UNDECLARED_KEYS_MAX} keys or \
-                 {mebibytes} MiB)"
-            ),
         };
         RespReply::error(format!("ERR the script {cause}; its writes were not applied"))
     }
 }
 
-/// The budget of the attempt that runs in one interpreter.
+/// The budget of the script that runs in one interpreter.
 pub struct ScriptBudget {
-    heap_bytes: usize,
+    limits: Cell<ScriptLimits>,
     /// On the thread's processor clock, so that a busy or paused machine fails no script.
     deadline: Cell<Duration>,
     /// Reading the processor clock is a system call. The deadline cannot pass before this reading
     /// of the cheap clock, in nanoseconds.
     earliest_deadline: Cell<u64>,
-    stop: Cell<Option<ScriptStopReason>>,
+    /// This interpreter's share of `LARGE_HEAPS`.
+    large_heap: Cell<usize>,
+    kill_flag: RefCell<KillFlag>,
+    stop: RefCell<Option<Abort>>,
 }
 
 impl ScriptBudget {
-    pub fn new(tier: ScriptHeapTier) -> ScriptBudget {
+    pub fn new() -> ScriptBudget {
         ScriptBudget {
-            heap_bytes: tier.heap_bytes,
-            deadline: Cell::default(),
-            earliest_deadline: Cell::default(),
-            stop: Cell::default(),
+            limits: Cell::new(ScriptLimits::current()),
+            deadline: Cell::new(Duration::MAX),
+            earliest_deadline: Cell::new(u64::MAX),
+            large_heap: Cell::default(),
+            kill_flag: RefCell::default(),
+            stop: RefCell::default(),
         }
     }
 
-    /// Starts an attempt, which ends at this reading of the thread's processor clock.
-    pub fn start(&self, deadline: Duration) {
-        self.deadline.set(deadline);
-        self.earliest_deadline.set(0);
-        self.stop.set(None);
+    pub fn start(&self, limits: ScriptLimits, kill_flag: KillFlag) {
+        self.limits.set(limits);
+        self.deadline.set(clock::thread_time() + limits.time_max);
+        self.earliest_deadline.set(clock::now().0 + limits.time_max.as_nanos() as u64);
+        self.kill_flag.replace(kill_flag);
     }
 
-    /// Fails if the attempt is stopped or its time is used up.
+    /// Ends the script, and returns why it was stopped, if it was.
+    pub fn finish(&self) -> Option<Abort> {
+        self.stop.take()
+    }
+
+    pub fn bytes_max(&self) -> usize {
+        self.limits.get().bytes_max
+    }
+
+    /// Fails if the script is stopped or killed, or its time is used up.
     pub fn check(&self) -> mlua::Result<()> {
-        if let Some(stop) = self.stop.get() {
-            return Err(self.stop(stop));
+        if self.is_stopped() {
+            return Err(unwinding());
+        }
+        if self.kill_flag.borrow().is_set() {
+            let error = "ERR Script killed by user with SCRIPT KILL; its writes were not applied";
+            return Err(self.stop(Abort::Killed(RespReply::error(error))));
         }
         let now = clock::now().0;
         if now >= self.earliest_deadline.get() {
@@ -121,23 +123,48 @@ impl ScriptBudget {
 
     /// Like `check`, and also fails if so many bytes do not fit into the heap.
     pub fn check_bytes(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes > self.heap_bytes {
+        if bytes > self.bytes_max() {
             return Err(self.exceed(ScriptLimit::Memory));
         }
         self.check()
     }
 
-    /// Stops the attempt, and returns the error that unwinds the script. The first reason counts.
-    pub fn stop(&self, stop: ScriptStopReason) -> mlua::Error {
-        self.stop.set(self.stop.get().or(Some(stop)));
-        mlua::Error::runtime("the script was stopped")
+    /// Like `check_bytes` for the current size of the heap.
+    pub fn check_heap(&self, bytes: usize) -> mlua::Result<()> {
+        self.check_bytes(bytes)?;
+        let share = bytes - bytes % SMALL_HEAP_BYTES_MAX;
+        let old_share = self.large_heap.replace(share);
+        if share != old_share {
+            // The addition wraps around, so it also subtracts.
+            let others = LARGE_HEAPS.fetch_add(share.wrapping_sub(old_share), Relaxed) - old_share;
+            if share > old_share && others + share > self.bytes_max().saturating_mul(2) {
+                return Err(self.exceed(ScriptLimit::SharedMemory));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the script, and returns the error that unwinds it. The first reason counts.
+    pub fn stop(&self, abort: Abort) -> mlua::Error {
+        self.stop.borrow_mut().get_or_insert(abort);
+        unwinding()
     }
 
     pub fn exceed(&self, limit: ScriptLimit) -> mlua::Error {
-        self.stop(ScriptStopReason::Exceeded(limit))
+        self.stop(Abort::ScriptLimit(limit.reply(self.limits.get())))
     }
 
-    pub fn stopped(&self) -> Option<ScriptStopReason> {
-        self.stop.get()
+    pub fn is_stopped(&self) -> bool {
+        self.stop.borrow().is_some()
     }
+}
+
+impl Drop for ScriptBudget {
+    fn drop(&mut self) {
+        LARGE_HEAPS.fetch_sub(self.large_heap.get(), Relaxed);
+    }
+}
+
+fn unwinding() -> mlua::Error {
+    mlua::Error::runtime("the script was stopped")
 }

@@ -5,7 +5,6 @@ use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::budget::{REPLY_DEPTH_MAX, ScriptLimit};
 use super::native::{LuaHostState, NativeLuaCall, as_number, truncate, until_nul};
-use crate::commands::scripts::limits::BYTES_MAX;
 use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 /// The overhead of one reply element in addition to its text, including spare capacity of its list.
@@ -77,8 +76,17 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
             lua.create_string(double_text(*number)).map(Value::String)
         }
         (RespReply::Double(number), RespVersion::Resp3) => tagged(lua, "double", *number),
+        (RespReply::Verbatim { text, .. }, RespVersion::Resp2) => {
+            lua.create_string(text).map(Value::String)
+        }
+        (RespReply::Verbatim { format, text }, RespVersion::Resp3) => {
+            let verbatim = lua.create_table()?;
+            verbatim.raw_set("format", lua.create_string(format)?)?;
+            verbatim.raw_set("string", lua.create_string(text)?)?;
+            tagged(lua, "verbatim_string", verbatim)
+        }
         // Only scripts return these types, and a script cannot call a script.
-        (RespReply::Boolean(_) | RespReply::BigNumber(_) | RespReply::Verbatim { .. }, _) => {
+        (RespReply::Boolean(_) | RespReply::BigNumber(_), _) => {
             Err(call.error("the reply of this command cannot be converted"))
         }
     }
@@ -100,7 +108,7 @@ struct LuaToReplyConverter<'a> {
 impl LuaToReplyConverter<'_> {
     fn charge(&mut self, bytes: usize) -> mlua::Result<()> {
         self.bytes += bytes;
-        if self.bytes > BYTES_MAX {
+        if self.bytes > self.host.budget.bytes_max() {
             return Err(self.host.budget.exceed(ScriptLimit::ReplyBytes));
         }
         self.host.budget.check()

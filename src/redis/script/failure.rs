@@ -41,7 +41,7 @@ pub fn raise(reply: impl Into<String>) -> mlua::Error {
 }
 
 pub fn define(private: &LuaLibraryBuilder) -> mlua::Result<()> {
-    private.define("is_stopped", |call| Ok(call.host.budget.stopped().is_some()))?;
+    private.define("is_stopped", |call| Ok(call.host.budget.is_stopped()))?;
     private.define("position", |call| Ok(position(call.lua)))?;
     private.define("visible", visible)?;
     private.define("report", report)
@@ -110,7 +110,7 @@ fn root_cause(error: &mlua::Error) -> &mlua::Error {
 
 /// The message handler of a whole script. Returns the error reply as `{err = ...}`.
 fn report(call: &NativeLuaCall) -> mlua::Result<Value> {
-    if call.host.budget.stopped().is_some() {
+    if call.host.budget.is_stopped() {
         return Ok(Value::Nil);
     }
     let lua = call.lua;

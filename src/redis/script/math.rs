@@ -8,39 +8,35 @@ use super::native::{LuaLibraryBuilder, NativeLuaCall};
 
 /// The generator of POSIX `lrand48`, so that a seed gives the same numbers as in Redis.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub struct Lrand48Generator(u64);
+struct Lrand48Generator(u64);
 
-/// The sequence that all scripts continue, as in Redis. An attempt takes it at its first draw, so
+/// The sequence that all scripts continue, as in Redis. A script takes it at its first draw, so
 /// that no script on another thread draws the same numbers.
 static SHARED_RANDOM: Mutex<Option<Lrand48Generator>> = Mutex::new(None);
 
-/// The random numbers of one attempt.
-#[derive(Clone, Copy)]
-pub struct AttemptRandom {
-    /// The state before the first draw, unless the script has seeded the generator before that.
-    pub first: Option<Lrand48Generator>,
-    /// None until the attempt has a generator.
-    pub current: Option<Lrand48Generator>,
+/// The random numbers of one script. Dropping it lets the next script continue the sequence.
+#[derive(Default)]
+pub struct ScriptRandom(Option<Lrand48Generator>);
+
+impl ScriptRandom {
+    fn next(&mut self) -> f64 {
+        let take_shared =
+            || SHARED_RANDOM.lock().take().unwrap_or_else(Lrand48Generator::unpredictable);
+        self.0.get_or_insert_with(take_shared).next()
+    }
 }
 
-impl AttemptRandom {
-    fn next(&mut self) -> f64 {
-        let take_shared = || {
-            let shared = SHARED_RANDOM.lock().take();
-            *self.first.insert(shared.unwrap_or_else(Lrand48Generator::unpredictable))
-        };
-        self.current.get_or_insert_with(take_shared).next()
+impl Drop for ScriptRandom {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            *SHARED_RANDOM.lock() = self.0;
+        }
     }
 }
 
 impl Lrand48Generator {
-    pub fn unpredictable() -> Lrand48Generator {
+    fn unpredictable() -> Lrand48Generator {
         Lrand48Generator(RandomState::new().hash_one(()))
-    }
-
-    /// Lets the next script continue this sequence.
-    pub fn share(self) {
-        *SHARED_RANDOM.lock() = Some(self);
     }
 
     /// The state after `srand48`.
@@ -59,7 +55,7 @@ impl Lrand48Generator {
 pub fn define(math: &LuaLibraryBuilder) -> mlua::Result<()> {
     math.define("random", random)?;
     math.define("randomseed", |call| {
-        call.host.execution().random.current = Some(Lrand48Generator::seeded(call.int(1)? as u32));
+        call.host.execution().random.0 = Some(Lrand48Generator::seeded(call.int(1)? as u32));
         Ok(())
     })?;
     // Lua's own versions could convert thousands of long strings without a check of the budget.

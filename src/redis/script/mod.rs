@@ -1,12 +1,10 @@
 //! Runs Lua scripts on the keys of one transaction. `commands/scripts/` compiles them.
 //!
-//! A script runs in the sidecar on a copy of the transaction. The caller commits its writes
-//! together and runs it again after a conflict. A script cannot wait for the network: when it uses
-//! a key that was not read yet, the attempt is discarded, the key is read, and the script restarts.
+//! A script runs on the thread of its `Evaluation`, and blocks while a command reads from the
+//! cluster. The caller commits its writes together, and runs it again after a conflict.
 //!
 //! | file | |
 //! |---|---|
-//! | `run.rs` | the attempts of one script, and the reads between them |
 //! | `budget.rs` | the limits on time and memory |
 //! | `sandbox.rs`, `prelude.lua` | the interpreter, and the globals that a script sees |
 //! | `native.rs`, `failure.rs` | arguments and errors of functions that are written in Rust |
@@ -25,10 +23,9 @@ mod failure;
 mod math;
 mod native;
 mod pattern;
-mod run;
 mod sandbox;
 mod strings;
 mod structs;
 mod tables;
 
-pub use run::run;
+pub use sandbox::run;

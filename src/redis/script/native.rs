@@ -4,13 +4,12 @@
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
-use std::time::Duration;
 
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
-use super::budget::{ScriptBudget, ScriptHeapTier, ScriptLimit};
+use super::budget::{ScriptBudget, ScriptLimit};
 use super::cjson::CjsonSettings;
-use super::execution::ScriptAttemptState;
+use super::execution::ScriptState;
 use super::failure::position;
 
 /// The most results of a function that decodes its input. Lua's stack has 8,000 slots.
@@ -20,32 +19,36 @@ pub const RESULTS_MAX: usize = 7_990;
 pub struct LuaHostState {
     pub budget: ScriptBudget,
     pub cjson: Cell<CjsonSettings>,
-    execution: RefCell<Option<ScriptAttemptState>>,
+    /// The hook has been tightened for a large heap.
+    pub has_been_large: Cell<bool>,
+    execution: RefCell<Option<ScriptState>>,
 }
 
 impl LuaHostState {
-    pub fn new(tier: ScriptHeapTier) -> LuaHostState {
+    pub fn new() -> LuaHostState {
         LuaHostState {
-            budget: ScriptBudget::new(tier),
+            budget: ScriptBudget::new(),
             cjson: Cell::default(),
+            has_been_large: Cell::default(),
             execution: RefCell::default(),
         }
     }
 
     /// Lends an execution to the native functions while `work` runs Lua code.
-    pub fn during<T>(
-        &self,
-        execution: ScriptAttemptState,
-        deadline: Duration,
-        work: impl FnOnce() -> T,
-    ) -> (T, ScriptAttemptState) {
-        self.budget.start(deadline);
+    pub fn during<T>(&self, execution: ScriptState, work: impl FnOnce() -> T) -> (T, ScriptState) {
         self.execution.replace(Some(execution));
         let result = work();
         (result, self.execution.take().expect("native functions only borrow the execution"))
     }
 
-    pub fn execution(&self) -> RefMut<'_, ScriptAttemptState> {
+    /// Acts on the signals from the script's connection. Only the hook calls it, between commands.
+    pub fn check_signals(&self) -> mlua::Result<()> {
+        let mut execution = self.execution.borrow_mut();
+        let checked = execution.as_mut().map_or(Ok(()), |it| it.evaluation.check_signals());
+        checked.map_err(|abort| self.budget.stop(abort))
+    }
+
+    pub fn execution(&self) -> RefMut<'_, ScriptState> {
         RefMut::map(self.execution.borrow_mut(), |it| it.as_mut().expect("a script is running"))
     }
 }

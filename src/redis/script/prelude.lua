@@ -10,7 +10,7 @@ local host, redis = ...
 
 local collectgarbage, error, next, pairs, pcall = collectgarbage, error, next, pairs, pcall
 local rawget, rawset, setmetatable, type, xpcall = rawget, rawset, setmetatable, type, xpcall
-local create, resume, yield = coroutine.create, coroutine.resume, coroutine.yield
+local create, resume = coroutine.create, coroutine.resume
 local concat, sort, sub = table.concat, table.sort, string.sub
 local is_stopped, position, visible = host.is_stopped, host.position, host.visible
 local scan, sort_plain = host.scan, host.sort_plain
@@ -218,20 +218,6 @@ function prelude.run(script, keys, arguments)
     local ok, result = xpcall(script, host.report)
     globals.KEYS, globals.ARGV = nil, nil
     return ok, result
-end
-
--- Returns a coroutine that yields before each command whose keys were not read yet. The
--- interpreter cannot be reused afterwards.
-function prelude.dry_run(script, keys, arguments)
-    globals.KEYS, globals.ARGV = keys, arguments
-    for _, name in ipairs({ "call", "pcall" }) do
-        local command = redis[name]
-        redis[name] = function(...)
-            while host.must_wait(...) do yield() end
-            return command(...)
-        end
-    end
-    return create(script)
 end
 
 return prelude

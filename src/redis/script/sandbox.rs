@@ -1,29 +1,28 @@
 //! A Lua 5.1 interpreter with a budget and read-only globals.
 //!
-//! One interpreter is reused for most scripts. A script cannot leave anything behind in it: all
-//! tables that outlive an attempt are read-only (see `prelude.lua`), and the script's function,
+//! A thread reuses its interpreter for most scripts. A script cannot leave anything behind in it:
+//! all tables that outlive a script are read-only (see `prelude.lua`), and the script's function,
 //! which the interpreter keeps, has no upvalues.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
-use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Thread, Value, VmState,
-};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 
-use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason};
-use super::execution::ScriptAttemptState;
+use super::budget::{SMALL_HEAP_BYTES_MAX, ScriptLimit};
+use super::execution::ScriptState;
 use super::native::{LuaHostState, LuaLibraryBuilder};
 use super::{api, bit, cjson, cmsgpack, convert, failure, math, strings, structs, tables};
 use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::compile::{CHUNK_NAME, CompiledScript};
+use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::transactional::{Abort, Evaluation};
 use crate::resp::reply::RespReply;
 
-/// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
+/// The hook enforces the heap limit. The allocator only refuses this much above it, so
 /// that the interpreter has room to unwind.
 const HEAP_RESERVE_BYTES: usize = 8 << 20;
 
@@ -38,7 +37,7 @@ thread_local! {
     static IDLE: Cell<Option<LuaSandbox>> = const { Cell::new(None) };
 }
 
-pub struct LuaSandbox {
+struct LuaSandbox {
     /// The table that `prelude.lua` returns. A `Table` would occupy one of the 8,000 slots for
     /// values that Rust holds, which the arguments of a call need.
     prelude: RegistryKey,
@@ -48,52 +47,66 @@ pub struct LuaSandbox {
     lua: Lua,
 }
 
-/// A script that is suspended whenever it needs a key.
-pub struct ScriptDryRun {
-    thread: Thread,
-    sandbox: LuaSandbox,
+/// Runs a script on a transaction. As in Redis, writes that precede an error are kept, so the
+/// caller commits after an error reply too.
+pub fn run(
+    script: &ScriptInvocation,
+    evaluation: Evaluation,
+) -> (Result<RespReply, Abort>, Evaluation) {
+    let failed = |error| {
+        Abort::Failed(RespReply::error(format!("ERR the script could not be run: {error}")))
+    };
+    let limits = ScriptLimits::current();
+    let sandbox = match IDLE.take().map_or_else(|| LuaSandbox::new(limits), Ok) {
+        Ok(sandbox) => sandbox,
+        Err(error) => return (Err(failed(error)), evaluation),
+    };
+    let budget = &sandbox.host.budget;
+    let _running = script.kill_flag.start();
+    budget.start(limits, script.kill_flag.clone());
+    let (result, state) =
+        sandbox.host.during(ScriptState::new(script, evaluation), || sandbox.run(script));
+    if let Err(mlua::Error::MemoryError(_)) = result {
+        budget.exceed(ScriptLimit::Memory);
+    }
+    let outcome = budget.finish().map_or_else(|| result.map_err(failed), Err);
+    if outcome.is_ok()
+        && !sandbox.host.has_been_large.get()
+        && sandbox.lua.used_memory() <= REUSED_HEAP_BYTES_MAX
+    {
+        IDLE.set(Some(sandbox));
+    }
+    (outcome, state.evaluation)
+}
+
+/// Installs the hook for the running coroutine, and for those that it creates.
+///
+/// One instruction takes time in proportion to its operands, for example a comparison of two long
+/// strings. So a script with a large heap is checked after every instruction.
+fn install_hook(lua: &Lua, host: Rc<LuaHostState>, is_large: bool) -> mlua::Result<()> {
+    // Without `on_calls`, a C function could call another one in a loop unchecked, as in
+    // `table.sort(list, rawequal)`.
+    let triggers =
+        HookTriggers::new().on_calls().every_nth_instruction(if is_large { 1 } else { 8 });
+    let tightened = is_large.then(|| lua.current_thread().to_pointer());
+    lua.set_global_hook(triggers, move |lua, _| {
+        let heap_bytes = lua.used_memory();
+        host.budget.check_heap(heap_bytes)?;
+        host.check_signals()?;
+        if heap_bytes > SMALL_HEAP_BYTES_MAX && tightened != Some(lua.current_thread().to_pointer())
+        {
+            host.has_been_large.set(true);
+            install_hook(lua, host.clone(), true)?;
+        }
+        Ok(VmState::Continue)
+    })
 }
 
 impl LuaSandbox {
-    /// Runs a script once, until `deadline` on the thread's processor clock at most.
-    pub fn attempt(
-        tier: ScriptHeapTier,
-        script: &ScriptInvocation,
-        execution: ScriptAttemptState,
-        deadline: Duration,
-    ) -> mlua::Result<(Result<RespReply, ScriptStopReason>, ScriptAttemptState)> {
-        let idle = if tier == ScriptHeapTier::SMALL { IDLE.take() } else { None };
-        let sandbox = idle.map_or_else(|| LuaSandbox::new(tier), Ok)?;
-        let (result, execution) = sandbox.host.during(execution, deadline, || sandbox.run(script));
-        let outcome = match (sandbox.host.budget.stopped(), result) {
-            (Some(stop), _) => Err(stop),
-            (None, Ok(reply)) => Ok(reply),
-            (None, Err(mlua::Error::MemoryError(_))) => {
-                Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
-            }
-            (None, Err(error)) => return Err(error),
-        };
-        if tier == ScriptHeapTier::SMALL
-            && !matches!(outcome, Err(ScriptStopReason::Exceeded(_)))
-            && sandbox.lua.used_memory() <= REUSED_HEAP_BYTES_MAX
-        {
-            IDLE.set(Some(sandbox));
-        }
-        Ok((outcome, execution))
-    }
-
-    /// Prepares a dry run in an interpreter of its own.
-    pub fn dry_run(script: &ScriptInvocation, deadline: Duration) -> mlua::Result<ScriptDryRun> {
-        let sandbox = LuaSandbox::new(ScriptHeapTier::SMALL)?;
-        sandbox.host.budget.start(deadline);
-        let thread = sandbox.enter("dry_run", script)?;
-        Ok(ScriptDryRun { thread, sandbox })
-    }
-
-    fn new(tier: ScriptHeapTier) -> mlua::Result<LuaSandbox> {
+    fn new(limits: ScriptLimits) -> mlua::Result<LuaSandbox> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let host = Rc::new(LuaHostState::new(tier));
+        let host = Rc::new(LuaHostState::new());
         let library = |table| LuaLibraryBuilder::new(&lua, &host, table);
         let globals = lua.globals();
         // Functions that only the prelude may call.
@@ -116,31 +129,20 @@ impl LuaSandbox {
         let prelude: Table = prelude.call((private.table, redis.table))?;
         let prelude = lua.create_registry_value(prelude)?;
 
-        lua.set_memory_limit(tier.heap_bytes + HEAP_RESERVE_BYTES)?;
-        // Without `on_calls`, a C function could call another one in a loop unchecked, as in
-        // `table.sort(list, rawequal)`. Coroutines inherit a global hook.
-        let triggers =
-            HookTriggers::new().on_calls().every_nth_instruction(tier.instructions_per_check);
-        let hooked = host.clone();
-        lua.set_global_hook(triggers, move |lua, _| {
-            hooked.budget.check_bytes(lua.used_memory()).map(|()| VmState::Continue)
-        })?;
+        lua.set_memory_limit(limits.bytes_max.saturating_add(HEAP_RESERVE_BYTES))?;
+        install_hook(&lua, host.clone(), false)?;
         Ok(LuaSandbox { prelude, loaded: RefCell::default(), host, lua })
     }
 
     fn run(&self, script: &ScriptInvocation) -> mlua::Result<RespReply> {
-        match self.enter("run", script)? {
+        match self.enter(script)? {
             (true, value) => convert::reply(&self.host, &value),
             (false, value) => failure::reply(&self.host, &value),
         }
     }
 
-    /// Calls a function of the prelude with the script's function, `KEYS` and `ARGV`.
-    fn enter<R: mlua::FromLuaMulti>(
-        &self,
-        name: &str,
-        script: &ScriptInvocation,
-    ) -> mlua::Result<R> {
+    /// Calls the prelude's `run` with the script's function, `KEYS` and `ARGV`.
+    fn enter(&self, script: &ScriptInvocation) -> mlua::Result<(bool, Value)> {
         let lua = &self.lua;
         // The settings of the previous script end here.
         self.host.cjson.take();
@@ -154,7 +156,7 @@ impl LuaSandbox {
             mlua::Result::Ok(list)
         };
         let arguments = (function, list(&script.keys)?, list(&script.arguments)?);
-        prelude.raw_get::<Function>(name)?.call(arguments)
+        prelude.raw_get::<Function>("run")?.call(arguments)
     }
 
     fn load(&self, program: &Arc<CompiledScript>, prelude: &Table) -> mlua::Result<Function> {
@@ -170,17 +172,5 @@ impl LuaSandbox {
         }
         loaded.push((program.clone(), lua.create_registry_value(&function)?));
         Ok(function)
-    }
-}
-
-impl ScriptDryRun {
-    /// Continues the script. Returns whether it is suspended again.
-    pub fn resume(
-        &self,
-        execution: ScriptAttemptState,
-        deadline: Duration,
-    ) -> (bool, ScriptAttemptState) {
-        let resume = || self.thread.resume::<()>(()).is_ok() && self.thread.is_resumable();
-        self.sandbox.host.during(execution, deadline, resume)
     }
 }

@@ -20,9 +20,11 @@ use bytes::BytesMut;
 use tandem_client::{Client, Session};
 use tokio::io::{AsyncRead, ReadBuf};
 
+use crate::commands::scripts::limits::ScriptLimits;
 use crate::execution::cluster::ClusterAccess;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::pipelines::PipelineQueue;
+use crate::options::SidecarOptions;
 use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;
 use clients::ClientRegistry;
@@ -69,7 +71,8 @@ impl RespServer {
     /// Must run in a Tokio `LocalSet`.
     #[must_use]
     pub fn new(shared: Arc<SharedSidecar>, client: Client) -> Rc<RespServer> {
-        crate::commands::scripts::limits::set_time_max(shared.options.script_time_max);
+        let SidecarOptions { script_time_max, script_bytes_max, .. } = shared.options;
+        ScriptLimits { time_max: script_time_max, bytes_max: script_bytes_max }.install();
         let cluster = ClusterAccess::new(shared.execution.clone(), shared.options.clone(), client);
         Rc::new(RespServer {
             pubsub: PubSub::new(cluster.clone(), shared.pubsub.clone()),
@@ -126,6 +129,9 @@ impl RespServer {
 
     pub(crate) fn limits(&self) -> RequestLimits {
         let arg_bytes_max = self.cluster.value_bytes_max();
-        RequestLimits { arg_bytes_max, command_bytes_max: 2 * arg_bytes_max + (16 << 20) }
+        // The two largest values always fit.
+        let command_bytes_max =
+            self.shared.options.transaction_bytes_max.max(2 * arg_bytes_max + (1 << 20));
+        RequestLimits { arg_bytes_max, command_bytes_max }
     }
 }

@@ -84,7 +84,7 @@ impl SharedSidecar {
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
-            buffers: BufferBudget::new(options.reply_bytes_max),
+            buffers: BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max),
             is_draining: AtomicBool::new(false),
             execution: SharedExecution::new(pubsub.counts.clone()),
             pubsub,

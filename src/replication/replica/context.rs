@@ -76,6 +76,8 @@ pub struct MemoryUsage {
     /// Requests that wait for admission.
     pub queued: usize,
     pub watch_history: usize,
+    /// The large transactions and the reservations at primaries (rules 61 and 62).
+    pub large_transactions: usize,
 }
 
 impl MemoryUsage {
@@ -86,6 +88,8 @@ impl MemoryUsage {
         self.primary_writes = self.primary_writes + after.primary_writes - before.primary_writes;
         self.queued = self.queued + after.queued - before.queued;
         self.watch_history = self.watch_history + after.watch_history - before.watch_history;
+        self.large_transactions =
+            self.large_transactions + after.large_transactions - before.large_transactions;
     }
 }
 
@@ -172,6 +176,20 @@ impl PendingWork {
 }
 
 impl ReplicaContext<'_> {
+    /// Whether values that exceed a row are stored in pages (rule 63).
+    pub fn pages_long_values(&self) -> bool {
+        self.limits.paged_bytes_max > 0 && self.policy.format >= FormatVersion::V3
+    }
+
+    /// The limit on a string, an element or a message.
+    pub fn longest_value(&self) -> u32 {
+        if self.pages_long_values() {
+            self.limits.paged_bytes_max
+        } else {
+            self.policy.sizes.value_bytes_max
+        }
+    }
+
     pub(super) fn effect(&mut self, effect: impl Into<WorkerEffect>) {
         self.effects.push(effect.into());
     }

@@ -120,6 +120,13 @@ impl Replica {
         accepted.wrapping_add(first).wrapping_add(self.log().committed().0)
     }
 
+    /// The memory of a primary's uploads, parts and reservations (rules 61 and 62).
+    #[must_use]
+    #[inline]
+    pub fn large_transaction_bytes(&self) -> usize {
+        self.role.as_primary().map_or(0, Primary::large_transaction_bytes)
+    }
+
     #[inline]
     pub(crate) fn memory(&self) -> MemoryUsage {
         let large_writes = self.log().large_bytes();
@@ -127,7 +134,15 @@ impl Replica {
         let (primary_writes, queued) =
             self.role.as_primary().map_or((0, 0), |it| (small_writes, it.queued_bytes()));
         let watch_history = self.state.watch.as_ref().map_or(0, |it| it.bytes());
-        MemoryUsage { small_writes, large_writes, primary_writes, queued, watch_history }
+        let large_transactions = self.large_transaction_bytes();
+        MemoryUsage {
+            small_writes,
+            large_writes,
+            primary_writes,
+            queued,
+            watch_history,
+            large_transactions,
+        }
     }
 
     /// The commit time of the changes that `evict_watch_history` would remove.

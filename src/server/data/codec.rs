@@ -2,7 +2,9 @@
 //! negotiated. The rest of the server sees only typed messages.
 
 use tandem_net::{QuicConnection, SendError, StreamLane};
-use tandem_protocol::message::{FEATURE_COMMANDS, Refusal, Rejection, Reply, Request};
+use tandem_protocol::message::{
+    FEATURE_COMMANDS, FEATURE_FORMAT_3, Refusal, Rejection, Reply, Request,
+};
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
 /// Decodes a request. The inner error is the refusal of a frame that has no typed equivalent.
@@ -27,6 +29,11 @@ pub fn decode_request(
 /// The connection is closed, or the reply is too large for a frame.
 pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result<(), SendError> {
     let (lane, features) = (StreamLane::Control, connection.hello().features);
+    if features & FEATURE_FORMAT_3 == 0
+        && let Some(reply) = compat::without_paged_values(reply)
+    {
+        return send_reply(connection, id, &reply);
+    }
     if features & FEATURE_COMMANDS != 0 {
         return if wire::is_large_reply(reply) {
             connection.send_pieces(lane, |limits| wire::reply_pieces(limits, id, reply))

@@ -310,14 +310,20 @@ fn worker_memory(config: &ClusterConfig, server: &ServerConfig) -> WorkerMemory 
     memory
 }
 
-/// In test builds, `TANDEM_PAGE_ENTRIES` makes the pages of collections tiny.
+/// In test builds, `TANDEM_PAGE_ENTRIES` makes the pages of collections tiny, and the parts of
+/// intents.
 fn server_limits(config: &ClusterConfig, memory: &WorkerMemory) -> ServerLimits {
     let watch_history_bytes_max = memory.watch_history as usize;
     let limits = ServerLimits { watch_history_bytes_max, ..config.server_limits() };
     #[cfg(feature = "hooks")]
     if let Some(entries) = std::env::var("TANDEM_PAGE_ENTRIES").ok().and_then(|it| it.parse().ok())
     {
-        return ServerLimits { collection_page_entries_max: usize::max(entries, 4), ..limits };
+        let entries = usize::max(entries, 4);
+        return ServerLimits {
+            collection_page_entries_max: entries,
+            intent_part_rows_max: entries,
+            ..limits
+        };
     }
     limits
 }

@@ -5,19 +5,30 @@
 //! the coordinator knows the preimage. Servers call each other with the stored nonce.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use tandem_protocol::message::{BatchRole, Command, Decision, Resolution, TransactionNonce};
+use tandem_protocol::message::{
+    BatchRole, Command, Decision, Requirement, Resolution, TransactionNonce,
+};
 use tandem_protocol::types::Revision;
 
 /// Converts the nonces in a coordinator's command to their stored form.
 #[inline]
 pub fn hash_nonces(command: &mut Command) {
     match command {
-        Command::Batch(it) => match &mut it.role {
-            BatchRole::Prepare { id, .. } | BatchRole::Commit { id, .. } => {
-                id.nonce = hash(id.nonce)
+        Command::Batch(it) => {
+            match &mut it.role {
+                BatchRole::Prepare { id, .. }
+                | BatchRole::Commit { id, .. }
+                | BatchRole::Stage { id, .. } => id.nonce = hash(id.nonce),
+                BatchRole::Upload { nonce, .. } => *nonce = hash(*nonce),
+                BatchRole::Standalone => {}
             }
-            BatchRole::Standalone => {}
-        },
+            if let Some(first) = it.batch.conditions.first_mut()
+                && let Requirement::Reserved(reservation, _) = &mut first.requires
+            {
+                reservation.nonce = hash(reservation.nonce);
+            }
+        }
+        Command::KeepAlive { nonce, .. } => *nonce = hash(*nonce),
         Command::Resolve(it) => {
             for Resolution { nonce, decision } in &mut it.resolutions {
                 *nonce = hash(*nonce);

@@ -6,6 +6,7 @@
 
 use serde_json::{Value, json};
 use tandem_config::{ClusterConfig, Etcd};
+use tandem_protocol::row::FormatVersion;
 
 use super::api::{EtcdApi, TxnPut};
 use super::envelope;
@@ -23,6 +24,8 @@ pub struct StandbyRegistration {
     pub id: u16,
     /// The process ID on the standby's machine.
     pub process: u32,
+    /// The latest format that the standby supports.
+    pub format: FormatVersion,
 }
 
 /// A connection to the registry.
@@ -58,7 +61,9 @@ impl StandbyRegistry {
             }
             _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
         };
-        let value = envelope::wrap(json!({ "process": own.process }).to_string().as_bytes());
+        let value = envelope::wrap(
+            json!({ "process": own.process, "format": own.format.number() }).to_string().as_bytes(),
+        );
         let put = TxnPut { key: &key, value: &value, lease: Some(lease) };
         self.api.transact(&[], &[put]).map(drop)
     }
@@ -89,7 +94,11 @@ impl StandbyRegistry {
         let parsed = found.iter().filter_map(|it| {
             let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
             let value: Value = serde_json::from_slice(envelope::unwrap(&it.value)?).ok()?;
-            Some(StandbyRegistration { id, process: value["process"].as_u64()?.try_into().ok()? })
+            let process = value["process"].as_u64()?.try_into().ok()?;
+            // Version 0.1.2 names no format, and a later version may name an unknown one.
+            let number = value["format"].as_u64().unwrap_or(2);
+            let format = FormatVersion::from_number(number).unwrap_or(FormatVersion::LATEST);
+            Some(StandbyRegistration { id, process, format })
         });
         Ok(parsed.collect())
     }

@@ -17,9 +17,10 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
-    MetaserverStatus, Overview, SizeLimits,
+    MetaserverStatus, Overview,
 };
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
@@ -59,7 +60,7 @@ pub struct ClientListener {
     pub credentials: LiveCredentials,
     pub facts: MetaStatusSources,
     pub backups: LastBackup,
-    pub size_limits: SizeLimits,
+    pub limits: ServerLimits,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
     pub requests: mpsc::Sender<PendingClusterRequest>,
@@ -184,7 +185,7 @@ impl ConnectionHandler for ClientListener {
             admin: connection.identity().role == IdentityRole::Admin,
             connection: connection.clone(),
             view: self.view.clone(),
-            size_limits: self.size_limits,
+            limits: self.limits,
             requests: self.requests.clone(),
             facts: self.facts.clone(),
             backups: self.backups.clone(),
@@ -197,7 +198,7 @@ struct ClusterRequestReader {
     connection: QuicConnection,
     admin: bool,
     view: SharedView,
-    size_limits: SizeLimits,
+    limits: ServerLimits,
     requests: mpsc::Sender<PendingClusterRequest>,
     facts: MetaStatusSources,
     backups: LastBackup,
@@ -228,7 +229,11 @@ impl FrameHandler for ClusterRequestReader {
             return Ok(());
         }
         if request == ClusterRequest::SizeLimits {
-            answer(&self.connection, id, ClusterAnswer::SizeLimits(self.size_limits));
+            let limits = match (self.limits.sizes(), self.limits.paged_bytes_max) {
+                (rows, 0) => ClusterAnswer::SizeLimits(rows),
+                (rows, paged_bytes_max) => ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max },
+            };
+            answer(&self.connection, id, limits);
             return Ok(());
         }
         if request == ClusterRequest::OwnSpace {
@@ -253,7 +258,7 @@ impl FrameHandler for ClusterRequestReader {
         }
         // The state machine does not know the standbys. While one blocks, only ask for the status.
         let is_blocked = self.admin
-            && request == ClusterRequest::FinalizeFormat
+            && matches!(request, ClusterRequest::FinalizeFormat | ClusterRequest::RaiseFormat(_))
             && !self.facts.standbys.format_blockers().is_empty();
         let request = if is_blocked { ClusterRequest::Overview } else { request };
         let (reply, answered) = oneshot::channel();

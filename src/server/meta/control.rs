@@ -19,10 +19,11 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_FORMAT_2, FEATURE_RAISE, Hello,
-    HelloAck, SizeLimits, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
+    ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -303,8 +304,9 @@ impl ConnectionHandler for ServerAcceptor {
                 runtime.send_rules(link);
                 link
             });
-            if hello.features & FEATURE_FORMAT_2 == 0 {
-                driver.input(MetaInput::OlderServer { link, server: member.server });
+            let format = wire::latest_format(hello.features);
+            if format < FormatVersion::LATEST {
+                driver.input(MetaInput::OlderServer { link, server: member.server, format });
             }
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;

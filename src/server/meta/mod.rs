@@ -228,7 +228,7 @@ fn parts(
         address: config.meta().client_listen,
         credentials: credentials.clone(),
         backups: backups.clone(),
-        size_limits: config.server_limits().sizes(),
+        limits: config.server_limits(),
         reset_seed,
         view: view.clone(),
         requests,

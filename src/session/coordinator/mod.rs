@@ -21,6 +21,7 @@ mod read_only;
 mod two_phase;
 
 pub use parts::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
+pub use two_phase::as_not_done;
 
 use tandem_protocol::Machine;
 use tandem_protocol::message::{

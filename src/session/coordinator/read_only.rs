@@ -122,7 +122,10 @@ impl TransactionPart {
         let Batch { conditions, steps } = &self.batch;
         let is_stable = |it: &Condition| {
             use Only::{Absent, AbsentSince, Revision};
-            matches!(it.requires, Requirement::Key(Revision(_) | AbsentSince(_) | Absent))
+            matches!(
+                it.requires,
+                Requirement::Key(Revision(_) | AbsentSince(_) | Absent) | Requirement::Reserved(..)
+            )
         };
         conditions.len() + steps.len() <= BATCH_STEPS_MAX
             && conditions.iter().all(is_stable)
@@ -163,9 +166,10 @@ impl TransactionPart {
                 Requirement::Key(Only::Absent) => {
                     Condition::new(it.key.clone(), Only::AbsentSince(read_at))
                 }
-                Requirement::Key(_) | Requirement::Lease { .. } | Requirement::Uncontended(_) => {
-                    it.clone()
-                }
+                Requirement::Key(_)
+                | Requirement::Lease { .. }
+                | Requirement::Uncontended(_)
+                | Requirement::Reserved(..) => it.clone(),
             }));
         }
         self.validation.extend(steps.iter().zip(&results).map(|(step, result)| {

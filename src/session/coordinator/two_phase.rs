@@ -240,7 +240,8 @@ impl Coordinator {
 }
 
 /// Converts the unknown outcome of a call that cannot have given the transaction any effect.
-fn as_not_done(reason: UnknownOutcomeReason) -> NotDoneReason {
+#[must_use]
+pub fn as_not_done(reason: UnknownOutcomeReason) -> NotDoneReason {
     match reason {
         UnknownOutcomeReason::Deadline { waiting } => timed_out(waiting),
         UnknownOutcomeReason::Refused(refusal) => NotDoneReason::Refused(refusal),

@@ -10,7 +10,7 @@ use tandem_protocol::types::{KeySet, Value};
 /// The resident rows that a restore needs.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct ResidentState {
-    intents: BTreeMap<(KeySet, TransactionNonce), Intent>,
+    intents: BTreeMap<(KeySet, ResidentKey), Intent>,
     records: BTreeSet<(KeySet, TransactionNonce)>,
     /// Only the named leases that are held.
     leases: BTreeMap<LeaseId, LeaseRecord>,
@@ -22,11 +22,11 @@ impl ResidentState {
     pub fn on_change(&mut self, set: KeySet, key: &[u8], value: Option<&Value>) {
         let Some(key) = ResidentKey::decode(key) else { return };
         match (key, value.and_then(|value| ResidentRow::decode(key, value))) {
-            (ResidentKey::Intent(nonce), Some(ResidentRow::Intent(intent))) => {
-                self.intents.insert((set, nonce), intent);
+            (_, Some(ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _))) => {
+                self.intents.insert((set, key), intent);
             }
-            (ResidentKey::Intent(nonce), _) => {
-                self.intents.remove(&(set, nonce));
+            (ResidentKey::Intent(_) | ResidentKey::IntentPart(..), _) => {
+                self.intents.remove(&(set, key));
             }
             (ResidentKey::Record(nonce), Some(_)) => {
                 self.records.insert((set, nonce));
@@ -61,8 +61,9 @@ impl ResidentState {
     }
 
     /// The intents that a restore discards. They may have their records at a later cut.
-    pub fn pending_intents(&self) -> impl Iterator<Item = (KeySet, &Intent)> {
-        self.intents().filter(|(_, intent)| !self.has_record(intent))
+    pub fn pending_intents(&self) -> impl Iterator<Item = (KeySet, ResidentKey, &Intent)> {
+        let pending = self.intents.iter().filter(|(_, intent)| !self.has_record(intent));
+        pending.map(|(&(set, key), intent)| (set, key, intent))
     }
 
     /// The leases that a restore recreates: those that are named and held, and that keep their name

@@ -311,7 +311,8 @@ fn is_logged(command: &Command, reply: &Reply) -> bool {
     match (command, reply) {
         // Only a failed prepare is not logged (rule 49).
         (Command::Batch(it), Reply::Executed { outcome, .. }) => {
-            !(matches!(it.role, BatchRole::Prepare { .. }) && outcome.is_conflict())
+            !(matches!(it.role, BatchRole::Prepare { .. } | BatchRole::Stage { .. })
+                && outcome.is_conflict())
         }
         _ => matches!(reply, Reply::Written { .. } | Reply::Executed { .. }),
     }

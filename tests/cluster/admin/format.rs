@@ -1,7 +1,7 @@
 //! The format version, and `admin finalize-format`.
 //!
 //! Goal: a cluster is finalized only when all its processes are up and current. It then stays at
-//! format 2, and refuses older servers.
+//! format 3, and refuses older servers.
 //! Method: real processes that start at format 1. An older process is a connection that announces
 //! the features of version 0.1.1; `tools/drill upgrade --from` runs the real binaries.
 
@@ -64,7 +64,7 @@ fn until_format(cluster: &TestCluster, version: u8, blockers: &[Value]) {
 /// Whether each server's state directory makes older versions exit.
 fn guarded_directories(cluster: &TestCluster) -> Vec<bool> {
     let files = cluster.config().servers().iter().map(|it| it.state.join("cluster"));
-    files.map(|it| fs::read_to_string(it).expect("it exists").ends_with("\nformat 2\n")).collect()
+    files.map(|it| fs::read_to_string(it).expect("it exists").ends_with("\nformat 3\n")).collect()
 }
 
 /// Connects to `peer`, or else to the metaserver, as an older process of server 1. The connection
@@ -136,19 +136,19 @@ fn a_cluster_is_finalized_once_all_its_servers_are_up_and_current() {
 
     for changed in [true, false] {
         let (code, text) = run(&cluster, ADMIN, &["admin", "finalize-format", "-o", "json"]);
-        let expected = json!({ "format": 2, "changed": changed, "dry_run": false });
+        let expected = json!({ "format": 3, "changed": changed, "dry_run": false });
         assert_eq!((code, serde_json::from_str(&text).ok()), (Some(0), Some(expected)), "{text}");
         assert_eq!(guarded_directories(&cluster), [true; 3]);
     }
-    assert_eq!(gauges(), [2.0, 0.0]);
+    assert_eq!(gauges(), [3.0, 0.0]);
     for peer in [None, Some(tandem_local::testbed::member(&status.servers[1]))] {
-        let error = connect_older(&cluster, peer).map(drop).expect_err("format 2 refuses it");
-        assert!(error.contains("the cluster is at format 2"), "{error}");
+        let error = connect_older(&cluster, peer).map(drop).expect_err("format 3 refuses it");
+        assert!(error.contains("the cluster is at format 3"), "{error}");
     }
 }
 
 #[test]
-fn format_2_survives_a_restored_state_and_a_rebuild() {
+fn format_3_survives_a_restored_state_and_a_rebuild() {
     let mut cluster = TestCluster::start(&plan().at_format_1());
     until_format(&cluster, 1, &[]);
     let state = cluster.directory().join("state/meta");
@@ -164,7 +164,7 @@ fn format_2_survives_a_restored_state_and_a_rebuild() {
     cluster.kill(Role::Meta).expect("the process runs");
     fs::remove_dir_all(&state).and_then(|()| fs::rename(&old, &state)).expect("the old state");
     cluster.start_meta().expect("the process starts");
-    until_format(&cluster, 2, &[]);
+    until_format(&cluster, 3, &[]);
 
     cluster.kill(Role::Meta).expect("the process runs");
     fs::remove_dir_all(&state).expect("the state exists");
@@ -173,9 +173,9 @@ fn format_2_survives_a_restored_state_and_a_rebuild() {
     // Without the servers' copies, the format can only come from the rebuilt state.
     cluster.kill_all().expect("the processes run");
     cluster.start_meta().expect("the process starts");
-    until_format(&cluster, 2, &[]);
+    until_format(&cluster, 3, &[]);
 
-    // A crash can leave a directory at format 2 with older settings. Its server must still confirm.
+    // A crash can leave a directory at format 3 with older settings. Its server must still confirm.
     let servers: Vec<_> = cluster.config().servers().iter().map(|it| it.id).collect();
     let settings = cluster.config().servers()[0].state.join("settings");
     fs::remove_file(settings).expect("the file exists");
@@ -208,5 +208,5 @@ fn a_standby_that_is_not_registered_blocks_the_finalization() {
     until_format(&cluster, 1, &[]);
     finalize_format(&cluster);
     cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("the process stops");
-    until_format(&cluster, 2, &[]);
+    until_format(&cluster, 3, &[]);
 }

@@ -39,7 +39,7 @@ fn import_large(cluster: &TestCluster) {
     assert_eq!(done(cluster, &["import", text(&path)])["done"], 1);
 }
 
-fn export(cluster: &TestCluster) -> String {
+pub(super) fn export(cluster: &TestCluster) -> String {
     let arguments = ["-o", "json", "--timeout", "20s", "export"];
     let output = cluster.client("ops").args(arguments).output().expect("the binary runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -47,7 +47,7 @@ fn export(cluster: &TestCluster) -> String {
 }
 
 /// The lines of an export, without their revisions and the lengths of their TTLs.
-fn content(cluster: &TestCluster) -> Vec<Value> {
+pub(super) fn content(cluster: &TestCluster) -> Vec<Value> {
     let parse = |line| {
         let mut line: Value = serde_json::from_str(line).expect("a line is JSON");
         line["revision"] = Value::Null;
@@ -177,7 +177,7 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     );
     assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
-    assert_eq!(counts, json!({ "done": 3, "not_done": 0, "unknown": 0, "skipped": 5 }));
+    assert_eq!(counts, json!({ "done": 4, "not_done": 0, "unknown": 0, "skipped": 4 }));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod export;
 mod full_backups;
 mod leases;
 mod order;
+mod paged_values;
 mod restore;
 mod revisions;
 mod transactions;

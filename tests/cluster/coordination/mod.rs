@@ -26,8 +26,11 @@ const FORMATS: [FormatVersion; 2] = [FormatVersion::V1, FormatVersion::V2];
 /// Starts a cluster with one replica of each key set.
 fn start(servers: u16, format: FormatVersion) -> (TestCluster, Session) {
     let spec = ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() };
-    let cluster =
-        TestCluster::start(&if format == FormatVersion::V1 { spec.at_format_1() } else { spec });
+    let cluster = TestCluster::start(&match format {
+        FormatVersion::V1 => spec.at_format_1(),
+        FormatVersion::V2 => spec.at_format_2(),
+        FormatVersion::V3 => spec,
+    });
     let client = client(&cluster);
     until_healthy(&client);
     (cluster, client.session().with_timeout(TIMEOUT))

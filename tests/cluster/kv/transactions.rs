@@ -23,7 +23,11 @@ use crate::cluster::harness::{
 };
 
 fn start() -> (TestCluster, Client, Session) {
-    let cluster = TestCluster::start(&ClusterSpec { durable: false, ..ClusterSpec::default() });
+    start_with(ClusterSpec::default())
+}
+
+fn start_with(spec: ClusterSpec) -> (TestCluster, Client, Session) {
+    let cluster = TestCluster::start(&ClusterSpec { durable: false, ..spec });
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
@@ -229,8 +233,8 @@ fn watchers_see_the_writes_of_committed_transactions_only() {
 }
 
 #[test]
-fn an_oversized_transaction_is_refused_and_changes_nothing() {
-    let (cluster, _client, session) = start();
+fn at_format_2_an_oversized_transaction_is_refused_and_changes_nothing() {
+    let (cluster, _client, session) = start_with(ClusterSpec::default().at_format_2());
     let [small] = keys(&session, "small/");
     let large: Vec<Key> = keys_in(&session, "large/", KeySet(1)).take(10).collect();
     let value = Value::from(vec![b'v'; 1 << 20]);

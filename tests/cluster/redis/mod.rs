@@ -9,9 +9,12 @@ mod channels;
 mod databases;
 mod format1;
 mod groups;
+mod large;
 mod leases;
 mod limits;
+mod long_scripts;
 mod outages;
+mod paged_values;
 mod pipelines;
 mod revocation;
 mod scan;
@@ -29,12 +32,15 @@ use crate::cluster::harness::sidecar::{Redis, Sidecar, TIMEOUT, ok};
 use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
 
 fn small_cluster(key_sets: u16) -> TestCluster {
-    let cluster = TestCluster::start(&ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        key_sets,
-        ..ClusterSpec::default()
-    });
+    started(&small_spec(key_sets))
+}
+
+fn small_spec(key_sets: u16) -> ClusterSpec {
+    ClusterSpec { servers: 1, replicas: 1, key_sets, ..ClusterSpec::default() }
+}
+
+fn started(spec: &ClusterSpec) -> TestCluster {
+    let cluster = TestCluster::start(spec);
     until_healthy(&client(&cluster));
     cluster
 }
@@ -79,7 +85,7 @@ fn a_counter_survives_a_killed_server() {
 fn transactions_and_scripts_are_atomic() {
     let cluster = TestCluster::start(&ClusterSpec::default());
     until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let sidecar = Sidecar::start(&cluster, &["--resp-script-time", "400ms"]);
     let (mut one, mut other) = (sidecar.connect(), sidecar.connect());
     assert_eq!(one.ask(&["MSET", "a", "1", "b", "2"]), ok());
 

@@ -7,7 +7,16 @@
 use super::{Redis, Sidecar, small_cluster};
 
 /// Time limits that no script reaches, even on a slow machine.
-const OPTIONS: &[&str] = &["--timeout", "60s", "--resp-script-time", "40s"];
+const OPTIONS: &[&str] = &[
+    "--timeout",
+    "60s",
+    "--resp-script-time",
+    "40s",
+    "--resp-script-memory",
+    "64MiB",
+    "--resp-transaction-size",
+    "64MiB",
+];
 
 /// Sends a command, and returns its reply as text, with `¶` for each line ending.
 fn ask(redis: &mut Redis, arguments: &[&str]) -> String {
@@ -65,10 +74,13 @@ fn replaced_library_functions_agree_with_lua() {
 #[test]
 fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
     const TIME: &str = "ran for too long (over 400 ms";
+    const SIZE: &str = "67108864 bytes (--resp-transaction-size)";
     const MEMORY: &str = "64 MiB of memory";
     let cluster = small_cluster(1);
-    let default_time = Sidecar::start_named(&cluster, "default-time", &["--timeout", "60s"]);
-    let mut timed = default_time.connect();
+    let options =
+        ["--timeout", "60s", "--resp-script-time", "400ms", "--resp-script-memory", "64MiB"];
+    let short_time = Sidecar::start_named(&cluster, "short-time", &options);
+    let mut timed = short_time.connect();
     let sidecar = Sidecar::start(&cluster, OPTIONS);
     let (mut redis, mut other) = (sidecar.connect(), sidecar.connect());
     let comparisons = format!(
@@ -90,12 +102,16 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
         ("local s = ('a'):rep(3e7) redis.pcall('mget', s, s, s)", MEMORY),
         ("local s, t = ('a'):rep(1e6), {} for i = 1, 1100 do t[i] = s end return t", "a reply of"),
         ("local t = {} t[1] = t return t", "128 levels"),
-        ("for i = 1, 99 do redis.call('setrange', 'large' .. i, 1e6, 'a') end", "wrote over"),
-        ("for i = 1, 1e9 do redis.call('get', 'other' .. i) end", "not in KEYS"),
+        ("for i = 1, 99 do redis.call('setrange', 'large' .. i, 1e6, 'a') end", SIZE),
+        (
+            "local t = {} for i = 1, 1e9 do t[i % 999 + 1] = i .. ('k'):rep(1e3) \
+          if i % 999 == 0 then redis.call('exists', unpack(t)) end end",
+            SIZE,
+        ),
     ] {
         let redis = if cause == TIME { &mut timed } else { &mut redis };
         let reply = eval(redis, &format!("redis.call('set', KEYS[1], 'written') {script}"));
-        assert!(reply.starts_with("-ERR the script") && reply.contains(cause), "{script}: {reply}");
+        assert!(reply.starts_with("-ERR the ") && reply.contains(cause), "{script}: {reply}");
         assert_eq!(eval(&mut other, "return redis.call('get', KEYS[1])"), "$-1¶", "{script}");
     }
     for (script, cause) in [
@@ -126,23 +142,19 @@ fn a_script_may_use_undeclared_keys_and_large_inputs() {
     let sidecar = Sidecar::start(&cluster, OPTIONS);
     let mut redis = sidecar.connect();
 
-    // Each restart has to compute the same key. The next script gets other random numbers.
-    let unique = "local key = table.concat(redis.call('time')) .. math.random() \
-                  redis.call('set', key, 1) return redis.call('incr', key)";
-    assert_eq!(eval(&mut redis, unique), ":2¶");
+    // The clock stands still while a script waits. The next script gets other random numbers.
+    let time = "local before = table.concat(redis.call('time')) redis.call('get', 'other') \
+                return before == table.concat(redis.call('time'))";
+    assert_eq!(eval(&mut redis, time), ":1¶");
     let random = "return tostring(math.random())";
     assert_ne!(eval(&mut redis, random), eval(&mut redis, random));
 
-    // With a restart for each key, the first loop would exceed the time limit.
-    let many = "for i = 1, 5e6 do end local sum = 0 \
-                for i = 1, 1000 do sum = sum + redis.call('incr', 'n' .. i) end return sum";
-    assert_eq!(eval(&mut redis, many), ":1000¶");
-    // Inside pcall a script cannot be suspended.
-    let caught = "local sum = 0 for i = 1, 20 do \
-                  sum = sum + select(2, pcall(redis.call, 'incr', 'n' .. i)) end return sum";
-    assert_eq!(eval(&mut redis, caught), ":40¶");
+    let many = "local sum = 0 for i = 1, 2000 do \
+                sum = sum + select(2, pcall(redis.call, 'incr', 'n' .. i)) end return sum";
+    assert_eq!(eval(&mut redis, many), ":2000¶");
+    let in_coroutine = "return coroutine.wrap(function() return redis.call('incr', 'n7') end)()";
+    assert_eq!(eval(&mut redis, in_coroutine), ":2¶");
 
-    // A restart with a larger heap does not repeat writes.
     assert_eq!(
         eval(&mut redis, "return redis.call('incr', KEYS[1]) + #('a'):rep(5e7)"),
         ":50000001¶"

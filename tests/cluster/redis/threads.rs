@@ -46,19 +46,6 @@ fn client_id(redis: &mut Redis) -> i64 {
 }
 
 #[test]
-fn a_running_script_occupies_only_its_own_thread() {
-    let cluster = small_cluster(1);
-    let sidecar = start(&cluster, &["--resp-script-time", "1h"]);
-    let [mut busy, mut second, mut third] = one_per_thread(&sidecar);
-    assert_eq!(ask(&mut busy, "SET n 0"), ok());
-    busy.send(&["EVAL", "while true do end", "0"]);
-    for round in 0..20 {
-        assert_eq!(ask(&mut second, "INCR n"), Integer(2 * round + 1));
-        assert_eq!(ask(&mut third, "INCR n"), Integer(2 * round + 2));
-    }
-}
-
-#[test]
 fn clients_statistics_and_settings_span_all_threads() {
     let cluster = small_cluster(1);
     let port = ports::consecutive(1).expect("a free port");

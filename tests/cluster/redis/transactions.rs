@@ -56,9 +56,9 @@ pub(super) fn ask_all(redis: &mut Redis, arguments: &[String]) -> OwnedFrame {
 }
 
 #[test]
-fn an_oversized_transaction_changes_nothing_unless_it_may_be_split() {
+fn at_format_2_an_oversized_transaction_changes_nothing_unless_it_may_be_split() {
     const OVERSIZED: &str = "ERR the transaction was not applied: it exceeds the limit of";
-    let cluster = small_cluster(1);
+    let cluster = super::started(&super::small_spec(1).at_format_2());
     let large = "v".repeat(900_000);
     let keys = ["a", "b", "c", "d", "e"];
     let mset: Vec<&str> =
@@ -93,7 +93,10 @@ fn multi_key_commands_may_be_larger_than_a_group() {
     assert_eq!(ask_all(&mut redis, &with_keys("DEL", 5_000, 1)), Integer(5_000));
     let large = "v".repeat(600_000);
     assert_eq!(redis.ask(&["MSET", "a", &large, "b", &large, "c", &large]), ok());
-    assert_error(&redis.ask(&["MSET", "new", "1", "", "1"]), "ERR the key is empty");
+    assert_error(
+        &redis.ask(&["MSET", "new", "1", &"k".repeat(70_000), "1"]),
+        "ERR the key is too large",
+    );
     assert_eq!(redis.ask(&["EXISTS", "a", "b", "c", "new"]), Integer(3));
 }
 
@@ -133,7 +136,7 @@ fn an_oversized_reply_is_an_error_only_if_nothing_was_applied() {
     // The sidecar stops reading long before it has 6 GB.
     assert_error(
         &redis.ask(&[&["MGET"][..], &["k"; 10_000]].concat()),
-        "ERR the transaction was not",
+        "ERR not applied: the reply exceeds",
     );
     // Steps have their results only after the commit.
     let replies =

@@ -103,6 +103,20 @@ fn waiters_are_served_in_order_and_a_prepare_that_may_not_wait_conflicts() {
 }
 
 #[test]
+fn an_abort_cancels_a_waiting_prepare() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let (holder, waiter) = (node.begin(), node.begin());
+    node.prepare(holder, batch([put(&a, "holder")]));
+    let role = BatchRole::Prepare { id: waiter, may_wait: true, timeout_ms: 500 };
+    let prepare = node.send(in_role(batch([put(&a, "waiter")]), role));
+    node.send(in_role(batch([put(&a, "next")]), BatchRole::Standalone));
+    node.abort(waiter, KeySet(0));
+    assert_eq!(node.reply(prepare).map(outcome), Some(Outcome::LockConflict));
+    node.abort(holder, KeySet(0));
+    assert_eq!(node.stored(&a), Some("next".into()));
+}
+
+#[test]
 fn a_prepare_that_may_not_wait_conflicts_when_a_latch_becomes_a_lock() {
     let (mut node, a) = (Node::new(), key(0, 0));
     let mut effects = Vec::new();

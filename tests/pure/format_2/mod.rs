@@ -37,16 +37,16 @@ use tandem_session::coordinator::{
 use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 use tandem_store::MemoryEngine;
 
-const SETS: u16 = 3;
+pub const SETS: u16 = 3;
 
 /// A request that was sent, and may not have its reply yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-struct Sent(u64);
+pub struct Sent(u64);
 
-struct Node {
-    worker: Worker,
+pub struct Node {
+    pub worker: Worker,
     store: MemoryEngine,
-    now: Time,
+    pub now: Time,
     requests: u64,
     replies: BTreeMap<Sent, Reply>,
     calls: BTreeMap<Sent, (KeySet, CallToken)>,
@@ -57,7 +57,7 @@ struct Node {
 }
 
 /// The `index`-th key of a key set.
-fn key(set: u16, index: usize) -> Key {
+pub fn key(set: u16, index: usize) -> Key {
     keys(set).nth(index).expect("there are infinitely many")
 }
 
@@ -65,33 +65,33 @@ fn keys(set: u16) -> impl Iterator<Item = Key> {
     (0..).map(|it| Key::from(format!("k{it}"))).filter(move |it| key_set(it, SETS) == KeySet(set))
 }
 
-fn update(key: &Key, action: Action, operand: impl Into<Value>) -> Step {
+pub fn update(key: &Key, action: Action, operand: impl Into<Value>) -> Step {
     Step::update(key.clone(), Update { only: Only::Always, action }, operand.into())
 }
 
-fn put(key: &Key, value: impl Into<Value>) -> Step {
+pub fn put(key: &Key, value: impl Into<Value>) -> Step {
     update(key, Action::Put(Ttl::Endless), value)
 }
 
-fn batch(steps: impl IntoIterator<Item = Step>) -> Batch {
+pub fn batch(steps: impl IntoIterator<Item = Step>) -> Batch {
     Batch { conditions: Vec::new(), steps: steps.into_iter().collect() }
 }
 
-fn in_role(batch: Batch, role: BatchRole) -> Command {
+pub fn in_role(batch: Batch, role: BatchRole) -> Command {
     Command::Batch(Box::new(BatchCommand { batch, role }))
 }
 
-fn outcome(reply: Reply) -> Outcome {
+pub fn outcome(reply: Reply) -> Outcome {
     let Reply::Executed { outcome, .. } = reply else { panic!("unexpected {reply:?}") };
     outcome
 }
 
 impl Node {
-    fn new() -> Node {
+    pub fn new() -> Node {
         Node::with(ServerLimits::default(), FormatVersion::V2)
     }
 
-    fn with(limits: ServerLimits, format: FormatVersion) -> Node {
+    pub fn with(limits: ServerLimits, format: FormatVersion) -> Node {
         let now = Time(1_000_000_000);
         let mut node = Node {
             worker: Worker::new(settings(limits, SETS), now),
@@ -183,25 +183,25 @@ impl Node {
         WorkerInput::Request { handle, request: Request { origin, ..Request::new(command) } }
     }
 
-    fn send(&mut self, command: Command) -> Sent {
+    pub fn send(&mut self, command: Command) -> Sent {
         let (input, sent) = (self.request(command), Sent(self.requests));
         self.input(input);
         sent
     }
 
-    fn reply(&mut self, sent: Sent) -> Option<Reply> {
+    pub fn reply(&mut self, sent: Sent) -> Option<Reply> {
         self.replies.remove(&sent)
     }
 
     /// Sends a request, and lets time pass until it is answered.
-    fn call(&mut self, command: Command) -> Reply {
+    pub fn call(&mut self, command: Command) -> Reply {
         let sent = self.send(command);
         self.run_until(|node| node.replies.contains_key(&sent));
         self.reply(sent).expect("it has arrived")
     }
 
     /// Lets time pass until `condition` holds, and returns how much.
-    fn run_until(&mut self, condition: impl Fn(&Node) -> bool) -> Span {
+    pub fn run_until(&mut self, condition: impl Fn(&Node) -> bool) -> Span {
         let start = self.now;
         while !condition(self) {
             self.now = self.worker.deadline().expect("a worker always has a timer");
@@ -211,27 +211,27 @@ impl Node {
         self.now.since(start)
     }
 
-    fn run_for(&mut self, milliseconds: u64) {
+    pub fn run_for(&mut self, milliseconds: u64) {
         let until = self.now + Span::from_millis(milliseconds);
         self.run_until(|node| node.worker.deadline() > Some(until));
         self.now = until;
     }
 
-    fn revision(&self, set: u16) -> Revision {
+    pub fn revision(&self, set: u16) -> Revision {
         self.worker.replica(KeySet(set)).expect("it exists").position().revision()
     }
 
     /// The committed value of a key, regardless of locks.
-    fn stored(&self, key: &Key) -> Option<Value> {
+    pub fn stored(&self, key: &Key) -> Option<Value> {
         self.store.get(key_set(key, SETS), key).map(|it| it.value)
     }
 
-    fn count_rows(&self, set: u16, prefix: &[u8]) -> usize {
+    pub fn count_rows(&self, set: u16, prefix: &[u8]) -> usize {
         self.store.range(KeySet(set), prefix, None, PageLimits::ALL).records.len()
     }
 
     /// A new transaction whose record key set is the last one.
-    fn begin(&mut self) -> TransactionId {
+    pub fn begin(&mut self) -> TransactionId {
         self.requests += 1;
         let (nonce, start) = (TransactionNonce(self.requests.into()), self.revision(SETS - 1));
         TransactionId { nonce, record_set: KeySet(SETS - 1), start }
@@ -250,7 +250,7 @@ impl Node {
         outcome(self.call(in_role(batch([put(&key(SETS - 1, 0), "committed")]), role)))
     }
 
-    fn abort(&mut self, id: TransactionId, set: KeySet) {
+    pub fn abort(&mut self, id: TransactionId, set: KeySet) {
         let resolutions = vec![Resolution { nonce: id.nonce, decision: Decision::Abort }];
         let reply = self.call(Command::Resolve(Box::new(ResolveCommand { set, resolutions })));
         assert_eq!(outcome(reply), Outcome::Resolved);

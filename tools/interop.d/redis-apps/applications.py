@@ -1,9 +1,9 @@
 """The applications, their packages, and the commands that start them."""
 
-import os
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
+
+import installer
 
 SOURCES = Path(__file__).resolve().parent / "apps"
 
@@ -70,21 +70,4 @@ FAILOVER_APPLICATIONS = ["celery", "sidekiq", "rq", "bullmq"]
 def install(name: str, directory: Path) -> tuple[Path, dict[str, str]]:
     """Installs an application unless it is there. Returns its directory and its environment."""
     application, home = APPLICATIONS[name], directory / name
-    packages = application.packages.split()
-    commands = {
-        "pip": [
-            ["python3", "-m", "venv", "."],
-            ["bin/pip", "--quiet", "--disable-pip-version-check", "install", *packages],
-        ],
-        "npm": [["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", ".", *packages]],
-        "system": [["which", *packages]],
-    }
-    home.mkdir(parents=True, exist_ok=True)
-    if not (home / "installed").exists():
-        for command in commands[application.registry]:
-            subprocess.run(command, cwd=home, check=True, stdout=subprocess.DEVNULL)
-        (home / "installed").touch()
-    for source in SOURCES.iterdir():
-        (home / source.name).write_bytes(source.read_bytes())
-    path = f"{home / 'bin'}:{os.environ['PATH']}"
-    return home, {**os.environ, "PATH": path, "PYTHONPATH": str(home)}
+    return home, installer.install(application.registry, application.packages, home, SOURCES)

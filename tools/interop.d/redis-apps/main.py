@@ -1,7 +1,6 @@
 """Runs applications against a store, and checks that each job has run exactly once."""
 
 import argparse
-import re
 import subprocess
 import sys
 import time
@@ -12,14 +11,10 @@ from pathlib import Path
 
 import stores
 from applications import APPLICATIONS, FAILOVER_APPLICATIONS, install
+from installer import Unavailable
 
-KILL_INTERVAL_SECONDS = 5
 # A run ends if no job has run for this long. Sidekiq retries a job after up to a minute.
 STALL_SECONDS = 90
-STORE_ERROR = re.compile(
-    r"TRYAGAIN|UNCERTAIN|WRONGTYPE|\bERR |ResponseError|ReplyError|ConnectionError|TimeoutError"
-    r"|RedisClient::|CannotConnectError|Error from server|application error"
-)
 
 
 @dataclass
@@ -86,7 +81,7 @@ def run(
             if ran & plain:
                 first_at = first_at or now
                 outcome.seconds = now - first_at
-            is_due = first_at and now - killed_at >= KILL_INTERVAL_SECONDS
+            is_due = first_at and now - killed_at >= stores.KILL_INTERVAL_SECONDS
             if options.kill and store.kill and is_due and ran and len(missing) > 4:
                 store.kill(outcome.kills)
                 outcome.kills, killed_at = outcome.kills + 1, now
@@ -101,7 +96,7 @@ def run(
     ran_in_total = Counter(done.read_text().split())
     outcome.lost = (expected - ran_in_total).total()
     outcome.duplicated = (ran_in_total - expected).total()
-    outcome.errors += [it for it in log.read_text().splitlines() if STORE_ERROR.search(it)]
+    outcome.errors += [it for it in log.read_text().splitlines() if stores.STORE_ERROR.search(it)]
     return outcome
 
 
@@ -139,8 +134,8 @@ def main() -> int:
     try:
         for name in options.names:
             install(name, options.packages)
-    except (OSError, subprocess.CalledProcessError) as error:
-        print(f"skipped: an application cannot be installed: {error}")
+    except Unavailable as error:
+        print(f"skipped: {error}")
         return 3
     start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
     failures = 0

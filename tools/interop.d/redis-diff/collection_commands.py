@@ -6,7 +6,7 @@ members and approximate trimming are requested only in numbers that make the res
 tests cover the others.
 """
 
-MEMBERS = [b"", b"1", b"7", b"-3", b"y" * 600, *(b"m%d" % it for it in range(25))]
+MEMBERS = [b"", b"1", b"7", b"-3", b"y" * 600, b"y" * 2_500, *(b"m%d" % it for it in range(25))]
 SCORES = [b"0", b"1", b"1", b"2", b"2.5", b"-1", b"1e3", b"inf", b"-inf", b"nan"]
 SCORE_BOUNDS = [b"-inf", b"+inf", b"0", b"(0", b"1", b"(1", b"(2.5", b"1000"]
 LEXICAL_BOUNDS = [b"-", b"+", b"[", b"[m1", b"(m1", b"[m2", b"(m20", b"(z", b"m"]

@@ -20,6 +20,7 @@ NOT_COMPARED = b"COMMAND DELEX FUNCTION INFO MODULE OBJECT QUIT RANDOMKEY SWAPDB
 # These run after each group, and are not counted.
 NOT_GENERATED = [b"FLUSHALL", b"FLUSHDB"]
 PAGE_VARIABLE = "TANDEM_PAGE_ENTRIES"
+STAGING_VARIABLE = "TANDEM_STAGED_OPERATIONS"
 PRODUCTION_PAGE_ENTRIES = 32
 FAILURES_SHOWN_MAX = 20
 PROGRESS_COMMANDS = 100_000
@@ -34,6 +35,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first batch")
     parser.add_argument("--concurrency", type=int, default=64, help="the batches in a group")
     parser.add_argument("--page-entries", type=int, default=4, help="32 in production")
+    parser.add_argument(
+        "--staged-above",
+        type=int,
+        default=6,
+        help="stage the commits that the sidecar evaluates if they have more conditions and steps",
+    )
     options = parser.parse_args()
     if not 1 <= options.concurrency <= 100:
         parser.error("--concurrency must be 1 to 100, so that one SCAN returns the keys of a group")
@@ -75,6 +82,7 @@ def supported_commands(sidecar: Path) -> set[bytes]:
 def main() -> int:
     options = parse_options()
     os.environ[PAGE_VARIABLE] = str(options.page_entries)
+    os.environ[STAGING_VARIABLE] = str(options.staged_above)
     # An exception stops the servers, which the default action would leave running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with servers(options.build.resolve()) as paths:

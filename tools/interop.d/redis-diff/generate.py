@@ -31,7 +31,8 @@ UNLINK k ?k; DELIFEQ k v; EXISTS k ?k ?k; TOUCH k ?k; TYPE k; RENAME k k; RENAME
 COPY k k ?REPLACE; COPY k k DB b; EXPIRE k t ?NX|XX ?GT|LT; PEXPIRE k t ?NX|XX|GT|LT;
 EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETIME k; PERSIST k;
 PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v; MOVE k b; BITOP AND|OR|XOR|NOT k k ?k; LCS k k ?LEN|IDX;
-BITFIELD k ?OVERFLOW+WRAP|SAT|FAIL SET|INCRBY u8|i5|i64 n n ?GET+u4+n; BITFIELD_RO k GET i8|u3 n
+BITFIELD k ?OVERFLOW+WRAP|SAT|FAIL SET|INCRBY u8|i5|i64 n n ?GET+u4+n; BITFIELD_RO k GET i8|u3 n;
+SETRANGE k 1023|2500 v; SETBIT k 20000 b; GETBIT k 20000
 """
 
 
@@ -121,7 +122,7 @@ class Generator:
             case b"k":
                 return choice(keys)
             case b"v":
-                return choice(choice([INTEGERS, ODD, [b"hello", b"x" * 50], FLOATS[:4]]))
+                return choice(choice([INTEGERS, ODD, [b"hello", b"x" * 50, b"xy" * 600], FLOATS[:4]]))
             case b"i":
                 return choice(INTEGERS)
             case b"n":

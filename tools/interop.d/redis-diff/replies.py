@@ -27,8 +27,6 @@ def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
     words = [it.upper() for it in command]
     if actual[0] == "-" and b"exceeds maximum allowed size" in actual[1] and expected[0] != "-":
         raise Undefined("size limit of a value")
-    if actual[0] == "-" and b"the key is empty" in actual[1] and b"" in words:
-        raise Undefined("empty key")
     is_bound = actual[0] == "-" and b"min or max is not a float" in actual[1]
     if is_bound and any(b"\0" in it for it in words):
         raise Undefined("zero byte in a score bound")
@@ -42,6 +40,16 @@ def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
             raise Undefined("digits of INCRBYFLOAT")
 
 
+def is_map_from_lua(command: Command, items: list[Reply]) -> bool:
+    """Whether `items` are the fields of a map that a command returned to a script."""
+    called = {word.upper() for word in command[1:]}
+    if b"LCS" in called:
+        return ("$", b"matches") in items
+    kinds = [kind for kind, _ in items]
+    has_several_streams = len(kinds) > 2 and kinds == ["$", "*"] * (len(kinds) // 2)
+    return has_several_streams and not called.isdisjoint((b"XREAD", b"XREADGROUP"))
+
+
 def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
     if expected == actual:
         return True
@@ -53,8 +61,7 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
         if name == b"HGETALL":
             return kind == other_kind and sorted(in_twos(one)) == sorted(in_twos(other))
         # Lua visits a map in any order.
-        is_scripted_lcs = name != b"LCS" and any(word.upper() == b"LCS" for word in command)
-        if is_scripted_lcs and ("$", b"matches") in one:
+        if is_map_from_lua(command, one):
             fields = [sorted(in_twos(it), key=repr) for it in (one, other)]
             return kind == other_kind and fields[0] == fields[1]
         is_unordered = name in (b"KEYS", b"SCAN") or any(it.upper() in UNORDERED for it in command)

@@ -11,7 +11,8 @@ from launcher import IN_MEMORY, Cluster
 def servers(build: Path) -> Iterator[tuple[Path, Path]]:
     """Yields the sockets of Valkey and of the sidecar."""
     with Cluster(build / "tandem") as cluster:
-        cluster.configure("redis-diff", 14800, [IN_MEMORY, "cluster.key_sets=4"])
+        settings = [IN_MEMORY, "cluster.key_sets=4", "limits.inline_bytes_max=1024"]
+        cluster.configure("redis-diff", 14800, settings)
         cluster.start()
         valkey = cluster.folder / "valkey.sock"
         sidecar = cluster.folder / "sidecar.sock"

@@ -22,7 +22,7 @@ REASONS = [
         "reads a field that INFO does not have",
         r"increase dirty|number_of_cached_scripts|total_blocking_keys_on_nokey",
     ),
-    ("exceeds the size limit of a key or a value", r"exceeds maximum allowed size|keys must be 1 to"),
+    ("exceeds the size limit of a key or a value", r"exceeds maximum allowed size|the key is too large"),
     ("exceeds a limit of scripts", r"ran for too long|nested over 128 levels|for Lua's stack"),
     ("calls WAIT or loadstring in a script", r"do not block on wait\n|global variable 'loadstring'"),
     ("expects a reply that Valkey 9.1 no longer gives", r"'\*NOSUB\*'|Unexpected engine in script"),

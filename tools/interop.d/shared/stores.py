@@ -20,6 +20,12 @@ PORT = 14910
 SENTINEL_PORTS = [14913, 14914, 14915]
 VALKEY = ["valkey-server", "--bind", "127.0.0.1", "--save", ""]
 VALKEY += ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]
+KILL_INTERVAL_SECONDS = 5
+# Matches the lines of an application's log that report an error of the store.
+STORE_ERROR = re.compile(
+    r"TRYAGAIN|UNCERTAIN|WRONGTYPE|\bERR |ResponseError|ReplyError|ConnectionError|TimeoutError"
+    r"|RedisClient::|CannotConnectError|Error from server|application error"
+)
 
 
 @dataclass
@@ -36,6 +42,8 @@ class Store:
     cli: Callable[..., str] | None = None
     # Starts another sidecar from the current binary, and returns its port.
     add_sidecar: Callable[[], int] | None = None
+    # The directory with the logs of Tandem's processes. It is deleted with the cluster.
+    folder: Path | None = None
 
 
 def stop_on_sigterm() -> None:
@@ -74,7 +82,7 @@ def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterat
         cluster.configure("redis-interop", CLUSTER_PORT + port_offset, [f'cluster.engine="{engine}"'])
         cluster.start()
         add_sidecar()
-        yield Store(servers, kill, lambda: port, cli=cluster.run, add_sidecar=add_sidecar)
+        yield Store(servers, kill, lambda: port, cli=cluster.run, add_sidecar=add_sidecar, folder=cluster.folder)
 
 
 def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":

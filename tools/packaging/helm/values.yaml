@@ -19,7 +19,7 @@ cluster:
   hash_tags: true  # cannot be changed later
   replicas: 2  # replicas per key set, or all; to change it later, see the manual
 
-limits: {}  # the [limits] section, such as {value_bytes_max: 4MiB}
+limits: {}  # the [limits] section, such as {value_bytes_max: 64MiB, inline_bytes_max: 1MiB}
 
 # Changes to the next four values restart no server.
 clients: [app]

@@ -29,6 +29,7 @@ pub struct RdbImportOptions {
     /// The keys of other slots are ignored, because another shard serves them.
     pub slots: Option<HashSlots>,
     pub limits: SizeLimits,
+    pub allows_empty_key: bool,
     /// The current Unix time in milliseconds.
     pub now_ms: fn() -> u64,
 }
@@ -124,13 +125,14 @@ impl<R: Read> RdbItemReader<R> {
         let Some(database) = Database::new(source.database) else {
             return Err(format!("is in a database above {}", Database::COUNT - 1));
         };
-        let key = [database.prefix(), &self.options.prefix, &source.name].concat();
-        if key.len() == database.prefix().len() {
-            return Err("is the empty key".to_owned());
+        let name = Bytes::from([&self.options.prefix[..], &source.name].concat());
+        if name.is_empty() && !self.options.allows_empty_key {
+            return Err("is the empty key, which needs format 3".to_owned());
         }
-        if database == Database::DEFAULT && key.starts_with(RESERVED_PREFIX) {
+        if database == Database::DEFAULT && name.starts_with(RESERVED_PREFIX) {
             return Err("has a reserved prefix".to_owned());
         }
+        let key = database.key(&name);
         let key_max = self.options.limits.key_bytes_max as usize;
         if key.len() > key_max {
             let (bytes, advice) = (key.len(), limit_advice(key_max));
@@ -138,7 +140,7 @@ impl<R: Read> RdbItemReader<R> {
                 "needs a key of {bytes} bytes, which exceeds key_bytes_max {advice}"
             ));
         }
-        Ok(key.into())
+        Ok(key)
     }
 }
 

@@ -20,6 +20,7 @@ fn read(file: &[u8]) -> Vec<String> {
         prefix: Bytes::new(),
         database: None,
         slots: None,
+        allows_empty_key: false,
         limits,
         now_ms: || NOW_MS,
     };
@@ -45,6 +46,7 @@ fn the_encodings_of_valkey_are_read() {
         prefix: "p/".into(),
         database: Some(3),
         slots: None,
+        allows_empty_key: false,
         limits,
         now_ms: || 0,
     };
@@ -102,7 +104,10 @@ fn the_encodings_of_other_versions_are_read() {
         (&[b"\x63\x01k"], "the key 'k' in database 0 has the unknown type 99"),
         (&[b"\x6b\x05\x79\x07\x00\x01k\x01v"], "k=v"),
         (&[b"\x13\x01k\0\0\x01\0\0\0\x05\0\x01\0"], "'last_id':'1-0','max_deleted_id':'1-0'"),
-        (&[b"\xfe\x01\x00\x00\x01v"], "'' in database 1: it is the empty key"),
+        (
+            &[b"\xfe\x01\x00\x00\x01v"],
+            "'' in database 1: it is the empty key, which needs format 3",
+        ),
         (&[b"\xf4\x01\x01\x00"], "note: the file has only one shard"),
         (&[b"\xfa\x09slot-info\x051,1,0"], "note: the file has only one shard"),
     ];
@@ -118,7 +123,7 @@ fn what_cannot_be_imported_is_named() {
         &[
             "fine=value",
             "missing: the function library '#!lua name=library'",
-            "'' in database 0: it is the empty key",
+            "'' in database 0: it is the empty key, which needs format 3",
             "'high' in database 16: it is in a database above 15",
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",

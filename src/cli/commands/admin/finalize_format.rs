@@ -28,7 +28,8 @@ const KEYS_NAMED_MAX: usize = 10;
 /// Finish an upgrade by switching to the latest data format.
 ///
 /// Format 2 enables transactions across key sets, unlimited TTLs, and leases and locks that the
-/// servers manage. This cannot be undone: older versions can no longer run the cluster or back it
+/// servers manage. Format 3 enables transactions of any size, and scripts that cannot starve.
+/// This cannot be undone: older versions can no longer run the cluster or back it
 /// up. All servers and standby metaservers must be running and upgraded. Client requests do not
 /// fail during the change.
 #[derive(Debug, clap::Args)]
@@ -54,6 +55,8 @@ impl ClientTask for Args {
         let is_change = before.version < latest;
         if is_change {
             check_blockers(&before)?;
+        }
+        if before.version == FormatVersion::V1 {
             check_reserved_keys(context)?;
         }
         if !dry_run {
@@ -118,7 +121,7 @@ fn check_reserved_keys(context: &CommandContext) -> Result<(), CommandError> {
     Err(refused(&format!(
         "format {} reserves the key prefix {}. Copy the values of these keys elsewhere, and delete \
          the keys: {}",
-        FormatVersion::LATEST,
+        FormatVersion::V2,
         in_quotes(RESERVED_PREFIX),
         named.join(", ")
     )))
@@ -128,7 +131,9 @@ fn check_reserved_keys(context: &CommandContext) -> Result<(), CommandError> {
 fn finalize(context: &CommandContext) -> Result<(), CommandError> {
     let deadline = clock::now() + Span::from(context.timeout);
     loop {
-        let request = context.client.request(ClusterRequest::FinalizeFormat, context.timeout);
+        let request = context
+            .client
+            .request(ClusterRequest::RaiseFormat(FormatVersion::LATEST), context.timeout);
         let (exit, progress) = match block_on(request) {
             Ok(ClusterAnswer::Format(status)) => {
                 check_blockers(&status)?;

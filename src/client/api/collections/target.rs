@@ -60,7 +60,7 @@ impl CollectionTarget<'_> {
             Ok(BatchOutcome::Committed { mut results, .. }) => Ok(results.pop()),
             Ok(BatchOutcome::ConditionFailed { .. }) => Ok(None),
             // The primary limits what one operation reads. A transaction reads page by page.
-            Err(error) if error.transaction_limit().is_some() => {
+            Err(error) if error.is_oversized() => {
                 let body = async move |transaction: &mut Transaction| transaction.step(&step).await;
                 self.session.transact(body).await.map(Some)
             }

@@ -54,7 +54,7 @@ pub(super) async fn attach(
     let put =
         |(key, value)| Step { key, action: StepAction::PutWithLease { value, lease: lease.id } };
     let steps = items.into_iter().map(put).collect();
-    let outcome = session.execute_batch(Batch { conditions, steps }).await;
+    let outcome = session.execute_batch_of_any_size(Batch { conditions, steps }).await;
     match outcome.map_err(Error::into_released)? {
         BatchOutcome::Committed { results, .. }
             if results.iter().all(|it| matches!(it, StepResult::Written(_))) =>

@@ -15,13 +15,19 @@ use tandem_protocol::message::{
     Action, KeyMetadata, Only, Refusal, StepAction, StepResult, Ttl, Update, UpdateOutcome, When,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
-use tandem_protocol::types::{Change, Expiry, Position, Revision, Value};
+use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::events::BufferedEvents;
 use crate::api::answers::Item;
 
 /// The loss epoch in the IDs of collections that exist only in a transaction.
 const LOCAL_COLLECTIONS: u64 = u64::MAX;
+
+/// The commit splits a larger operation, so that it fits in a request (rule 61).
+const OPERATION_BYTES_MAX: usize = 256 << 10;
+
+/// The memory of a step or of a key, apart from its bytes.
+pub(super) const ITEM_OVERHEAD_BYTES: usize = 128;
 
 /// A read of one key from its primary.
 #[derive(Clone, Debug)]
@@ -32,8 +38,10 @@ pub(super) struct KeyRead {
     /// Pages that were read while the header had the item's revision, and their size.
     pages: Arc<BTreeMap<PageNumber, Value>>,
     page_bytes: usize,
+    /// The length of a string that was dropped, and must be read again if a step needs it.
+    omitted_bytes: Option<usize>,
     expiry: Option<Expiry>,
-    lease: Option<LeaseId>,
+    pub(super) lease: Option<LeaseId>,
     pub(super) source: ReadSource,
 }
 
@@ -44,16 +52,46 @@ pub(super) enum ReadSource {
     Position(Position),
     /// The key was part of the transaction's one atomic read, which may span key sets.
     AtomicRead,
+    /// The key has not been read.
+    Guess,
 }
 
 impl KeyRead {
     pub(super) fn new(item: Option<Item>, source: ReadSource) -> KeyRead {
         let (kind, pages) = (ValueKind::String, Arc::default());
-        KeyRead { item, kind, pages, page_bytes: 0, expiry: None, lease: None, source }
+        KeyRead {
+            item,
+            kind,
+            pages,
+            page_bytes: 0,
+            omitted_bytes: None,
+            expiry: None,
+            lease: None,
+            source,
+        }
     }
 
     pub(super) fn add_pages(&mut self, pages: impl Iterator<Item = (PageNumber, Value)>) {
         Arc::make_mut(&mut self.pages).extend(pages.inspect(|it| self.page_bytes += it.1.len()));
+    }
+
+    /// Drops a string, and returns its length.
+    pub(super) fn omit_value(&mut self) -> usize {
+        let is_long_string = |item: &&mut Item| {
+            self.kind == ValueKind::String && item.value.len() > ITEM_OVERHEAD_BYTES
+        };
+        self.omitted_bytes = self
+            .item
+            .as_mut()
+            .filter(is_long_string)
+            .map(|item| std::mem::take(&mut item.value).len());
+        // A slice would keep the whole reply in memory.
+        self.item.iter_mut().for_each(|item| item.value = Value::copy_from_slice(&item.value));
+        self.omitted_bytes.unwrap_or(0)
+    }
+
+    pub(super) fn restore_value(&mut self, again: KeyRead) {
+        (self.item, self.omitted_bytes) = (again.item, None);
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -92,6 +130,10 @@ pub(super) struct BufferedKey {
     ended: Vec<(u32, StepAction)>,
     /// The events of the writes that were steps.
     pub(super) events: BufferedEvents,
+    /// The key's steps up to its latest move are in `Transaction::moves`.
+    has_moved: bool,
+    /// The stored key whose pages the latest collection that was moved in has.
+    moved_from: Option<Box<(Key, KeyRead)>>,
 }
 
 /// The steps that have changed a collection, and the pages that they have changed locally.
@@ -107,7 +149,14 @@ impl PageSource for BufferedKey {
         match self.replay.as_ref().and_then(|it| it.pages.get(&(id, number))) {
             Some(page) => Some(page.clone().unwrap_or_default()),
             None if id.loss_epoch == LOCAL_COLLECTIONS => Some(Value::new()),
-            None => self.read.as_ref()?.pages.get(&number).cloned(),
+            None => self
+                .moved_from
+                .as_ref()
+                .map(|it| &it.1)
+                .or(self.read.as_ref())?
+                .pages
+                .get(&number)
+                .cloned(),
         }
     }
 }
@@ -134,6 +183,16 @@ fn now() -> Expiry {
     Expiry(clock::now().0 / 1_000_000)
 }
 
+/// A long string stays plain in the buffer. The primary divides it into pages (rule 63).
+fn evaluator(value_bytes_max: usize) -> StepEvaluator {
+    StepEvaluator {
+        now: now(),
+        value_bytes_max,
+        pages_long_strings: false,
+        reads_paged_strings: true,
+    }
+}
+
 fn remaining_ms(expiry: Expiry) -> u64 {
     expiry.0.saturating_sub(now().0).max(1)
 }
@@ -149,8 +208,60 @@ impl BufferedKey {
         self.write.is_some()
     }
 
+    /// Whether the key's current value is one that `KeyRead::omit_value` has dropped.
+    pub(super) fn lacks_value(&self) -> bool {
+        self.omitted_bytes().is_some()
+    }
+
+    fn omitted_bytes(&self) -> Option<usize> {
+        self.read.as_ref().filter(|_| !self.is_written())?.omitted_bytes
+    }
+
     pub(super) fn discard_write(&mut self) {
-        (self.write, self.replay, self.ended, self.events) = Default::default();
+        *self = BufferedKey { read: self.read.take(), ..BufferedKey::default() };
+    }
+
+    /// The stored key that has the pages of the collection at `key`, and its read.
+    pub(super) fn page_source<'a>(
+        &'a mut self,
+        key: &'a Key,
+    ) -> Option<(&'a Key, &'a mut KeyRead)> {
+        match self.moved_from.as_deref_mut() {
+            Some((source, read)) => Some((source, read)),
+            None => Some((key, self.read.as_mut()?)),
+        }
+    }
+
+    /// Returns the steps so far, which the commit must send before a move.
+    pub(super) fn take_steps(&mut self, transaction: u32) -> Vec<(u32, StepAction)> {
+        self.end_transaction(transaction);
+        self.has_moved = true;
+        std::mem::take(&mut self.ended)
+    }
+
+    /// Buffers a `MoveOut` of the collection at `key`, and its `MoveIn`. It follows `take_steps`.
+    pub(super) fn move_to(&mut self, key: &Key, target: &mut BufferedKey) {
+        let state = |value, kind| BufferedWrite {
+            value,
+            kind,
+            expiry: None,
+            keeps_expiration: true,
+            increase: None,
+            has_ended: true,
+        };
+        target.write = Some(state(self.view().map(|view| view.value.clone()), self.kind()));
+        // The steps stay in the commit even if the key is deleted, so their size is not taken back.
+        target.replay.insert(self.replay.take().unwrap_or_default()).bytes = 0;
+        target.moved_from =
+            self.moved_from.take().or_else(|| Some(Box::new((key.clone(), self.read.clone()?))));
+        target.events.note([KeyEvent::RenameTo]);
+        self.write = Some(state(None, ValueKind::String));
+        self.events.note([KeyEvent::RenameFrom]);
+    }
+
+    /// Whether the commit has earlier steps on the key than those of the current transaction.
+    fn has_earlier_steps(&self) -> bool {
+        self.has_moved || !self.ended.is_empty()
     }
 
     /// Whether the commit sends operations on a collection.
@@ -160,7 +271,7 @@ impl BufferedKey {
 
     /// Whether the commit sends more than one update.
     pub(super) fn needs_batch(&self) -> bool {
-        self.has_replay() || !self.ended.is_empty()
+        self.has_replay() || self.has_earlier_steps()
     }
 
     /// Ends the merged transaction `number`. Later writes are relative to the state that it leaves.
@@ -200,8 +311,21 @@ impl BufferedKey {
         action: &StepAction,
         value_bytes_max: usize,
     ) -> Result<StepResult, Vec<PageNumber>> {
-        let evaluator = StepEvaluator { now: now(), value_bytes_max };
-        match evaluator.step(self, action, |key, it| key.execute(it, value_bytes_max)) {
+        if self.kind() == ValueKind::PagedString
+            && let StepAction::Update {
+                update: Update { only: Only::Value(expected), action },
+                operand,
+            } = action
+        {
+            return match self.step(&StepAction::Get, value_bytes_max)? {
+                StepResult::Found(value, _) if value == expected => self
+                    .step(&unconditional_step((action.clone(), operand.clone())), value_bytes_max),
+                _ => Ok(StepResult::Unmet),
+            };
+        }
+        match evaluator(value_bytes_max)
+            .step(self, action, |key, it| key.execute(it, value_bytes_max))
+        {
             // As in `metadata`, a transaction reports no revisions.
             Ok(StepResult::Collection(reply, _)) => Ok(StepResult::Collection(reply, None)),
             Ok(result) => Ok(result),
@@ -257,8 +381,10 @@ impl BufferedKey {
         // A replay has its own `Describe` steps.
         let is_implied = self.has_replay()
             || events.is_empty()
-            || all().all(|it| matches!(it, StepAction::Update { .. })) && events.iter().eq(implied);
-        if !is_implied && all().next().is_some() {
+            || !self.has_moved
+                && all().all(|it| matches!(it, StepAction::Update { .. }))
+                && events.iter().eq(implied);
+        if !is_implied && (self.has_moved || all().next().is_some()) {
             steps.push(StepAction::Describe(events.to_vec()));
         }
         steps
@@ -281,7 +407,7 @@ impl BufferedKey {
         operand: &Value,
         value_bytes_max: usize,
     ) -> UpdateOutcome {
-        StepEvaluator { now: now(), value_bytes_max }.apply(self, update, operand)
+        evaluator(value_bytes_max).apply(self, update, operand)
     }
 
     /// `BufferedWrite::increase` after one more write.
@@ -312,7 +438,7 @@ impl BufferedKey {
         let Some(value) = write.value.clone() else {
             let action = match &self.read {
                 // An earlier merged transaction may have created or deleted the key.
-                _ if !self.ended.is_empty() => Action::UNCONDITIONAL_DELETE,
+                _ if self.has_earlier_steps() => Action::UNCONDITIONAL_DELETE,
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
                 Some(_) if self.events.as_slice().is_empty() => return Vec::new(),
                 // A key that was created and deleted again has changed, as far as `WATCH` is
@@ -345,7 +471,13 @@ impl WorkingKey for BufferedKey {
             (None, Some(read)) => (&read.item.as_ref()?.value, read.revision(), read.expiry),
             (None, None) => return None,
         };
-        Some(KeyView { kind: self.kind(), value, length: value.len(), revision, expiry })
+        Some(KeyView {
+            kind: self.kind(),
+            value,
+            length: self.omitted_bytes().unwrap_or(value.len()),
+            revision,
+            expiry,
+        })
     }
 
     fn metadata(&self, view: KeyView<'_>) -> KeyMetadata {
@@ -359,9 +491,12 @@ impl WorkingKey for BufferedKey {
     }
 
     fn take_string(&mut self, capacity: usize) -> Vec<u8> {
-        let mut copy = Vec::with_capacity(capacity);
-        copy.extend_from_slice(self.view().map_or(&[], |view| view.value));
-        copy
+        let mut string = match self.write.as_mut() {
+            Some(write) => write.value.as_mut().map(std::mem::take).unwrap_or_default().into(),
+            None => self.view().map_or(Vec::new(), |view| view.value.to_vec()),
+        };
+        string.reserve(capacity - string.len());
+        string
     }
 
     fn write(&mut self, action: &Action, change: &Change) {
@@ -414,12 +549,25 @@ impl WorkingKey for BufferedKey {
             has_ended: false,
         };
         let replayed = cheaper.map_or_else(|| operation.clone(), |it| it.encode());
+        let large = (replayed.bytes() > OPERATION_BYTES_MAX).then(|| replayed.decode()).flatten();
+        let is_split = large.is_some();
         let replay = self.start_replay();
-        replay.bytes += replayed.bytes();
-        replay.steps.push(StepAction::Collection(replayed));
+        replay.bytes += ITEM_OVERHEAD_BYTES + replayed.bytes();
+        match large {
+            Some(large) => {
+                let pieces = large.split(OPERATION_BYTES_MAX).into_iter();
+                replay.steps.extend(pieces.map(|piece| StepAction::Collection(piece.encode())));
+            }
+            None => replay.steps.push(StepAction::Collection(replayed)),
+        }
         replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
         self.write = Some(write);
         self.events.note(events);
+        if is_split {
+            // Each piece would add an event of its own.
+            let events = StepAction::Describe(self.events.as_slice().to_vec());
+            self.start_replay().steps.push(events);
+        }
         Ok(())
     }
 
@@ -512,7 +660,7 @@ mod tests {
         apply(&mut key, Action::UNCONDITIONAL_DELETE);
         assert_eq!(key.steps(true), []);
         apply(&mut key, Action::Increment(1));
-        key.events.start_command();
+        key.events.enter_command(1);
         apply(&mut key, Action::Delete);
         key.step(&StepAction::Describe(vec![KeyEvent::RenameFrom]), 100).expect("it is a string");
         assert_eq!(key.updates(true), [(Action::UNCONDITIONAL_DELETE, Value::new())]);

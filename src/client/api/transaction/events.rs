@@ -11,6 +11,7 @@ pub(super) struct BufferedEvents {
     events: Vec<KeyEvent>,
     /// The events of the current command start at this index.
     command_start: usize,
+    command: u64,
 }
 
 impl BufferedEvents {
@@ -18,8 +19,11 @@ impl BufferedEvents {
         &self.events
     }
 
-    pub(super) fn start_command(&mut self) {
-        self.command_start = self.events.len().min(STEP_EVENTS_MAX - 1);
+    /// The following events are those of the command with this number.
+    pub(super) fn enter_command(&mut self, command: u64) {
+        if std::mem::replace(&mut self.command, command) != command {
+            self.command_start = self.events.len().min(STEP_EVENTS_MAX - 1);
+        }
     }
 
     /// Beyond the limit, each event replaces the last one.

@@ -10,7 +10,9 @@
 
 mod buffer;
 mod events;
+mod guesses;
 mod reads;
+mod reservation;
 pub(crate) mod retry;
 mod single_set;
 pub(crate) mod steps;
@@ -20,18 +22,25 @@ use std::fmt;
 
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
-    Action, Batch, Command, Condition, Only, Refusal, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl,
-    Update, UpdateOutcome,
+    Action, Batch, Command, Condition, Only, Refusal, Requirement, Step, StepResult,
+    TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 use tandem_session::session::NotDoneReason;
 
-use self::buffer::{BufferedKey, KeyRead, ReadSource};
+use self::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, KeyRead, ReadSource};
+use self::reads::KeyReads;
+use self::reservation::KeyReservation;
 use super::atomic::BatchOutcome;
 use super::error::{Error, Result, describe};
 use super::handle::Session;
+use super::staged;
+use crate::compat::NotDone;
+
+/// Above this size of its reads, a transaction keeps no further strings that it has not used.
+const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 
 /// An optimistic, strictly serializable transaction. See [`Session::transact`].
 ///
@@ -46,13 +55,24 @@ pub struct Transaction {
     guards: BTreeMap<Key, Only>,
     /// Keys that were read in advance. They join the transaction when it uses them.
     read_ahead: BTreeMap<Key, KeyRead>,
+    /// Keys whose reads are guesses.
+    guesses: Vec<Key>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(super) lost_lock: Option<Key>,
-    /// A collection that changed between the reads of its header and of its pages.
+    /// A key that is known to have changed since it was read.
     stale: Option<Key>,
-    /// The steps that publish messages, in order, and their size.
+    /// The steps that publish messages, in order.
     messages: Vec<Step>,
-    message_bytes: usize,
+    /// The moves of collections, each after the earlier steps on its two keys. Each step has the
+    /// number of its merged transaction.
+    moves: Vec<(u32, Step)>,
+    /// Set for a retry at format 3.
+    reservation: Option<KeyReservation>,
+    /// The memory of what `steps` has read, and of what it has written.
+    read_bytes: usize,
+    written_bytes: usize,
+    /// The number of the current command, which may have several steps.
+    command: u64,
     /// A write exceeded a size limit and is missing, so the other writes must not be committed.
     is_oversized: bool,
     /// The number of the current one among the transactions that share this commit (rule 58).
@@ -158,10 +178,15 @@ impl Session {
             keys: BTreeMap::new(),
             guards: BTreeMap::new(),
             read_ahead: BTreeMap::new(),
+            guesses: Vec::new(),
             lost_lock: None,
             stale: None,
             messages: Vec::new(),
-            message_bytes: 0,
+            moves: Vec::new(),
+            reservation: None,
+            read_bytes: 0,
+            written_bytes: 0,
+            command: 0,
             is_oversized: false,
             merged: 0,
         }
@@ -189,7 +214,15 @@ impl Transaction {
         let key = key.into();
         let buffered = self.read(&key).await?;
         match buffered.kind() {
-            ValueKind::String => Ok(buffered.value().map(|(value, _)| value)),
+            ValueKind::String if !buffered.lacks_value() => {
+                Ok(buffered.value().map(|(value, _)| value))
+            }
+            ValueKind::String | ValueKind::PagedString => {
+                match Box::pin(self.step(&Step::get(key.clone()))).await? {
+                    StepResult::Found(value, _) => Ok(Some(value)),
+                    _ => Err(Error::NotDone { what: describe("get", &key), why: NotDone::Misfit }),
+                }
+            }
             kind => Err(Error::wrong_kind(describe("get", &key), kind)),
         }
     }
@@ -224,7 +257,9 @@ impl Transaction {
     pub fn put_blind(&mut self, key: impl Into<Key>, value: impl Into<Value>, ttl: Ttl) {
         let update = Update { only: Only::Always, action: Action::Put(ttl) };
         let bytes_max = self.session.value_bytes_max();
-        self.keys.entry(key.into()).or_default().update(&update, &value.into(), bytes_max);
+        let (key, value) = (key.into(), value.into());
+        self.written_bytes += ITEM_OVERHEAD_BYTES + key.len() + value.len();
+        self.keys.entry(key).or_default().update(&update, &value, bytes_max);
     }
 
     /// Like [`Transaction::delete`], without reading the key.
@@ -234,7 +269,7 @@ impl Transaction {
 
     /// Discards the buffered writes. The commit still validates all reads.
     pub fn discard_writes(&mut self) {
-        (self.messages, self.message_bytes, self.is_oversized) = (Vec::new(), 0, false);
+        (self.messages, self.moves, self.written_bytes, self.is_oversized) = Default::default();
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -248,7 +283,7 @@ impl Transaction {
     /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.adopt(it)).cloned().collect();
-        let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
+        let reads = self.read_keys(Vec::from_iter(unread)).await?;
         self.keys.extend(reads.into_iter().map(|(key, read)| (key, read.into())));
         Ok(())
     }
@@ -257,9 +292,15 @@ impl Transaction {
     /// that is attached to a lease in another key set costs a request for that lease.
     #[doc(hidden)]
     pub async fn read_in_advance(&mut self, keys: &[Key]) -> Result<()> {
-        let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.has_read(it)).cloned().collect();
+        let unread: BTreeSet<Key> =
+            keys.iter().filter(|it| !self.has_read(it) || self.has_guessed(it)).cloned().collect();
         if !unread.is_empty() {
-            let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
+            let mut reads = self.read_keys(Vec::from_iter(unread)).await?;
+            // Most of so many keys are only deleted or replaced.
+            if self.read_bytes > READ_AHEAD_BYTES_MAX {
+                self.read_bytes -=
+                    reads.iter_mut().map(|(_, read)| read.omit_value()).sum::<usize>();
+            }
             self.read_ahead.extend(reads);
         }
         let lease_of = |key| self.read_ahead.get(key)?.unresolved_lease();
@@ -273,6 +314,13 @@ impl Transaction {
             }
         }
         Ok(())
+    }
+
+    async fn read_keys(&mut self, keys: Vec<Key>) -> Result<KeyReads> {
+        let reads = reads::read_in_parallel(&self.session, self.reservation.as_ref(), keys).await?;
+        let bytes = reads.iter().map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
+        self.read_bytes += bytes.sum::<usize>();
+        Ok(reads)
     }
 
     /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
@@ -328,7 +376,9 @@ impl Transaction {
     }
 
     async fn read(&mut self, key: &Key) -> Result<&mut BufferedKey> {
-        if !self.adopt(key) {
+        if self.reservation.is_some() {
+            self.prefetch(std::slice::from_ref(key)).await?;
+        } else if !self.adopt(key) {
             let command = Command::GetWithTtl { key: key.clone() };
             let read = reads::read_one(&self.session, command).await?;
             self.keys.insert(key.clone(), read.into());
@@ -342,7 +392,7 @@ impl Transaction {
     /// # Errors
     /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
-        match self.try_commit(Attempt::Manual).await {
+        match self.try_commit(Attempt::Manual, &mut false).await {
             Ok(CommitOutcome::Done { position }) => Ok(Commit::Done { position }),
             Ok(CommitOutcome::Conflict { .. }) => Ok(Commit::Conflict),
             Err(CommitError::Failed(error)) => Err(error.into_released().into()),
@@ -353,15 +403,16 @@ impl Transaction {
     async fn try_commit(
         &self,
         attempt: Attempt,
+        is_large: &mut bool,
     ) -> std::result::Result<CommitOutcome, CommitError> {
         if !self.is_oversized {
-            return self.send_commit(attempt).await;
+            return self.send_commit(attempt, is_large).await;
         }
         // Inconsistent reads may be the cause, so they are validated first.
         let mut reads = self.clone();
         reads.discard_writes();
         if let conflict @ CommitOutcome::Conflict { .. } =
-            Box::pin(reads.send_commit(attempt)).await?
+            Box::pin(reads.send_commit(attempt, is_large)).await?
         {
             return Ok(conflict);
         }
@@ -373,8 +424,9 @@ impl Transaction {
     async fn send_commit(
         &self,
         attempt: Attempt,
+        is_large: &mut bool,
     ) -> std::result::Result<CommitOutcome, CommitError> {
-        if self.stale.is_some() {
+        if self.stale.is_some() || !self.guesses.is_empty() {
             return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
         }
         let session = &self.session;
@@ -383,7 +435,7 @@ impl Transaction {
             return Ok(CommitOutcome::Done { position: None });
         }
         let is_batch = attempt != Attempt::Manual && session.format().is_format_2();
-        let batch = match self.batch(apart.is_none(), is_batch) {
+        let mut batch = match self.batch(apart.is_none(), is_batch) {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
@@ -393,12 +445,16 @@ impl Transaction {
         let is_small = apart.is_none()
             && !needs_batch
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
-            && batch.bytes() <= session.value_bytes_max();
+            && batch.bytes() <= session.inline_bytes_max();
         if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
-            let sent =
-                if attempt == Attempt::First { self.yielding(&batch) } else { batch.clone() };
-            match session.execute_batch(sent).await {
+            match &self.reservation {
+                Some(reservation) => reservation.end_with(&mut batch),
+                None if attempt == Attempt::First => self.yield_to_retries(&mut batch),
+                None => {}
+            }
+            match self.execute(&batch, is_large).await {
                 Ok(BatchOutcome::Committed { position, .. }) => {
+                    self.reservation.iter().for_each(|it| it.on_committed(&batch));
                     let position = position.filter(|_| !batch.steps.is_empty());
                     return Ok(CommitOutcome::Done { position });
                 }
@@ -418,10 +474,41 @@ impl Transaction {
         }
     }
 
-    /// Returns a copy of `batch` that also conflicts if other transactions queue for a key that it
-    /// has read and writes.
-    fn yielding(&self, batch: &Batch) -> Batch {
-        let mut batch = batch.clone();
+    async fn execute(&self, batch: &Batch, is_large: &mut bool) -> Result<BatchOutcome> {
+        let session = &self.session;
+        // The versions of merged transactions must be in one entry (rule 24).
+        if self.merged > 0 {
+            return session.execute_batch(batch.clone()).await;
+        }
+        if !batch.steps.is_empty() || self.has_reserved_all() {
+            return session.execute_writes(batch, is_large).await;
+        }
+        if !staged::is_large(batch) || !session.format().is_format_2() {
+            match session.execute_batch(batch.clone()).await {
+                Err(error) if error.transaction_limit().is_some() => {}
+                outcome => return outcome,
+            }
+        }
+        // Conditions that each hold since their read need not be checked at one instant.
+        let Ok(Batch { conditions, .. }) = self.batch(false, true) else {
+            return Ok(BatchOutcome::ConditionFailed { index: 0 });
+        };
+        Ok(match reads::find_changed(session, conditions).await? {
+            Some(key) => {
+                let index = batch.conditions.iter().position(|condition| condition.key == key);
+                BatchOutcome::ConditionFailed { index: index.unwrap_or(0) }
+            }
+            None => BatchOutcome::Committed { results: Vec::new(), position: None },
+        })
+    }
+
+    fn has_reserved_all(&self) -> bool {
+        self.reservation.as_ref().is_some_and(KeyReservation::is_complete)
+    }
+
+    /// Makes `batch` also conflict if other transactions queue for a key that it has read and
+    /// writes.
+    fn yield_to_retries(&self, batch: &mut Batch) {
         for Condition { key, requires } in &mut batch.conditions {
             if let Requirement::Key(only) = requires
                 && self.keys.get(key).is_some_and(BufferedKey::is_written)
@@ -429,7 +516,6 @@ impl Transaction {
                 *requires = Requirement::Uncontended(only.clone());
             }
         }
-        batch
     }
 
     /// Returns two keys of different key sets, if there are any.
@@ -451,6 +537,7 @@ impl Transaction {
         let is_part = |read: &KeyRead| match read.source {
             _ if first.is_none_or(|first| first.source != read.source) => false,
             ReadSource::AtomicRead => true,
+            ReadSource::Guess => false,
             ReadSource::Position(position) => {
                 // An absence may come from a primary-only delete that is not committed.
                 let is_committed = read.revision().is_some_and(|it| it <= position.revision());
@@ -467,8 +554,8 @@ impl Transaction {
 
     /// Returns the batch that commits the transaction, or a key whose read contradicts its guard.
     fn batch(&self, has_one_key_set: bool, is_batch: bool) -> std::result::Result<Batch, Key> {
-        let mut batch = Batch::default();
-        let mut transactions = Vec::new();
+        let (mut transactions, steps): (Vec<u32>, _) = self.moves.iter().cloned().unzip();
+        let mut batch = Batch { conditions: Vec::new(), steps };
         for (key, buffered) in &self.keys {
             for (number, action) in buffered.numbered_steps(self.merged, is_batch) {
                 transactions.push(number);
@@ -485,7 +572,9 @@ impl Transaction {
         // One key set checks all conditions at one instant, and so does a commit that holds locks.
         // Otherwise each key must have been unchanged from its read until its validation, so that
         // all reads were current between the last read and the first validation.
-        let is_continuous = !has_one_key_set && batch.steps.is_empty();
+        // The coordinator does that itself for the plain absences of a reservation, which cannot
+        // fail because a primary has forgotten its deletes (rule 33).
+        let is_continuous = !has_one_key_set && batch.steps.is_empty() && !self.has_reserved_all();
         let mut conditions = self.guards.clone();
         for (key, buffered) in &self.keys {
             let Some(own) = buffered.condition(is_continuous) else { continue };

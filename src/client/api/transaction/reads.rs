@@ -1,14 +1,16 @@
 //! The reads of a transaction: one key, many keys in parallel, or many keys atomically.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Command, Outcome, Reply, Step, StepAction, StepResult,
+    Batch, Command, Condition, Outcome, Reply, Step, StepAction, StepResult,
 };
 use tandem_protocol::types::{Key, KeySet};
 
 use super::buffer::{KeyRead, ReadSource};
+use super::reservation::{self, KeyReservation};
 use crate::api::answers::{ErrorContext, Item};
 use crate::api::atomic::found_item;
 use crate::api::error::{ErrorKind, Result};
@@ -17,16 +19,21 @@ use crate::api::handle::Session;
 /// The most requests that one parallel read has in flight, and the most keys in each.
 const PARALLEL_REQUESTS_MAX: usize = 256;
 const REQUEST_KEYS_MAX: usize = 256;
+const REQUEST_KEY_BYTES_MAX: usize = 2 << 20;
+
+/// The requests of `find_changed` that are in flight.
+const PARALLEL_CHECKS: usize = 4;
 
 /// Keys, and what was read for each.
 pub(super) type KeyReads = Vec<(Key, KeyRead)>;
 
-/// Executes a `GetWithTtl` or a `GetForUpdate`. A collection takes a second request.
+/// Executes a `GetWithTtl` or a `GetForUpdate`. A collection or a paged string takes a second
+/// request.
 pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyRead> {
     let (subject, key) = (ErrorContext::of(&command), command.key().cloned());
     let reply = match subject.answer(session.submit(command).await) {
-        Err(error) if error.kind() == ErrorKind::WrongType => {
-            let read = fetch(session, key.as_slice()).await?.pop();
+        Err(error) if error.kind() == ErrorKind::WrongType || error.is_oversized() => {
+            let read = fetch(session, None, key.as_slice()).await?.pop();
             return read.map_or_else(|| subject.unexpected_reply(), |(_, read)| Ok(read));
         }
         reply => reply?,
@@ -42,23 +49,76 @@ pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyR
 }
 
 /// Reads distinct keys in parallel: one batch per key set, or at format 1 one request per key.
-pub(super) async fn read_in_parallel(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
+pub(super) async fn read_in_parallel(
+    session: &Session,
+    reservation: Option<&KeyReservation>,
+    keys: Vec<Key>,
+) -> Result<KeyReads> {
     let requests: Vec<Vec<Key>> = if keys.len() > 1 && session.supports_format_2().await? {
         let partitioner = session.spread().await?;
         let mut by_set: BTreeMap<KeySet, Vec<Key>> = BTreeMap::new();
         keys.into_iter()
             .for_each(|it| by_set.entry(partitioner.key_set(&it)).or_default().push(it));
-        by_set.values().flat_map(|it| it.chunks(REQUEST_KEYS_MAX)).map(<[Key]>::to_vec).collect()
+        by_set
+            .values()
+            .flat_map(|it| it.chunks(keys_per_request(it.iter())))
+            .map(<[Key]>::to_vec)
+            .collect()
     } else {
         keys.into_iter().map(|it| vec![it]).collect()
     };
-    let parallel = PARALLEL_REQUESTS_MAX.min(session.outstanding_max().div_ceil(2));
-    let reads: Vec<_> = requests.into_iter().map(|keys| read_key_set(session, keys)).collect();
-    stream::iter(reads).buffer_unordered(parallel).try_concat().await
+    let reads: Vec<_> =
+        requests.into_iter().map(|keys| read_key_set(session, reservation, keys)).collect();
+    stream::iter(reads).buffer_unordered(parallel_requests(session)).try_concat().await
+}
+
+/// Even the longest keys must fit in a request.
+fn keys_per_request<'a>(keys: impl Iterator<Item = &'a Key>) -> usize {
+    (REQUEST_KEY_BYTES_MAX / keys.map(Key::len).fold(1, usize::max)).clamp(1, REQUEST_KEYS_MAX)
+}
+
+fn parallel_requests(session: &Session) -> usize {
+    PARALLEL_REQUESTS_MAX.min(session.outstanding_max().div_ceil(2))
+}
+
+/// Checks any number of conditions, not atomically. Returns the key of one that does not hold.
+pub(super) async fn find_changed(
+    session: &Session,
+    conditions: Vec<Condition>,
+) -> Result<Option<Key>> {
+    let partitioner = session.spread().await?;
+    let mut by_set: BTreeMap<KeySet, Vec<Condition>> = BTreeMap::new();
+    conditions
+        .into_iter()
+        .for_each(|it| by_set.entry(partitioner.key_set(&it.key)).or_default().push(it));
+    let requests =
+        by_set.values().flat_map(|it| it.chunks(keys_per_request(it.iter().map(|it| &it.key))));
+    let checks = Vec::from_iter(requests.map(|conditions| check(session, conditions)));
+    let mut changed =
+        stream::iter(checks).buffer_unordered(PARALLEL_CHECKS).try_filter_map(|key| ready(Ok(key)));
+    changed.try_next().await
+}
+
+async fn check(session: &Session, conditions: &[Condition]) -> Result<Option<Key>> {
+    let batch = Batch { conditions: conditions.to_vec(), steps: Vec::new() };
+    let subject = ErrorContext::of_batch(&batch);
+    match reservation::read(session, None, batch).await? {
+        Reply::Executed { outcome: Outcome::Results(_), .. } => Ok(None),
+        Reply::Executed { outcome: Outcome::ConditionFailed { index }, .. }
+            if let Some(failed) = conditions.get(index as usize) =>
+        {
+            Ok(Some(failed.key.clone()))
+        }
+        _ => subject.unexpected_reply(),
+    }
 }
 
 /// Reads keys of one key set. Large values take several replies.
-async fn read_key_set(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
+async fn read_key_set(
+    session: &Session,
+    reservation: Option<&KeyReservation>,
+    keys: Vec<Key>,
+) -> Result<KeyReads> {
     let mut reads = Vec::with_capacity(keys.len());
     while let rest @ [first, others @ ..] = &keys[reads.len()..] {
         if others.is_empty() && !session.format().is_format_2() {
@@ -66,17 +126,20 @@ async fn read_key_set(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
             reads.push((first.clone(), read));
             break;
         }
-        reads.extend(fetch(session, rest).await?);
+        reads.extend(fetch(session, reservation, rest).await?);
     }
     Ok(reads)
 }
 
 /// Reads at least the first of some keys of one key set, whatever their types. Needs format 2.
-async fn fetch(session: &Session, keys: &[Key]) -> Result<KeyReads> {
+async fn fetch(
+    session: &Session,
+    reservation: Option<&KeyReservation>,
+    keys: &[Key],
+) -> Result<KeyReads> {
     let batch = fetches(keys);
     let subject = ErrorContext::of_batch(&batch);
-    let command = Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }));
-    match subject.answer(session.submit(command).await)? {
+    match reservation::read(session, reservation, batch).await? {
         Reply::Executed { position, outcome: Outcome::Results(results) } if !results.is_empty() => {
             key_reads(&subject, keys, results, ReadSource::Position(position))
         }

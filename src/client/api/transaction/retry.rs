@@ -1,5 +1,8 @@
 //! Retries a transaction after conflicts, in a way that cannot starve it.
 //!
+//! At format 3, a retry reserves all keys that it reads (rule 62). At format 2, and for a client
+//! that may not write them:
+//!
 //! | The last attempt | The next attempt first |
 //! |---|---|
 //! | wrote the key that conflicted | queues for that key with `GetForUpdate` (rule 37) |
@@ -15,6 +18,7 @@ use tandem_protocol::time::{self, Span, Time};
 use tandem_protocol::types::Key;
 use tandem_session::session::{NotDoneReason, Waiting};
 
+use super::reservation::KeyReservation;
 use super::{Attempt, Commit, CommitError, CommitOutcome, Transaction, reads};
 use crate::api::error::{Error, ErrorKind, Result, describe};
 use crate::api::handle::Session;
@@ -85,6 +89,9 @@ impl Session {
             conflicts: 0,
             conflicts_by_key: BTreeMap::new(),
             last: None,
+            reservation: None,
+            is_kept_alive: false,
+            is_large: false,
         }
     }
 }
@@ -112,6 +119,10 @@ pub struct TransactionAttempts {
     conflicts: u32,
     conflicts_by_key: BTreeMap<Key, u32>,
     last: Option<ConflictedAttempt>,
+    reservation: Option<KeyReservation>,
+    is_kept_alive: bool,
+    /// An attempt had to be staged (rule 61).
+    is_large: bool,
 }
 
 /// An attempt that ended in a conflict.
@@ -123,6 +134,18 @@ struct ConflictedAttempt {
 }
 
 impl TransactionAttempts {
+    /// Keeps the reservation of the retries for as long as they run. Otherwise it ends a second
+    /// after their last read.
+    #[must_use]
+    pub fn kept_alive(self) -> TransactionAttempts {
+        TransactionAttempts { is_kept_alive: true, ..self }
+    }
+
+    #[must_use]
+    pub fn has_reservation(&self) -> bool {
+        self.reservation.as_ref().is_some_and(KeyReservation::is_complete)
+    }
+
     /// Begins the next attempt.
     ///
     /// # Errors
@@ -132,6 +155,20 @@ impl TransactionAttempts {
         let Some(ConflictedAttempt { mut read, is_read_only, contended }) = self.last.take() else {
             return Ok(transaction);
         };
+        if self.reservation.is_none()
+            && let Some(key) = read.first()
+            && self.session.supports_format_3(key).await?
+        {
+            let reservation = self.reservation.insert(KeyReservation::new(&self.session).await?);
+            if self.is_kept_alive {
+                reservation.claims.keep_alive();
+            }
+        }
+        if self.has_reservation() {
+            transaction.reservation.clone_from(&self.reservation);
+            transaction.read_in_advance(&read).await?;
+            return Ok(transaction);
+        }
         if is_read_only && self.session.supports_format_2().await? {
             match reads::read_atomically(&self.session, read.clone()).await {
                 Ok(reads) => {
@@ -150,7 +187,7 @@ impl TransactionAttempts {
             let early = read.extract_if(.., |_| self.conflicts_by_key.len() == 1).collect();
             let turn = reads::read_one(&self.session, command);
             let (turn, early) =
-                try_join(turn, reads::read_in_parallel(&self.session, early)).await?;
+                try_join(turn, reads::read_in_parallel(&self.session, None, early)).await?;
             // A condition on the key ends the turn, also if this attempt writes nothing.
             transaction.guard(key.clone(), Only::Always);
             transaction.read_ahead.extend(early.into_iter().chain([(key, turn)]));
@@ -160,7 +197,7 @@ impl TransactionAttempts {
             self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
         }
         // Parallel reads shorten the time in which the attempt can conflict.
-        transaction.read_ahead.extend(reads::read_in_parallel(&self.session, read).await?);
+        transaction.read_ahead.extend(reads::read_in_parallel(&self.session, None, read).await?);
         Ok(transaction)
     }
 
@@ -173,7 +210,7 @@ impl TransactionAttempts {
         transaction: Transaction,
     ) -> std::result::Result<Commit, CommitError> {
         let attempt = if self.conflicts == 0 { Attempt::First } else { Attempt::Retry };
-        let key = match transaction.try_commit(attempt).await? {
+        let key = match transaction.try_commit(attempt, &mut self.is_large).await? {
             CommitOutcome::Done { position } => return Ok(Commit::Done { position }),
             CommitOutcome::Conflict { key } => key,
         };
@@ -209,7 +246,7 @@ impl TransactionAttempts {
         self.conflicts_by_key.iter().rev().max_by_key(|(_, count)| **count).map(|(key, _)| key)
     }
 
-    fn timed_out(&self) -> Error {
+    pub(crate) fn timed_out(&self) -> Error {
         let conflicts = match self.most_contended() {
             Some(key) => describe("conflicts on", key),
             None => "conflicts".to_owned(),

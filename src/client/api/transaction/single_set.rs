@@ -24,7 +24,9 @@ use crate::compat::{NotDone, Unknown};
 pub(super) fn updates_of(batch: &Batch) -> Vec<KeyUpdate> {
     let mut updates = BTreeMap::new();
     for condition in &batch.conditions {
-        let Requirement::Key(only) = &condition.requires else { unreachable!("it has no lease") };
+        let (Requirement::Key(only) | Requirement::Uncontended(only)) = &condition.requires else {
+            unreachable!("it has no lease")
+        };
         updates.insert(&condition.key, KeyUpdate::check(condition.key.clone(), only.clone()));
     }
     for step in batch.steps.iter().filter(|it| !matches!(it.action, StepAction::Describe(_))) {
@@ -59,7 +61,7 @@ impl Session {
     /// The error for a transaction beyond the limits.
     #[doc(hidden)]
     pub fn transaction_too_large(&self) -> Error {
-        Error::oversized_transaction(ExceededLimit::KeysOrBytes(self.value_bytes_max() as u32))
+        Error::oversized_transaction(ExceededLimit::KeysOrBytes(self.inline_bytes_max() as u32))
     }
 
     /// Reads distinct keys of one key set atomically, and returns those that exist. Returns `None`

@@ -3,17 +3,21 @@
 //! Evaluation never waits. It names the data that the transaction lacks, and the caller fetches it
 //! and tries again. A script can therefore use it from within its interpreter.
 
+use std::ops::Bound;
+
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tandem_protocol::collections::PageNumber;
+use tandem_protocol::collections::{PageNumber, ValueKind};
+use tandem_protocol::evaluate::WorkingKey;
 use tandem_protocol::message::{
-    Action, Batch, BatchCommand, BatchRole, Command, Condition, Only, Outcome, Refusal, Reply,
-    STEP_PAGES_MAX, Step, StepAction, StepResult, Ttl,
+    Action, Batch, Condition, KeyMetadata, Only, Outcome, Refusal, Reply, STEP_PAGES_MAX, Step,
+    StepAction, StepResult, Ttl,
 };
-use tandem_protocol::types::{Key, Revision, Value};
+use tandem_protocol::types::{Key, Position, Revision, Value};
 use tandem_session::session::NotDoneReason;
 
-use super::Transaction;
-use super::buffer::BufferedKey;
+use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource};
+use super::reservation::{self, KeyReservation};
+use super::{Transaction, reads};
 use crate::api::answers::ErrorContext;
 use crate::api::error::{Error, ErrorKind, Result, describe};
 use crate::api::handle::Session;
@@ -25,37 +29,26 @@ const PARALLEL_PAGE_READS: usize = 4;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MissingData {
     Key(Key),
+    /// A string whose metadata the transaction has.
+    Value(Key),
     Pages(Key, Vec<PageNumber>),
 }
 
-/// The state of a key in a transaction, to which `Transaction::restore` returns.
-#[derive(Clone, Debug)]
-pub struct KeyCheckpoint {
-    buffered: Option<BufferedKey>,
-    /// The number of messages that were published until then.
-    messages: usize,
+/// A key that a transaction has written.
+#[derive(Clone, Copy, Debug)]
+pub struct WrittenKey<'a> {
+    pub key: &'a Key,
+    /// `None` if the transaction has deleted the key.
+    pub kind: Option<ValueKind>,
+    /// Whether the key existed before. `None` if it was not read.
+    pub existed: Option<bool>,
 }
 
 impl Transaction {
-    /// Call this before a command with several steps first writes `key`.
+    /// Starts a command. `StepAction::Describe` replaces only the events of its own command.
     #[doc(hidden)]
-    pub fn checkpoint(&mut self, key: &Key) -> KeyCheckpoint {
-        self.adopt(key);
-        if let Some(buffered) = self.keys.get_mut(key) {
-            buffered.events.start_command();
-        }
-        KeyCheckpoint { buffered: self.keys.get(key).cloned(), messages: self.messages.len() }
-    }
-
-    #[doc(hidden)]
-    pub fn restore(&mut self, key: Key, checkpoint: KeyCheckpoint) {
-        for undone in self.messages.drain(checkpoint.messages.min(self.messages.len())..) {
-            self.message_bytes -= message_bytes(&undone);
-        }
-        match checkpoint.buffered {
-            Some(buffered) => self.keys.insert(key, buffered),
-            None => self.keys.remove(&key),
-        };
+    pub fn start_command(&mut self) {
+        self.command += 1;
     }
 
     /// Starts another transaction that shares this commit. A watch gets its changes separately
@@ -68,21 +61,10 @@ impl Transaction {
         self.merged += 1;
     }
 
-    /// Makes the commit fail as a whole, because a write has exceeded a size limit. `restore` does
-    /// not undo this.
+    /// Makes the commit fail as a whole, because a write has exceeded a size limit.
     #[doc(hidden)]
     pub fn exceed_size_limit(&mut self) {
         self.is_oversized = true;
-    }
-
-    /// Takes over the reads of a clone of this transaction, but not its writes.
-    #[doc(hidden)]
-    pub fn adopt_reads(&mut self, clone: Transaction) {
-        self.stale = clone.stale;
-        self.read_ahead = clone.read_ahead;
-        for (key, buffered) in clone.keys.into_iter().filter(|(_, it)| it.read.is_some()) {
-            self.keys.entry(key).or_default().read = buffered.read;
-        }
     }
 
     /// Evaluates a step on the transaction's state, and buffers its changes.
@@ -103,19 +85,34 @@ impl Transaction {
         step @ Step { key, action }: &Step,
     ) -> std::result::Result<StepResult, MissingData> {
         if let StepAction::Publish { .. } = action {
-            self.message_bytes += message_bytes(step);
+            self.written_bytes += ITEM_OVERHEAD_BYTES + step.data_bytes();
             self.messages.push(step.clone());
             return Ok(StepResult::Unchanged);
         }
-        let is_blind = matches!(action, StepAction::Update { update, .. }
-            if update.only == Only::Always
-                && matches!(update.action, Action::Put(ttl) if ttl != Ttl::Unchanged));
-        if !is_blind && !self.adopt(key) {
+        if !is_blind(action) && !self.adopt(key) {
             return Err(MissingData::Key(key.clone()));
         }
         let bytes_max = self.session.value_bytes_max();
         let buffered = self.keys.entry(key.clone()).or_default();
-        buffered.step(action, bytes_max).map_err(|pages| MissingData::Pages(key.clone(), pages))
+        if buffered.lacks_value() && needs_value(action) {
+            return Err(MissingData::Value(key.clone()));
+        }
+        let size = |buffered: &BufferedKey| match buffered.is_written() {
+            true => ITEM_OVERHEAD_BYTES + key.len() + buffered.written_bytes(),
+            false => 0,
+        };
+        let size_before = size(buffered);
+        buffered.events.enter_command(self.command);
+        let result = buffered.step(action, bytes_max);
+        self.written_bytes = (self.written_bytes + size(buffered)).saturating_sub(size_before);
+        result.map_err(|pages| MissingData::Pages(key.clone(), pages))
+    }
+
+    /// Whether `try_step` would lack the step's key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_key(&self, Step { key, action }: &Step) -> bool {
+        !(is_blind(action) || matches!(action, StepAction::Publish { .. }) || self.has_read(key))
     }
 
     /// Reads data that `try_step` lacked.
@@ -129,62 +126,175 @@ impl Transaction {
             MissingData::Key(key) => {
                 return self.read_in_advance(std::slice::from_ref(key)).await;
             }
+            MissingData::Value(key) => return self.read_again(key).await,
             MissingData::Pages(key, numbers) => (key, numbers),
         };
-        let read = self.keys.get_mut(key).and_then(|it| it.read.as_mut());
-        let Some((revision, read)) = read.and_then(|it| Some((it.revision()?, it))) else {
+        let Some((key, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) else {
             return Ok(());
         };
-        let reads =
-            numbers.chunks(STEP_PAGES_MAX).map(|it| read_pages(&self.session, key, revision, it));
+        let Some(revision) = read.revision() else { return Ok(()) };
+        let reservation = self.reservation.as_ref();
+        let reads = numbers
+            .chunks(STEP_PAGES_MAX)
+            .map(|it| read_pages(&self.session, reservation, key, revision, it));
         let reads = stream::iter(Vec::from_iter(reads)).buffered(PARALLEL_PAGE_READS);
         let pages: Vec<Option<Vec<Value>>> = reads.try_collect().await?;
         if pages.iter().any(Option::is_none) {
-            self.stale = Some(key.clone());
-            let what = describe("a transaction that conflicts with a change of", key);
-            return Err(Error::NotDone { what, why: NotDoneReason::Refused(Refusal::Busy).into() });
+            return Err(conflict(self.stale.insert(key.clone())));
         }
+        let bytes_before = read.bytes();
         read.add_pages(numbers.iter().copied().zip(pages.into_iter().flatten().flatten()));
+        self.read_bytes += read.bytes() - bytes_before;
         Ok(())
     }
 
-    /// Whether a collection has changed while the transaction was reading it.
+    async fn read_again(&mut self, key: &Key) -> Result<()> {
+        let again = self.read_keys(vec![key.clone()]).await?.pop().map(|(_, read)| read);
+        let first = self.keys.get_mut(key).and_then(|buffered| buffered.read.as_mut());
+        match first.zip(again) {
+            Some((first, again)) if first.revision() == again.revision() => {
+                first.restore_value(again)
+            }
+            _ => return Err(conflict(self.stale.insert(key.clone()))),
+        }
+        Ok(())
+    }
+
+    /// Whether a key is known to have changed since the transaction read it.
     #[doc(hidden)]
     #[must_use]
     pub fn is_stale(&self) -> bool {
         self.stale.is_some()
     }
 
-    /// The bytes that the transaction has read for a key.
+    /// Checks whether a key has changed since it was read, which makes the transaction `is_stale`.
+    /// A reservation makes that unnecessary.
     #[doc(hidden)]
-    #[must_use]
-    pub fn read_bytes(&self, key: &Key) -> usize {
-        let read = self.keys.get(key).and_then(|it| it.read.as_ref());
-        read.or_else(|| self.read_ahead.get(key)).map_or(0, |it| it.bytes())
+    pub async fn check_reads(&mut self) -> Result<()> {
+        if self.reservation.is_none() && self.is_format_2() && !self.is_stale() {
+            let condition = |(key, buffered): (&Key, &BufferedKey)| {
+                let only = buffered.condition(false).filter(|_| !self.has_guessed(key))?;
+                Some(Condition::new(key.clone(), only))
+            };
+            let conditions = self.keys.iter().filter_map(condition).collect();
+            self.stale = reads::find_changed(&self.session, conditions).await?;
+        }
+        Ok(())
     }
 
-    /// The memory of the messages that the commit will publish.
+    /// Whether `move_collection` works for two keys.
     #[doc(hidden)]
-    #[must_use]
-    pub fn message_bytes(&self) -> usize {
-        self.message_bytes
+    pub async fn can_move(&self, from: &Key, to: &Key) -> Result<bool> {
+        let partitioner = self.session.spread().await?;
+        Ok(partitioner.key_set(from) == partitioner.key_set(to)
+            && self.session.supports_format_3(from).await?)
     }
 
-    /// The bytes that the commit will send for a key.
+    /// Replaces `to` by the collection at `from` in constant time, and without its TTL.
+    ///
+    /// # Panics
+    /// If the transaction has not used `from`.
+    #[doc(hidden)]
+    pub fn move_collection(&mut self, from: &Key, to: &Key) {
+        let mut source = self.keys.remove(from).expect("the caller has checked the key's type");
+        let target = self.keys.entry(to.clone()).or_default();
+        for (key, buffered) in [(from, &mut source), (to, &mut *target)] {
+            buffered.events.enter_command(self.command);
+            let steps = buffered.take_steps(self.merged).into_iter();
+            self.moves
+                .extend(steps.map(|(number, action)| (number, Step { key: key.clone(), action })));
+        }
+        for (key, action) in [(from, StepAction::MoveOut), (to, StepAction::MoveIn)] {
+            self.moves.push((self.merged, Step { key: key.clone(), action }));
+            self.written_bytes += ITEM_OVERHEAD_BYTES + key.len();
+        }
+        source.move_to(from, target);
+        self.keys.insert(from.clone(), source);
+    }
+
+    /// The keys with a prefix that the transaction has written, in ascending order.
+    #[doc(hidden)]
+    pub fn written_keys(&self, prefix: Vec<u8>) -> impl Iterator<Item = WrittenKey<'_>> {
+        let from = self.keys.range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
+        from.take_while(move |(key, _)| key.starts_with(&prefix)).filter_map(written_key)
+    }
+
     #[doc(hidden)]
     #[must_use]
-    pub fn written_bytes(&self, key: &Key) -> usize {
-        self.keys.get(key).map_or(0, |it| it.written_bytes())
+    pub fn written_key(&self, key: &Key) -> Option<WrittenKey<'_>> {
+        written_key(self.keys.get_key_value(key)?)
+    }
+
+    /// The stored type of a key that the transaction has used. That of an absent key is `String`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kind_of(&self, key: &Key) -> ValueKind {
+        self.keys.get(key).map(BufferedKey::kind).unwrap_or_default()
+    }
+
+    /// The position at which a key was read, and its revision there.
+    pub(crate) fn position_of_read(&self, key: &Key) -> Option<(Position, Option<Revision>)> {
+        let read = self.keys.get(key)?.read.as_ref()?;
+        let ReadSource::Position(position) = read.source else { return None };
+        Some((position, read.revision()))
+    }
+
+    /// Adds the revision and the lease of a key that the transaction has not changed.
+    pub(crate) fn with_stored_metadata(&self, key: &Key, metadata: KeyMetadata) -> KeyMetadata {
+        let read = self.keys.get(key).filter(|it| !it.is_written()).and_then(|it| it.read.as_ref());
+        read.map_or(metadata, |read| KeyMetadata {
+            revision: read.revision(),
+            lease: read.lease,
+            ..metadata
+        })
+    }
+
+    /// The size of the keys and pages that were read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
+    /// The size of the steps that the commit will send.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.written_bytes
     }
 }
 
-fn message_bytes(step: &Step) -> usize {
-    size_of::<Step>() + step.data_bytes()
+fn conflict(key: &Key) -> Error {
+    let what = describe("a transaction that conflicts with a change of", key);
+    Error::NotDone { what, why: NotDoneReason::Refused(Refusal::Busy).into() }
+}
+
+/// A change of the TTL needs the value too, because it is buffered as a write.
+fn needs_value(action: &StepAction) -> bool {
+    match action {
+        StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
+            update.needs_string() || matches!(update.action, Action::Expire(..))
+        }
+        action => matches!(action, StepAction::Get | StepAction::Fetch),
+    }
+}
+
+fn is_blind(action: &StepAction) -> bool {
+    let StepAction::Update { update, .. } = action else { return false };
+    update.only == Only::Always
+        && matches!(update.action, Action::Put(ttl) if ttl != Ttl::Unchanged)
+}
+
+fn written_key<'a>((key, buffered): (&'a Key, &'a BufferedKey)) -> Option<WrittenKey<'a>> {
+    let existed = buffered.read.as_ref().map(|read| read.item.is_some());
+    let kind = buffered.view().map(|view| view.kind);
+    buffered.is_written().then_some(WrittenKey { key, kind, existed })
 }
 
 /// Reads pages of a collection, or returns `None` if its header no longer has `revision`.
 async fn read_pages(
     session: &Session,
+    reservation: Option<&KeyReservation>,
     key: &Key,
     revision: Revision,
     numbers: &[PageNumber],
@@ -198,8 +308,7 @@ async fn read_pages(
             steps: vec![Step { key: key.clone(), action: StepAction::Pages(next) }],
         };
         let subject = ErrorContext::of_batch(&batch);
-        let command = Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }));
-        match subject.answer(session.submit(command).await) {
+        match reservation::read(session, reservation, batch).await {
             Ok(Reply::Executed { outcome: Outcome::Results(mut results), .. }) => {
                 match results.pop() {
                     Some(StepResult::Pages(read)) if read.len() == count => pages.extend(read),

@@ -5,7 +5,7 @@
 //! of a transaction. Every backup sends `Changes`, and nothing else does, except the snapshots that
 //! backups are built on.
 
-use crate::message::{ClusterRefusal, Command, FEATURE_FORMAT_2, Refusal};
+use crate::message::{ClusterRefusal, Command, FEATURE_FORMAT_2, FEATURE_FORMAT_3, Refusal};
 use crate::mutants::{Mutant, planted};
 use crate::row::FormatVersion;
 
@@ -21,10 +21,15 @@ pub fn check_backup_command(
 ) -> Result<(), Refusal> {
     let is_old_backup =
         matches!(command, Command::Changes { .. }) && features & FEATURE_FORMAT_2 == 0;
-    if is_old_backup && !is_format_1_backup_complete(format()) {
-        return Err(Refusal::Unsupported);
-    }
-    Ok(())
+    // Version 0.1.2 would ignore the parts of intents, and back up half of a large transaction.
+    let ignores_parts = features & FEATURE_FORMAT_3 == 0
+        && matches!(command, Command::ScanRows { .. } | Command::WatchRows { .. });
+    let is_incomplete = match (is_old_backup, ignores_parts) {
+        (true, _) => !is_format_1_backup_complete(format()),
+        (_, true) => format() >= FormatVersion::V3,
+        _ => false,
+    };
+    if is_incomplete { Err(Refusal::Unsupported) } else { Ok(()) }
 }
 
 /// Checks a `ClusterRequest::Lifetimes`. A current client sends it only if its backup started

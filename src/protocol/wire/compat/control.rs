@@ -11,13 +11,15 @@ use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ABANDONED_COPIES,
     FEATURE_ACCESS, FEATURE_ACTIVITY, FEATURE_CLIENT_LIMITS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY,
     FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC,
-    FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
-    FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OUTCOMES,
-    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
-    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
-    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES,
-    MoveCommand, PeerMessage, RegistrationRefusal, ToMeta, ToServer,
+    FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
+    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
+    FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
+    FEATURE_READ_INDEX, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
+    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_TTLS, FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal,
+    ToMeta, ToServer,
 };
+use crate::row::FormatVersion;
 use crate::row::Row;
 use crate::types::Op;
 
@@ -219,6 +221,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ClusterRequest::FinalizeFormat if features & FEATURE_FORMAT_2 == 0 => None,
+        ClusterRequest::RaiseFormat(_) if features & FEATURE_FORMAT_3 == 0 => None,
         ClusterRequest::SizeLimits if features & FEATURE_CLIENT_LIMITS == 0 => None,
         ClusterRequest::SetReplication { .. } if features & FEATURE_REPLICATION == 0 => None,
         ClusterRequest::Patience if features & FEATURE_FAILURE_TIMEOUTS == 0 => None,
@@ -282,7 +285,25 @@ pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
         {
             ClusterAnswer::Refused(ClusterRefusal::Busy)
         }
+        ClusterAnswer::Format(status) if features & FEATURE_FORMAT_3 == 0 => {
+            ClusterAnswer::Format(up_to_format_2(status))
+        }
+        ClusterAnswer::PagedSizeLimits { rows, .. } if features & FEATURE_FORMAT_3 == 0 => {
+            ClusterAnswer::SizeLimits(rows)
+        }
+        ClusterAnswer::Overview(mut overview) if features & FEATURE_FORMAT_3 == 0 => {
+            overview.format = overview.format.map(up_to_format_2);
+            ClusterAnswer::Overview(overview)
+        }
         answer => answer,
+    }
+}
+
+/// For version 0.1.2, format 2 is the latest, and has no blockers.
+fn up_to_format_2(status: FormatStatus) -> FormatStatus {
+    match status.version {
+        FormatVersion::V1 => status,
+        _ => FormatStatus { version: FormatVersion::V2, blockers: Vec::new(), ..status },
     }
 }
 

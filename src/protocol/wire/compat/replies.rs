@@ -6,7 +6,9 @@
 use bytes::Bytes;
 
 use super::released::{self, Answer};
-use crate::message::{AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Refusal, Reply};
+use crate::message::{
+    AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Outcome, Refusal, Reply, StepResult,
+};
 use crate::row::{ScannedKey, ValueKind};
 use crate::types::{Position, Record, Revision, Value};
 
@@ -31,6 +33,27 @@ pub fn answer_id(id: u64, reply: &Reply, features: u64) -> u64 {
 pub fn split_answer_id(id: u64) -> (u64, AckLevel) {
     let ack_level = if id & EARLY_BY_RULE == 0 { AckLevel::Every } else { AckLevel::Primary };
     (id & !EARLY_BY_RULE, ack_level)
+}
+
+/// The form of `reply` for a client without `FEATURE_FORMAT_3`, if that differs. Such a client
+/// cannot read a paged value, and gets no long message (rule 63).
+#[must_use]
+pub fn without_paged_values(reply: &Reply) -> Option<Reply> {
+    let is_paged = match reply {
+        Reply::Page { records, .. } => records.iter().any(|it| it.kind.needs_format_3()),
+        Reply::Events { position, events }
+            if events.iter().any(|it| it.kind == ValueKind::MessagePart) =>
+        {
+            let events = events.iter().filter(|it| !it.kind.needs_format_3()).cloned().collect();
+            return Some(Reply::Events { position: *position, events });
+        }
+        Reply::Events { events, .. } => events.iter().any(|it| it.kind.needs_format_3()),
+        Reply::Executed { outcome: Outcome::Results(results), .. } => results.iter().any(
+            |it| matches!(it, StepResult::Found(_, metadata) if metadata.kind.needs_format_3()),
+        ),
+        _ => false,
+    };
+    is_paged.then_some(Reply::Refused(Refusal::Unsupported))
 }
 
 /// Converts a reply for a client without `FEATURE_COMMANDS`. Such a client would take a collection

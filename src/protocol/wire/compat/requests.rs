@@ -109,6 +109,7 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
         | Command::HoldCommits { .. }
+        | Command::KeepAlive { .. }
         | Command::ReleaseOutcomes(_)
         | Command::QueryTransaction { .. }
         | Command::DeleteLeaseKeys { .. } => return Err(Refusal::Unsupported),

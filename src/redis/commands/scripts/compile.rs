@@ -1,18 +1,20 @@
-//! Compiles a script's source, within a time limit.
+//! Compiles a script's source, within a limit on its processor time.
 //!
 //! The interpreter only loads bytecode that this file produced. Lua's compiler cannot be
 //! interrupted, and takes quadratic time for long chains of conditions and for constants with
 //! colliding hashes. Long scripts are therefore compiled on a thread that can be abandoned.
 
-use std::cell::Cell;
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
+use parking_lot::Mutex;
+use tandem_os::clock::ThreadClock;
 
-use super::limits::{BYTES_MAX, time_max};
+use super::limits::ScriptLimits;
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 
@@ -20,15 +22,19 @@ use crate::resp::reply::RespReply;
 pub const CHUNK_NAME: &str = "@user_script";
 
 /// Up to this length, even quadratic time is a few milliseconds.
-const INLINE_BYTES_MAX: usize = 16 << 10;
+pub(super) const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Without this limit, a chain of conditions could occupy the abandoned thread for a minute.
 const JUMPS_MAX: usize = 20_000;
 
-thread_local! {
-    /// The thread that exceeded the time limit last. No other is started while it runs.
-    static ABANDONED: Cell<Option<JoinHandle<()>>> = const { Cell::new(None) };
-}
+/// The compiler's memory for the longest source.
+const HEAP_BYTES_MAX: usize = 64 << 20;
+
+/// How often the processor time of the compiler's thread is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The thread that exceeded the time limit last. No other is started while it runs.
+static ABANDONED: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
 
 /// A compiled script.
 #[derive(Debug, PartialEq)]
@@ -98,21 +104,34 @@ fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
     if args.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
         return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));
     }
-    if let Some(thread) = ABANDONED.take().filter(|it| !it.is_finished()) {
-        ABANDONED.set(Some(thread));
+    if let Some(thread) = ABANDONED.lock().as_ref()
+        && !thread.is_finished()
+    {
         return Err("the compiler is still busy with another long script; retry later".into());
     }
     let (sender, receiver) = sync_channel(1);
+    let (clock_sender, thread_clock) = sync_channel(1);
     let thread = Builder::new().name("lua-compiler".into()).spawn(move || {
+        let _ = clock_sender.send(ThreadClock::of_current_thread());
         // After a timeout there is no receiver.
         let _ = sender.send(bytecode(&body));
     });
     let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
-    let timeout = time_max() / 4 * 3;
-    receiver.recv_timeout(timeout).unwrap_or_else(|_| {
-        ABANDONED.set(Some(thread));
-        Err(format!("compiling took too long (over {} ms)", timeout.as_millis()))
-    })
+    let failed = || "the compiler has failed".to_owned();
+    let thread_clock = thread_clock.recv().map_err(|_| failed())?;
+    let time_max = ScriptLimits::current().time_max;
+    loop {
+        match receiver.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) if thread_clock.read() <= Some(time_max) => {}
+            Err(RecvTimeoutError::Timeout) => break,
+            result => return result.map_err(|_| failed())?,
+        }
+    }
+    *ABANDONED.lock() = Some(thread);
+    Err(format!(
+        "compiling took too long (over {} ms of CPU time; --resp-script-time)",
+        time_max.as_millis()
+    ))
 }
 
 fn bytecode(body: &[u8]) -> Result<Vec<u8>, String> {
@@ -124,7 +143,7 @@ fn bytecode(body: &[u8]) -> Result<Vec<u8>, String> {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::default())?;
         // A collection during parsing can free the chunk's name (CVE-2025-49844).
         lua.gc_stop();
-        lua.set_memory_limit(BYTES_MAX)?;
+        lua.set_memory_limit(HEAP_BYTES_MAX)?;
         let chunk = lua.load(body).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
         let function = chunk.into_function()?;
         lua.set_memory_limit(0)?;

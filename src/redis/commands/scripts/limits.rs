@@ -1,25 +1,29 @@
-//! The limits that apply both to compiling a script and to running it.
+//! The limits of scripts, which all threads of the process share.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-/// The default limit on a script's processor time. The rest of a second is left for the
-/// instructions between two checks and for freeing the script's memory.
-pub const DEFAULT_SCRIPT_TIME: Duration = Duration::from_millis(400);
+use parking_lot::Mutex;
 
-thread_local! {
-    static TIME_MAX: Cell<Duration> = const { Cell::new(DEFAULT_SCRIPT_TIME) };
+/// A backstop for scripts that never end. `SCRIPT KILL` is the usual way to end one.
+pub const DEFAULT_SCRIPT_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ScriptLimits {
+    /// The processor time of one run of a script, and of compiling one.
+    pub time_max: Duration,
+    /// Applies separately to Lua's heap, to the buffer of a library function and to the reply.
+    pub bytes_max: usize,
 }
 
-/// Processor time for all attempts of one script.
-pub fn time_max() -> Duration {
-    TIME_MAX.get()
-}
+static LIMITS: Mutex<ScriptLimits> =
+    Mutex::new(ScriptLimits { time_max: DEFAULT_SCRIPT_TIME, bytes_max: 1 << 30 });
 
-/// Sets [`time_max`] for the scripts that run on this thread.
-pub fn set_time_max(time: Duration) {
-    TIME_MAX.set(time);
-}
+impl ScriptLimits {
+    pub fn current() -> ScriptLimits {
+        *LIMITS.lock()
+    }
 
-/// Applies separately to Lua's heap, the reply, the written values and the undeclared keys.
-pub const BYTES_MAX: usize = 64 << 20;
+    pub fn install(self) {
+        *LIMITS.lock() = self;
+    }
+}

@@ -2,6 +2,7 @@
 
 mod cache;
 pub mod compile;
+pub mod kill;
 pub mod limits;
 
 use std::sync::{Arc, LazyLock};
@@ -16,6 +17,7 @@ use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use cache::{CachedScriptOrigin, ScriptCache};
 use compile::{CompiledScript, DeclaredWriteMode, compile};
+use kill::KillFlag;
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;
@@ -27,7 +29,7 @@ const HELP: &[&str] = &[
     "FLUSH [ASYNC|SYNC]",
     "    Empty the script cache.",
     "KILL",
-    "    Does nothing: a script is stopped at its time limit.",
+    "    Kill the script that has run for longest, and discard its writes.",
     "LOAD <script>",
     "    Load a script into the script cache without executing it.",
     "SHOW <sha1>",
@@ -47,6 +49,7 @@ pub struct ScriptInvocation {
     pub arguments: Vec<Bytes>,
     pub is_read_only: bool,
     pub scope: CommandScope,
+    pub kill_flag: KillFlag,
 }
 
 /// `EVAL` and `EVAL_RO`.
@@ -83,8 +86,15 @@ fn invocation(
     }
     let is_read_only = is_read_only || program.writes == DeclaredWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    let scope = CommandScope::default();
-    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only, scope }))
+    let (scope, kill_flag) = Default::default();
+    Ok(ParsedCommand::Eval(ScriptInvocation {
+        program,
+        keys,
+        arguments,
+        is_read_only,
+        scope,
+        kill_flag,
+    }))
 }
 
 /// `SCRIPT`, which takes effect immediately.
@@ -106,6 +116,7 @@ pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         ("flush", []) => flush(),
         ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => flush(),
         ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+        ("kill", []) if kill::kill_oldest() => RespReply::OK,
         ("kill", []) => RespReply::error("NOTBUSY No scripts in execution right now."),
         ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => RespReply::OK,
         ("debug", [mode] | [mode, _]) if is_keyword(mode, "yes") || is_keyword(mode, "sync") => {
@@ -122,6 +133,12 @@ pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         RespReply::Error(_) => Err(reply),
         _ => Ok(ParsedCommand::Reply(reply)),
     }
+}
+
+/// Whether parsing these arguments of a script command may compile a long script.
+pub fn may_compile_slowly(args: &[Bytes]) -> bool {
+    let source = if is_keyword(&args[0], "script") { args.get(2) } else { args.get(1) };
+    source.is_some_and(|source| source.len() > compile::INLINE_BYTES_MAX)
 }
 
 fn flush() -> RespReply {

@@ -165,7 +165,10 @@ impl Primary {
                 }
                 CommitWaiter::Unchanged(queued, outcome) if self.has_lease(ctx.now, ctx.timing) => {
                     // This reply is a read, so its position has the current epoch.
-                    ctx.reply(queued.handle, outcome.into_reply(state.position_at(entry.op)));
+                    ctx.reply(
+                        queued.handle,
+                        outcome.into_reply(state.position_at(entry.op), ctx.policy.sizes),
+                    );
                 }
                 CommitWaiter::Unchanged(queued, _) => self.requests.queue.push(ctx, *queued),
                 CommitWaiter::Decided(handle, outcome) => {

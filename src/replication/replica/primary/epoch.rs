@@ -3,6 +3,7 @@
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::time::Span;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, LogEntryId, Member};
 
 use super::primary_ack::OpAllocator;
@@ -167,6 +168,9 @@ impl Primary {
         let promised_until = state.promises.bound_until(ctx.me, ctx.now);
         if let Some(until) = promised_until.filter(|_| !planted(Mutant::OpensAtOnce)) {
             return ctx.retry_open_at(until);
+        }
+        if self.tables.preload_parts(state, ctx.now, &mut self.requests.tasks) {
+            return ctx.retry_open_at(ctx.now + Span::from_millis(1));
         }
         self.phase = PrimaryPhase::Open;
         if self.tables.load(state, ctx.now, &mut self.requests.tasks) {

@@ -47,6 +47,7 @@ mod read;
 mod reconfigure;
 mod replicate;
 mod requests;
+mod reservations;
 mod resync;
 mod run_tasks;
 mod scan;
@@ -173,6 +174,8 @@ impl Primary {
         }
         self.requests.key_polls.expire(ctx, &mut self.requests.queue);
         self.requests.turns.expire(ctx.now);
+        self.requests.reservations.expire(ctx);
+        self.tables.transactions.staging.expire(ctx.now);
         self.schedule_expiry(state, ctx);
         if self.is_open() && self.tables.has_format_row {
             self.maintain_system_rows(state, ctx);
@@ -253,6 +256,10 @@ impl Primary {
         self.requests.queue.bytes()
     }
 
+    pub fn large_transaction_bytes(&self) -> usize {
+        self.tables.transactions.staged_bytes() + self.requests.reservations.bytes()
+    }
+
     pub fn is_drained(&self) -> bool {
         self.requests.is_drained()
     }
@@ -273,6 +280,7 @@ impl Primary {
             && self.followers.values().all(is_caught_up)
             && self.expiry.next_expiry(state, &self.tables.leases).is_none_or(|at| at > until)
             && self.tables.transactions.is_empty()
+            && self.requests.reservations.is_idle()
             && !self.tables.leases.has_revoked()
             && !self.tables.pages.has_garbage()
             && self.revocations.is_idle()

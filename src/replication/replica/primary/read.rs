@@ -8,7 +8,7 @@
 //! at that time, and any later primary would be one of them.
 
 use tandem_protocol::message::{
-    Command, LeaseAction, Outcome, ReadConsistency, Refusal, Reply, Request,
+    BatchRole, Command, LeaseAction, Outcome, ReadConsistency, Refusal, Reply, Request, SizeLimits,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, LeaseId, StoredValue, ValueKind, length_of};
@@ -63,12 +63,22 @@ impl Primary {
                 return self.start_read(state, ctx, stat);
             }
             Command::GetForUpdate { .. } => {
+                let Some(queued) = self.requests.reservations.admit(ctx, queued) else { return };
                 let Some(read) = self.requests.turns.take(ctx, queued) else { return };
                 // A task sees the writes that were admitted before it, also the uncommitted ones.
                 return self.submit(state, ctx, Job::Request(read));
             }
             Command::Count { .. } => return self.start_count(state, ctx, queued),
-            Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
+            Command::Batch(_) => return self.start_read_batch(state, ctx, queued),
+            Command::KeepAlive { nonce, .. } => {
+                self.requests.reservations.keep_alive(ctx.now, nonce);
+                self.tables.transactions.keep_alive(ctx.now, nonce);
+                return state.reply_executed(
+                    ctx,
+                    handle,
+                    self.tables.transactions.progress(state, nonce),
+                );
+            }
             _ => return self.on_lease_read(state, ctx, queued),
         };
         if let Some(found) = self.requests.primary_acks.acknowledged_value(state, &key) {
@@ -87,6 +97,28 @@ impl Primary {
         let read =
             PendingStoreRead::Point { handle, kind, deadline, started_at: state.log.committed() };
         self.requests.reads.get(ctx, state.set, key, read);
+    }
+
+    fn start_read_batch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+    ) {
+        let command = queued.batch().expect("the request is a batch");
+        if matches!(command.role, BatchRole::Upload { .. }) {
+            return self.tables.transactions.on_upload(state, ctx, queued);
+        }
+        if command.batch.reservation().is_some() {
+            let unblocked = self.requests.turns.admit_reservation(ctx, queued);
+            let Some(admitted) =
+                unblocked.and_then(|read| self.requests.reservations.admit(ctx, read))
+            else {
+                return;
+            };
+            queued = admitted;
+        }
+        self.submit(state, ctx, Job::Request(queued));
     }
 
     /// The store has read one key, for a client or for a task.
@@ -151,7 +183,11 @@ impl Primary {
         found: ValueIfPresent,
     ) -> Reply {
         let Some(found) = found else { return Reply::Absent { position } };
-        kind.reply(position, FoundKey::new(found, &self.tables.leases, ctx.ttl_time()))
+        kind.reply(
+            position,
+            FoundKey::new(found, &self.tables.leases, ctx.ttl_time()),
+            ctx.policy.sizes,
+        )
     }
 
     /// The lease check after a read from the store.
@@ -251,13 +287,23 @@ impl PointRead {
             PointRead::GetWithTtl => Command::GetWithTtl { key },
             PointRead::Stat => Command::Stat { key },
         };
-        QueuedRequest { handle, request: Request::new(command), deadline, scan: ScanProgress::New }
+        QueuedRequest {
+            handle,
+            request: Request::new(command),
+            deadline,
+            scan: ScanProgress::New,
+            yields: None,
+            upload: None,
+        }
     }
 
     #[inline]
-    pub fn reply(self, position: Position, found: FoundKey) -> Reply {
+    pub fn reply(self, position: Position, found: FoundKey, sizes: SizeLimits) -> Reply {
         let FoundKey { value, revision, ttl_ms, lease, kind } = found;
         match self {
+            PointRead::Get | PointRead::GetWithTtl if kind == ValueKind::PagedString => {
+                Reply::Refused(Refusal::ValueTooLarge { bytes_max: sizes.value_bytes_max })
+            }
             PointRead::Get | PointRead::GetWithTtl if kind.is_collection() => {
                 Reply::Refused(Refusal::WrongKind { kind })
             }
@@ -267,7 +313,7 @@ impl PointRead {
             }
             PointRead::Stat => {
                 let length = length_of(kind, &value);
-                Reply::Stat { position, revision, length, ttl_ms, lease, kind }
+                Reply::Stat { position, revision, length, ttl_ms, lease, kind: kind.visible() }
             }
         }
     }

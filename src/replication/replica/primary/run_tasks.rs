@@ -4,7 +4,7 @@ use tandem_protocol::message::{Command, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
-use super::requests::QueuedRequest;
+use super::requests::{QueuedRequest, UnansweredRequests};
 use super::task::{Job, LoadState, SliceDecision, Task, Ticket};
 use crate::replica::state::ReplicaState;
 use crate::replica::{ReplicaContext, SliceTurn, SuspendedWrite};
@@ -30,6 +30,9 @@ impl Primary {
     /// ends with this.
     #[inline]
     pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if self.requests.tasks.is_staging() || self.tables.transactions.is_resolving() {
+            self.continue_large_transaction(state, ctx);
+        }
         // After each turn that has ended, the waiting writes start, up to the next reader.
         while let Some(key) = self.requests.turns.pop_ended() {
             while !self.requests.turns.is_taken(&key)
@@ -37,6 +40,9 @@ impl Primary {
             {
                 self.admit(state, ctx, queued);
             }
+        }
+        if !self.requests.reservations.is_idle() {
+            self.pass_reservations_on(state, ctx);
         }
         if self.requests.tasks.has_paused() {
             self.requests.tasks.resume_paused(ctx, state.set, self.membership.is_handing_over());
@@ -47,6 +53,46 @@ impl Primary {
             && let Some(task) = self.requests.tasks.pop_runnable(state, ctx, can_append, locks)
         {
             self.load(state, ctx, task);
+        }
+        // A task that has just been evaluated may have ended a reservation.
+        if self.requests.reservations.has_woken() {
+            self.run_tasks(state, ctx);
+        }
+    }
+
+    /// Admits the requests whose reservations have ended.
+    fn pass_reservations_on(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        for queued in self.requests.reservations.take_woken() {
+            self.admit(state, ctx, queued);
+        }
+        if self.requests.reservations.sweep() {
+            self.expiry.rewind();
+        }
+    }
+
+    /// Appends the next entry of a large transaction, once its previous entry has committed. A
+    /// handover ends the staging, and its coordinator starts again (rule 61).
+    fn continue_large_transaction(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
+        let is_ready = self.can_append(state, ctx)
+            && self.tables.transactions.last_part_op <= state.log.committed();
+        if is_ready
+            && let Some(changes) =
+                self.tables.transactions.resolve_next_part(self.ops.next_op(state, ctx))
+        {
+            self.append_rows(state, ctx, changes);
+            self.tables.transactions.last_part_op = state.log.prepared();
+        } else if self.membership.is_handing_over() || state.is_below_write_floor(ctx.limits) {
+            if let Some(Task { job: Job::Request(queued), .. }) = self.requests.tasks.take_staging()
+            {
+                ctx.refuse(queued.handle, Refusal::Busy);
+                self.try_hand_over(state, ctx);
+            }
+        } else if is_ready && let Some(task) = self.requests.tasks.take_staging() {
+            self.evaluate(state, ctx, task);
         }
     }
 
@@ -68,7 +114,8 @@ impl Primary {
 
     fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
         let locks = self.tables.transactions.locks();
-        if let Some(task) = self.requests.tasks.on_loaded(state, ctx, task, locks) {
+        let UnansweredRequests { tasks, reservations, .. } = &mut self.requests;
+        if let Some(task) = tasks.on_loaded(state, ctx, task, locks, reservations) {
             self.evaluate(state, ctx, task);
         }
     }
@@ -115,7 +162,10 @@ impl Primary {
                 self.submit(state, ctx, Job::Request(queued));
             }
             _ => {
-                let bytes_max = ctx.policy.sizes.batch_bytes_max();
+                let bytes_max = match queued.upload {
+                    Some(_) => ctx.limits.large_transactions_bytes_max,
+                    None => ctx.policy.sizes.batch_bytes_max(),
+                };
                 ctx.refuse(queued.handle, Refusal::TransactionTooLarge { bytes_max });
             }
         }

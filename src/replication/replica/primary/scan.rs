@@ -255,12 +255,19 @@ impl Primary {
                 let records = entries.map(record).collect();
                 Reply::Page { position, records, more, keys_only: true }
             }
-            _ => Reply::Page {
-                position,
-                records: rows.into_iter().map(ScannedKey::from).collect(),
-                keys_only: matches!(command, Command::Scan { keys_only: true, .. }),
-                more,
-            },
+            _ => {
+                let keys_only = matches!(command, Command::Scan { keys_only: true, .. });
+                let record = |row: Row| ScannedKey {
+                    kind: if keys_only { row.kind.visible() } else { row.kind },
+                    ..row.into()
+                };
+                Reply::Page {
+                    position,
+                    records: rows.into_iter().map(record).collect(),
+                    keys_only,
+                    more,
+                }
+            }
         };
         ctx.reply(queued.handle, reply);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    Decision, Outcome, Reply, Resolution, TransactionId, TransactionNonce,
+    BatchRole, Decision, Outcome, Reply, Resolution, TransactionId, TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -84,15 +84,21 @@ impl Primary {
     ) {
         let end = state.revision_at(state.log.prepared());
         let mut is_behind = false;
+        self.cancel_prepares(state, ctx, resolutions);
         for &Resolution { nonce, decision } in resolutions {
             let record = match decision {
                 Decision::Commit { record, intent } => {
                     is_behind |= intent > end;
-                    Some(record)
+                    Some(record).filter(|_| !self.tables.transactions.lacks_parts(nonce, intent))
                 }
                 Decision::Abort => None,
             };
             self.resolve(state, ctx, nonce, record);
+            self.requests.reservations.end(nonce);
+        }
+        let has_parts = |it: &Resolution| self.tables.transactions.intent_id(it.nonce).is_some();
+        if resolutions.iter().any(has_parts) && !planted(Mutant::PartsConfirmedEarly) {
+            return state.reply_executed(ctx, handle, Outcome::Pending);
         }
         // An intent beyond this log means that this primary is deposed, or that the coordinator is
         // faulty. A deposed primary never commits another entry.
@@ -101,6 +107,30 @@ impl Primary {
         }
         let early = Mutant::ConfirmedUncommitted;
         self.reply_when_committed(state, ctx, handle, Outcome::Resolved, early);
+    }
+
+    /// Answers the prepares of aborted attempts that still wait. Each would otherwise lock its keys
+    /// until its intent times out, and so make the next waiter's coordinator time out too.
+    fn cancel_prepares(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        resolutions: &[Resolution],
+    ) {
+        let aborts = resolutions.iter().filter(|it| it.decision == Decision::Abort);
+        let nonces = aborts.map(|it| it.nonce);
+        let unprepared: BTreeSet<_> =
+            nonces.filter(|&nonce| self.tables.transactions.intent_id(nonce).is_none()).collect();
+        if unprepared.is_empty() {
+            return;
+        }
+        let handles = self.requests.extract(|queued| {
+            let role = queued.batch().map(|command| &command.role);
+            matches!(role, Some(BatchRole::Prepare { id, .. }) if unprepared.contains(&id.nonce))
+        });
+        for handle in handles {
+            state.reply_executed(ctx, handle, Outcome::LockConflict);
+        }
     }
 
     fn resolve(
@@ -131,6 +161,8 @@ impl Primary {
         let Some(id) = self.tables.transactions.intent_id(nonce) else { return };
         match *outcome {
             _ if !self.can_append(state, ctx) => return,
+            // Only the `Resolve` of the record key set's next round names the last part.
+            Outcome::Committed { .. } if self.tables.transactions.may_lack_parts(nonce) => return,
             Outcome::Committed { record } => self.resolve(state, ctx, nonce, Some(record)),
             Outcome::Aborted => {
                 if id.start.loss_epoch < answered_at.loss_epoch && id.start != Revision::default() {

@@ -15,10 +15,15 @@ use super::task::Tasks;
 use super::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
 
+/// About 10 ms of work.
+const PRELOADED_PARTS_MAX: usize = 4;
+
 /// The newest state of the resident rows, and of the pages that the window changes.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Tables {
     is_loaded: bool,
+    /// The last row that `preload_parts` has decoded.
+    preloaded: Option<ResidentKey>,
     pub has_format_row: bool,
     pub transactions: TransactionTable,
     pub leases: LeaseTable,
@@ -29,11 +34,29 @@ impl Tables {
     pub fn new(set: KeySet) -> Tables {
         Tables {
             is_loaded: false,
+            preloaded: None,
             has_format_row: false,
             transactions: TransactionTable::default(),
             leases: LeaseTable::new(set),
             pages: PageTables::default(),
         }
+    }
+
+    /// Decodes a few parts of intents ahead of `load`, because taking the locks of a million keys
+    /// at once would stall the worker. Returns true if more remain.
+    pub fn preload_parts(&mut self, state: &ReplicaState, now: Time, tasks: &mut Tasks) -> bool {
+        // Entries in the window could commit, and change the rows, before the next call.
+        if self.is_loaded || state.log.window_ops() > 0 {
+            return false;
+        }
+        let preloaded = self.preloaded;
+        let mut parts =
+            state.resident.rows().filter(|&(key, ..)| is_part(key) && Some(key) > preloaded);
+        for (key, value, revision) in parts.by_ref().take(PRELOADED_PARTS_MAX) {
+            self.set_resident_row(now, key, Some(value), revision, tasks);
+            self.preloaded = Some(key);
+        }
+        parts.next().is_some()
     }
 
     /// Decodes the committed rows. Only this primary changes the log from then on, so that is
@@ -43,7 +66,10 @@ impl Tables {
             return false;
         }
         for (key, value, revision) in state.resident.rows() {
-            if !(planted(Mutant::GarbageNotResumed) && matches!(key, ResidentKey::Garbage(_))) {
+            let is_preloaded = is_part(key) && Some(key) <= self.preloaded;
+            let is_skipped =
+                planted(Mutant::GarbageNotResumed) && matches!(key, ResidentKey::Garbage(_));
+            if !is_preloaded && !is_skipped {
                 self.set_resident_row(now, key, Some(value), revision, tasks);
             }
         }
@@ -84,8 +110,9 @@ impl Tables {
             (_, Some(ResidentRow::AbortWatermark(watermark))) => {
                 self.transactions.raise_watermark(watermark)
             }
-            (_, Some(ResidentRow::Intent(intent))) => {
-                self.transactions.add_intent(intent, value.map_or(0, Value::len), now);
+            (_, Some(ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _))) => {
+                let bytes = value.map_or(0, Value::len);
+                self.transactions.add_intent(key, intent, bytes, revision.op, now);
             }
             (_, Some(ResidentRow::Record { nonce, intents })) => {
                 self.transactions.add_record(nonce, revision, intents)
@@ -98,8 +125,8 @@ impl Tables {
                 self.pages.add_garbage(revision.op, garbage)
             }
             (ResidentKey::Garbage(name), None) => self.pages.remove_garbage(name),
-            (ResidentKey::Intent(nonce), None) => {
-                self.transactions.remove_intent(nonce, |key| tasks.on_unlocked(key));
+            (ResidentKey::Intent(_) | ResidentKey::IntentPart(..), None) => {
+                self.transactions.remove_intent(key, |key| tasks.on_unlocked(key));
             }
             (ResidentKey::Record(nonce), None) => self.transactions.remove_record(nonce),
             (ResidentKey::Lease(nonce), None) => self.leases.remove(nonce),
@@ -113,4 +140,8 @@ impl Tables {
             ) => {}
         }
     }
+}
+
+fn is_part(key: ResidentKey) -> bool {
+    matches!(key, ResidentKey::IntentPart(..))
 }

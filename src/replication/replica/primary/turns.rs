@@ -4,6 +4,8 @@
 //! that has just committed has a head start. Serving one read per commit makes retries succeed in
 //! FIFO order. First attempts yield to them with `Requirement::Uncontended`, and unconditional
 //! writes wait in the same queue. This is only scheduling: a failover forgets all turns.
+//!
+//! Turns serve format 2 and the clients of released versions. Format 3 has `reservations`.
 
 use std::collections::BTreeMap;
 
@@ -123,6 +125,20 @@ impl KeyTurns {
         }
         queued.request.command = Command::GetWithTtl { key };
         Some(queued)
+    }
+
+    /// Returns a read that reserves keys unless it must wait for a turn to end.
+    pub fn admit_reservation(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+    ) -> Option<QueuedRequest> {
+        let mut keys = queued.batch().into_iter().flat_map(|command| command.batch.keys());
+        let taken = keys.find(|key| self.is_taken(key)).cloned();
+        drop(keys);
+        let Some(key) = taken else { return Some(queued) };
+        self.waiters.push(ctx, key, queued);
+        None
     }
 
     /// Returns a write unless it must wait for a turn to end.

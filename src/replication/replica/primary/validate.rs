@@ -1,9 +1,10 @@
 //! The checks of a request that need its key set's format, and the cluster's key sets.
 
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, EMPTY_NAME_KEY};
 use tandem_protocol::message::{
-    BatchCommand, BatchRole, Command, Refusal, Requirement, StepAction,
+    BatchCommand, BatchRole, Command, Condition, Refusal, Requirement, ReservationUse, StepAction,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::types::KeySet;
 
@@ -19,6 +20,15 @@ pub fn validate(
 ) -> Result<(), Refusal> {
     if command.needs_format_2() && !state.is_format_2(ctx) {
         return Err(Refusal::FormatNotFinalized);
+    }
+    if ctx.policy.format < FormatVersion::V3 && command.needs_format_3() {
+        return Err(Refusal::Unsupported);
+    }
+    if ctx.policy.format < FormatVersion::V3
+        && command.stores()
+        && command.any_key(|key| key == EMPTY_NAME_KEY)
+    {
+        return Err(Refusal::EmptyKey);
     }
     if command.any_key(|key| is_reserved(key)) && (state.is_format_2(ctx) || command.stores()) {
         return Err(Refusal::ReservedKey);
@@ -41,16 +51,30 @@ fn is_well_formed(command: &BatchCommand, set: KeySet, ctx: &ReplicaContext<'_>)
     let BatchCommand { batch, role } = command;
     let partitioner = ctx.view.spread();
     let exists = |set: KeySet| set.0 < partitioner.count;
+    let is_merged = || batch.steps.iter().any(|it| matches!(it.action, StepAction::Merged(_)));
     let has_valid_role = match role {
         BatchRole::Standalone => true,
         BatchRole::Prepare { id, .. } => id.record_set > set && exists(id.record_set),
         BatchRole::Commit { id, intents } => {
+            // A large transaction has an intent in its record key set too, and no batch.
             id.record_set == set
-                && intents.last().is_some_and(|it| it.set < set)
+                && intents
+                    .last()
+                    .is_some_and(|it| it.set < set || it.set == set && batch.is_empty())
                 && intents.is_sorted_by(|one, next| one.set < next.set)
         }
+        BatchRole::Upload { .. } => batch.conditions.is_empty() && !is_merged(),
+        BatchRole::Stage { id, .. } => {
+            id.record_set >= set && exists(id.record_set) && !is_merged()
+        }
     };
+    let is_reserved = |it: &Condition| matches!(it.requires, Requirement::Reserved(..));
+    let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)));
+    let extends = batch.steps.iter().any(|it| matches!(it.action, StepAction::Extend(_)));
     has_valid_role
+        && (!extends || matches!(role, BatchRole::Upload { .. }))
+        && !batch.conditions.iter().skip(1).any(is_reserved)
+        && !(reserves && command.is_write())
         && batch.keys().all(|key| partitioner.key_set(key) == set)
         && batch.conditions.iter().all(
             |it| !matches!(it.requires, Requirement::Lease { attaches, .. } if !exists(attaches)),

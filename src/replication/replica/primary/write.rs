@@ -76,6 +76,19 @@ impl Primary {
         if !self.check_write(state, ctx, &mut queued) {
             return;
         }
+        if queued.batch().is_some_and(|command| matches!(command.role, BatchRole::Stage { .. })) {
+            // The reply to a retry must not overtake the attempt that is being evaluated.
+            if self.requests.tasks.has_stage() {
+                return ctx.refuse(handle, Refusal::Busy);
+            }
+            if !self.tables.transactions.admit_stage(state, ctx, &mut queued) {
+                return;
+            }
+        }
+        if !self.requests.reservations.is_idle() {
+            let Some(unblocked) = self.requests.reservations.admit(ctx, queued) else { return };
+            queued = unblocked;
+        }
         if !self.requests.turns.is_empty() {
             let Some(unblocked) = self.requests.turns.admit_write(state, ctx, queued) else {
                 return;
@@ -227,7 +240,7 @@ impl Primary {
             self.requests.queue.await_commit_unchanged(ctx, observed, queued, outcome);
         } else if self.serves_reads(ctx.now, ctx.timing) {
             let position = state.position_at(observed.max(committed));
-            ctx.reply(queued.handle, outcome.into_reply(position));
+            ctx.reply(queued.handle, outcome.into_reply(position, ctx.policy.sizes));
         } else {
             self.requests.queue.push(ctx, queued);
         }

@@ -103,7 +103,7 @@ impl ResidentRows {
             ResidentKey::Format => {
                 self.has_format_row = value.and_then(|it| ResidentRow::decode(key, it)).is_some();
             }
-            ResidentKey::Intent(_) => {
+            ResidentKey::Intent(_) | ResidentKey::IntentPart(..) => {
                 if let Some((intent, old)) =
                     old.and_then(|(it, old)| Some((Intent::decode(&it)?, old)))
                 {

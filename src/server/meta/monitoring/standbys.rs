@@ -61,7 +61,8 @@ impl StandbyTracker {
         };
         let listed = listed(config);
         let id = id.filter(|it| listed.contains_key(it)).unwrap_or(1);
-        let own = StandbyRegistration { id, process: std::process::id() };
+        let own =
+            StandbyRegistration { id, process: std::process::id(), format: FormatVersion::LATEST };
         let known = Arc::new(Mutex::new(StandbyTrackerState {
             own: own.clone(),
             listed,
@@ -102,14 +103,23 @@ impl StandbyTracker {
         self.known.as_ref().map(|it| lock(it).report(clock::now())).unwrap_or_default()
     }
 
-    /// The listed standbys that may be too old to take over at the latest format. Every version
-    /// that registers supports it.
+    /// The listed standbys that may be too old to take over at the latest format.
     pub fn format_blockers(&self) -> Vec<FormatBlocker> {
-        let is_unregistered = |it: &MetaserverStatus| {
-            matches!(it.state, MetaserverState::Missing | MetaserverState::Unknown)
+        let is_older = |id| {
+            let known = self.known.as_ref().map(|it| lock(it));
+            let mut registered =
+                known.iter().flat_map(|it| &it.registered).flat_map(|(all, _)| all);
+            registered.any(|it| it.id == id && it.format < FormatVersion::LATEST)
         };
-        let unregistered = self.report().into_iter().filter(is_unregistered);
-        unregistered.map(|it| FormatBlocker::StandbyMissing(it.id)).collect()
+        let blocks = |it: &MetaserverStatus| match it.state {
+            MetaserverState::Missing | MetaserverState::Unknown => true,
+            state => state != MetaserverState::Active && is_older(it.id),
+        };
+        self.report()
+            .into_iter()
+            .filter(blocks)
+            .map(|it| FormatBlocker::StandbyMissing(it.id))
+            .collect()
     }
 
     /// Completes the state machine's status, which knows only the servers.
@@ -225,7 +235,7 @@ mod tests {
 
     #[test]
     fn standbys_are_unknown_while_the_registry_cannot_be_read() {
-        let running = |id| StandbyRegistration { id, process: 7 };
+        let running = |id| StandbyRegistration { id, process: 7, format: FormatVersion::LATEST };
         let read_at = Time(0);
         let known = StandbyTrackerState {
             own: running(2),

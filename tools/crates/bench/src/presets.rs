@@ -72,6 +72,7 @@ pub fn drills() -> Vec<Preset> {
         Preset::new("primary-only", primary_only::Options::time_max, primary_only::run),
         Preset::new("ttl", ttl::Options::time_max, ttl::run),
         Preset::new("large-data", large_data::Options::time_max, large_data::run),
+        Preset::new("backlog", large_data::backlog::Options::time_max, large_data::backlog::run),
         Preset::new("large-commands", large_commands::Options::time_max, large_commands::run),
         Preset::new("light-load", light_load::Options::time_max, light_load::run),
         Preset::new("load", run::DrillOptions::time_max, run::drill),

@@ -22,6 +22,7 @@ use crate::cluster::{ChaosCluster, log_errors};
 use crate::disks::{self, Disks, SyncMode};
 use crate::failures::FailureLog;
 use crate::key_count;
+use crate::load::with_value_limits;
 use crate::load::{Load, OpSample};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
@@ -309,6 +310,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         settings: arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned()).into_iter().collect(),
         ..ClusterSpec::default()
     };
+    let plan = with_value_limits(plan);
     let cluster = ChaosCluster::create(&arguments.binary, &arguments.folder, topology, plan)?;
     let config = &cluster.config;
     let servers = config.servers().iter().flat_map(|it| it.advertise.iter().copied());

@@ -91,6 +91,22 @@ impl ClusterSpec {
         self
     }
 
+    /// Like `at_format_1`, for format 2.
+    #[must_use]
+    pub fn at_format_2(mut self) -> ClusterSpec {
+        self.settings.push("initial_format = 2".to_owned());
+        self
+    }
+
+    /// Stores values above `inline` in pages, up to `longest`. It must be the last setting.
+    #[must_use]
+    pub fn with_paged_values(mut self, inline: &str, longest: &str) -> ClusterSpec {
+        let limits =
+            format!("[limits]\nvalue_bytes_max = '{longest}'\ninline_bytes_max = '{inline}'");
+        self.settings.push(limits);
+        self
+    }
+
     /// The text of its `cluster.toml`, with relative paths.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! Which world finds which planted bug.
 //!
 //! Bugs of the metaserver are also planted in `world::abstract_metaserver`, which has the rules of
-//! the nondeterministic metaserver. Bugs of rules 36 to 42 are also planted in `transactions`,
-//! which has its own implementation of those rules.
+//! the nondeterministic metaserver. Bugs of rules 36 to 42 and 61 are also planted in
+//! `transactions`, which has its own implementation of those rules.
 
 use tandem_protocol::mutants::Mutant;
 
@@ -188,6 +188,11 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::ExMemberOutlivesEpoch
         | Mutant::CommitCapDropped => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
+        Mutant::PartNumberUnchecked | Mutant::PartsConfirmedEarly => Found("txn-parts"),
+        Mutant::LostUploadIgnored
+        | Mutant::KeyResolvedBeforePages
+        | Mutant::MovedPagesDetached
+        | Mutant::ReservationNotTaken => Out("no world here has uploads, pages or reservations"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),
         Mutant::AbandonedCopyKept | Mutant::ProposedCopyDropped | Mutant::ExcludedServerKept => {
             Out("no target changes here")

@@ -61,8 +61,8 @@ struct Arguments {
     /// Force these features in every world, in addition to those that its seed draws: `all`, or a
     /// comma-separated list of watches, updates, transactions, primary-only, key-rules,
     /// confirmed-reads, idle, moves, standbys, space, images, rebuild, recover, revive, raises,
-    /// settings, cross-shard, leases, locks, slow-reads, collections, replication, counts and
-    /// backpressure.
+    /// settings, cross-shard, leases, locks, slow-reads, collections, replication, counts,
+    /// backpressure, redis and format-3.
     #[arg(long, value_name = "FEATURES", default_value_t = Features::NONE)]
     with: Features,
     /// Draw none of these features. `--without all --with moves` runs one feature alone.

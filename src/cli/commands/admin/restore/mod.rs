@@ -94,7 +94,7 @@ impl CliCommand for Args {
             if prefixes.is_empty() {
                 prefixes.push(Key::new());
             }
-            prefixes = prefixes.iter().map(|prefix| database.key(prefix)).collect();
+            prefixes = prefixes.iter().map(|prefix| database.key_prefix(prefix)).collect();
         }
         let over = over || over_ttl;
         let options = RestoreOptions { directory, prefixes, over, over_ttl, dry_run, time, rate };

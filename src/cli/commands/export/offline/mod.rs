@@ -20,7 +20,7 @@ use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::row::Expiration;
+use tandem_protocol::row::{Expiration, ValueKind};
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
 use tandem_protocol::text;
 use tandem_protocol::types::{Expiry, KeySet, ServerId};
@@ -106,7 +106,20 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
-        rows.for_each(&task.prefix, |row| {
+        rows.for_each(&task.prefix, |mut row| {
+            if row.kind == ValueKind::PagedString {
+                let pages = &rows.pages(&row.value)?;
+                match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
+                    .string(&row.key)
+                {
+                    Ok(value) => (row.kind, row.value) = (ValueKind::String, value),
+                    Err(error) => {
+                        print_stderr(format_args!("tandem: omitted a string: {error}"));
+                        exit = Exit::Refused;
+                        return Ok(());
+                    }
+                }
+            }
             if is_system(&row.key)
                 || row.kind.is_collection() && !filter.admits(&row.key, row.kind)?
             {

@@ -26,7 +26,9 @@ impl SystemRows {
         let intents = self.intents.entry(set).or_default();
         for row in rows {
             match ResidentKey::decode(&row.key).and_then(|it| ResidentRow::decode(it, &row.value)) {
-                Some(ResidentRow::Intent(intent)) => intents.push((intent, row.revision)),
+                Some(ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _)) => {
+                    intents.push((intent, row.revision))
+                }
                 Some(ResidentRow::Record { nonce, .. }) => drop(self.records.insert(nonce)),
                 Some(ResidentRow::Lease { nonce, record })
                     if record.state != LeaseState::Revoked =>

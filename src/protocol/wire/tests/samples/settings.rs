@@ -47,6 +47,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     vec![
         ("refused.older_server", Message::HelloRefused(older)),
         ("meta_request.finalize_format", Message::ClusterRequest(ClusterRequest::FinalizeFormat)),
+        (
+            "meta_request.raise_format",
+            Message::ClusterRequest(ClusterRequest::RaiseFormat(FormatVersion::V3)),
+        ),
         ("meta_answer.format", Message::ClusterAnswer(ClusterAnswer::Format(format))),
         (
             "meta_answer.format_finalized",
@@ -54,6 +58,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("meta_request.size_limits", Message::ClusterRequest(ClusterRequest::SizeLimits)),
         ("meta_answer.size_limits", Message::ClusterAnswer(ClusterAnswer::SizeLimits(sizes))),
+        (
+            "meta_answer.paged_size_limits",
+            Message::ClusterAnswer(ClusterAnswer::PagedSizeLimits {
+                rows: sizes,
+                paged_bytes_max: 9,
+            }),
+        ),
         ("meta_request.set_everywhere", replication(ReplicationChange::Everywhere)),
         ("meta_request.set_write_floor", replication(ReplicationChange::MinWriteCopies(one))),
         ("meta_answer.above_replicas", refused(ClusterRefusal::AboveReplicas { replicas: 2 })),

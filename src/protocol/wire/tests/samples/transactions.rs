@@ -8,8 +8,8 @@ use crate::database::Database;
 use crate::message::{
     Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
     LeaseInfo, LeaseKind, LeaseState, Outcome, OutcomeRelease, RecordedOutcome, Requirement,
-    Resolution, ResolveCommand, SetRevision, Step, StepAction, StepResult, TransactionId,
-    TransactionNonce, Update,
+    Reservation, ReservationUse, Resolution, ResolveCommand, SetRevision, Step, StepAction,
+    StepResult, TransactionId, TransactionNonce, Update,
 };
 use crate::row::{LeaseId, ValueKind};
 
@@ -27,14 +27,20 @@ fn requests() -> Vec<(&'static str, Request)> {
     let batch = Batch {
         conditions: vec![
             Condition::new(key(), Only::Present),
-            Condition { key: key(), requires: Requirement::Lease { nonce: 77, attaches: SET } },
-            Condition { key: key(), requires: Requirement::Uncontended(Only::Absent) },
+            Condition {
+                key: bytes("key"),
+                requires: Requirement::Lease { nonce: 77, attaches: SET },
+            },
+            Condition { key: bytes("key"), requires: Requirement::Uncontended(Only::Absent) },
         ],
         steps: vec![
             Step::get(key()),
             Step::stat(key()),
             Step::update(key(), Update { only: Only::Absent, action: Action::Append }, bytes("x")),
-            Step { key: key(), action: StepAction::PutWithLease { value: bytes("v"), lease } },
+            Step {
+                key: bytes("key"),
+                action: StepAction::PutWithLease { value: bytes("v"), lease },
+            },
         ],
     };
     let in_role = |role| Command::Batch(Box::new(BatchCommand { batch: batch.clone(), role }));
@@ -42,7 +48,7 @@ fn requests() -> Vec<(&'static str, Request)> {
     let decisions = [Decision::Commit { record: REVISION, intent: REVISION }, Decision::Abort];
     let resolutions = decisions.map(|decision| Resolution { nonce: ID.nonce, decision }).into();
     let on_lease =
-        |action| Command::Lease(Box::new(LeaseCommand { key: key(), nonce: 77, action }));
+        |action| Command::Lease(Box::new(LeaseCommand { key: bytes("key"), nonce: 77, action }));
     let acquire = LeaseAction::Acquire {
         kind: LeaseKind::Lock,
         value: bytes("v"),
@@ -50,10 +56,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         waits: true,
     };
     let commands = [
-        ("command.get_for_update", Command::GetForUpdate { key: key() }),
+        ("command.get_for_update", Command::GetForUpdate { key: bytes("key") }),
         (
             "command.await_change",
-            Command::AwaitChange { key: key(), seen: Some(REVISION), timeout_ms: 500 },
+            Command::AwaitChange { key: bytes("key"), seen: Some(REVISION), timeout_ms: 500 },
         ),
         ("command.batch", in_role(BatchRole::Standalone)),
         ("command.batch.collections", collection_steps()),
@@ -77,6 +83,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("command.hold_commits", Command::HoldCommits { set, hold_ms: 500 }),
         ("command.batch.merged", merged_steps()),
+        ("command.batch.reserved_move", reserved_move()),
+        ("command.upload", in_role(BatchRole::Upload { nonce: ID.nonce, first_part: 3, piece: 2 })),
+        ("command.stage", in_role(BatchRole::Stage { id: ID, set, first_part: 3, pieces: 2 })),
+        ("command.keep_alive", Command::KeepAlive { set, nonce: ID.nonce }),
         ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
         (
             "command.query_transaction",
@@ -97,6 +107,16 @@ fn requests() -> Vec<(&'static str, Request)> {
         ..Request::new(command)
     };
     commands.map(|(name, command)| (name, request(command))).into()
+}
+
+fn reserved_move() -> Command {
+    let reservation = Reservation { since_us: 9, nonce: ID.nonce };
+    let requires = Requirement::Reserved(reservation, ReservationUse::End);
+    let steps = [StepAction::MoveOut, StepAction::MoveIn, StepAction::Extend(bytes("more"))]
+        .map(|action| Step { key: bytes("key"), action });
+    let batch =
+        Batch { conditions: vec![Condition { key: bytes("key"), requires }], steps: steps.into() };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
 }
 
 fn merged_steps() -> Command {
@@ -170,6 +190,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.aborted", executed(Outcome::Aborted)),
         ("reply.committed", executed(Outcome::Committed { record: revision })),
         ("reply.pending", executed(Outcome::Pending)),
+        ("reply.applied", executed(Outcome::Applied { revision: Revision::default() })),
         ("reply.resolved", executed(Outcome::Resolved)),
         ("reply.lease", executed(Outcome::Lease(Some(Box::new(lease))))),
         (

@@ -1,11 +1,12 @@
-//! Batches (rule 48), and their three roles: standalone, prepare (rule 36) and commit (rule 38).
+//! Batches (rule 48), and their roles: standalone, prepare (rule 36) and commit (rule 38). `stage`
+//! has the role of large transactions.
 //!
 //! A batch that was suspended passes through `Evaluator::batch` twice: before its first step, and
 //! after its last. The checks of its role therefore hold for the state in which it is logged.
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::collections::{Stop, WorkSlice};
+use tandem_protocol::collections::{KeyEvent, Stop, WorkSlice};
 use tandem_protocol::evaluate::{StepError, holds};
 use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN};
 use tandem_protocol::message::{
@@ -19,6 +20,7 @@ use tandem_protocol::types::Written;
 
 use super::collection::await_pages;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
+use crate::replica::primary::requests::ReservationConflict;
 use crate::replica::primary::task::{BatchProgress, TaskRow, TaskRows};
 
 /// The steps of a batch may grow values by this many times its size limit in total. Steps that
@@ -40,6 +42,8 @@ impl Evaluator<'_> {
         let BatchCommand { batch, role } = command;
         let mut run = |rows: &mut TaskRows| self.outcome(command, rows, progress, slice);
         match role {
+            &BatchRole::Stage { id, .. } => self.stage(command, id, rows, progress, slice),
+            BatchRole::Upload { .. } => unreachable!("an upload is no task"),
             BatchRole::Standalone if batch.is_read_only() => {
                 Err(UnchangedOutcome::Executed(run(rows)?).into())
             }
@@ -71,7 +75,7 @@ impl Evaluator<'_> {
     }
 
     /// Checks the conditions of a batch, and runs its steps. The latches keep the conditions true.
-    fn outcome(
+    pub(super) fn outcome(
         &self,
         command: &BatchCommand,
         rows: &mut TaskRows,
@@ -79,6 +83,16 @@ impl Evaluator<'_> {
         slice: &mut WorkSlice,
     ) -> Result<Outcome, NoLogEntryReason> {
         if !std::mem::replace(&mut progress.has_started, true) {
+            match (progress.yields, &command.role) {
+                (Some(ReservationConflict::Condition(index)), _) => {
+                    return Ok(Outcome::ConditionFailed { index });
+                }
+                (Some(ReservationConflict::Lock), BatchRole::Commit { .. }) => {
+                    return Ok(Outcome::Aborted);
+                }
+                (Some(ReservationConflict::Lock), _) => return Ok(Outcome::LockConflict),
+                (None, _) => {}
+            }
             if let Some(index) = self.failed_condition(&command.batch, rows) {
                 return Ok(Outcome::ConditionFailed { index });
             }
@@ -101,13 +115,25 @@ impl Evaluator<'_> {
         let BatchCommand { batch, role } = command;
         let is_read = *role == BatchRole::Standalone && batch.is_read_only();
         let bytes_max = self.ctx.policy.sizes.batch_bytes_max() as usize;
+        let upload = progress.staged.as_ref().map(|staged| staged.upload.clone());
+        let uploaded = upload.as_ref().map_or(&[][..], |upload| upload.steps());
         let end = loop {
-            let Some(step) = batch.steps.get(progress.results.len()) else { break Ok(()) };
+            let next = progress.completed;
+            let step = uploaded.get(next).or_else(|| batch.steps.get(next - uploaded.len()));
+            // The pages of a collection that is not moved in again would have no owner.
+            let moves_in = step.is_some_and(|step| step.action == StepAction::MoveIn);
+            if moves_in != progress.moved.is_some() {
+                break Err(Refusal::Malformed);
+            }
+            let Some(step) = step else { break Ok(()) };
             if slice.is_used_up() {
                 return;
             }
             let has_results = !progress.results.is_empty();
             match self.next_step(step, rows, progress, slice) {
+                Ok(_) if let Some(staged) = &mut progress.staged => {
+                    staged.messages.extend(step.message_row())
+                }
                 Ok(result) if progress.bytes <= bytes_max => progress.results.push(result),
                 Ok(_) if has_results && is_read => break Ok(()),
                 Ok(StepResult::Collection(reply, _)) if reply.bytes() > bytes_max && is_read => {
@@ -119,6 +145,7 @@ impl Evaluator<'_> {
                 Err(NoLogEntryReason::Suspended) => return,
                 Err(NoLogEntryReason::Unchanged(_)) => unreachable!("a step has a result"),
             }
+            progress.completed += 1;
         };
         progress.end = Some(end);
     }
@@ -209,6 +236,8 @@ impl Evaluator<'_> {
                     self.turns.is_taken(&condition.key) || !holds(only, &self.working(row))
                 }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
+                // `Reservations::admit` has checked it.
+                Requirement::Reserved(..) => false,
             }
         })?;
         Some(index as u32)
@@ -232,7 +261,12 @@ impl Evaluator<'_> {
         let new_length = row.length().unwrap_or(0);
         slice.spend(STEP_WORK + (new_length / BYTES_PER_WORK_UNIT) as u64);
         progress.bytes += row.end_step(step);
-        progress.bytes += result.bytes() + new_length.saturating_sub(old_length);
+        progress.bytes += new_length.saturating_sub(old_length);
+        if progress.staged.is_some() {
+            self.check_staged_bytes(progress.bytes)?;
+            return Ok(result);
+        }
+        progress.bytes += result.bytes();
         if progress.bytes > GROWTH_FACTOR_MAX * self.ctx.policy.sizes.batch_bytes_max() as usize {
             return Err(self.too_large().into());
         }
@@ -257,11 +291,24 @@ impl Evaluator<'_> {
                 row.start_versions(transactions, interest);
                 Ok(StepResult::Unchanged)
             }
+            StepAction::MoveOut => {
+                progress.moved = Some(Box::new(row.move_out().ok_or(Refusal::Malformed)?));
+                row.note([KeyEvent::RenameFrom]);
+                Ok(StepResult::Written(Written::Deleted))
+            }
+            StepAction::MoveIn => {
+                row.move_in(*progress.moved.take().expect("`advance` has checked it"));
+                row.note([KeyEvent::RenameTo]);
+                Ok(StepResult::Written(Written::Stored))
+            }
             StepAction::Pages(numbers) => self.pages(numbers, row, progress, slice),
             action => match self.steps.step(&mut self.working(row), action, |key, operation| {
                 self.execute(key, operation, progress, slice)
             }) {
                 // The whole batch is refused, because its other steps may depend on this one.
+                Ok(StepResult::TooLong) if progress.staged.is_some() => {
+                    Err(Refusal::ValueTooLarge { bytes_max: self.ctx.longest_value() }.into())
+                }
                 Ok(StepResult::TooLong) => Err(self.value_too_large().into()),
                 Ok(result) => Ok(result),
                 Err(StepError::Refused(refusal)) => Err(refusal.into()),
@@ -275,12 +322,12 @@ impl Evaluator<'_> {
     }
 
     /// Ends blind puts in this key set, before the first page can be replaced (rule 54).
-    fn note_first_page(&self, rows: &TaskRows) -> Option<RowChange> {
+    pub(super) fn note_first_page(&self, rows: &TaskRows) -> Option<RowChange> {
         (!self.tables.pages.has_pages && rows.changes_pages()).then(|| ResidentRow::HasPages.put())
     }
 
     /// Adds the key sets to which the batch's transaction attaches keys to their leases' records.
-    fn note_attached_sets(&self, batch: &Batch) -> Vec<RowChange> {
+    pub(super) fn note_attached_sets(&self, batch: &Batch) -> Vec<RowChange> {
         let mut changed = BTreeMap::<u64, LeaseRecord>::new();
         for condition in &batch.conditions {
             let Requirement::Lease { nonce, attaches } = condition.requires else { continue };

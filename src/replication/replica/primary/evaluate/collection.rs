@@ -7,8 +7,9 @@ use tandem_protocol::collections::{
     PageNumber, PageSource, Stop, WorkSlice,
 };
 use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
-use tandem_protocol::message::StepResult;
+use tandem_protocol::message::{Refusal, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
 
@@ -52,20 +53,38 @@ impl Evaluator<'_> {
                 start_operation(key, operation)?
             }
         };
+        let is_paged = execution.operation().kind().is_some_and(ValueKind::needs_format_3);
+        if is_paged && self.ctx.policy.format < FormatVersion::V3 {
+            return Err(Refusal::Unsupported.into());
+        }
         let limits = self.ctx.limits;
         let sizes = self.ctx.policy.sizes;
         let mut unused_id = progress.unused_id();
         if planted(Mutant::CollectionIdReused) {
             unused_id.op = 0;
         }
+        // A `Stage` returns no results, so only the memory of its pages limits it.
+        let (read_entries_max, read_bytes_max) = match progress.staged {
+            Some(_) => (u64::MAX, limits.large_transactions_bytes_max),
+            None => (
+                limits.collection_read_entries_max - progress.read_entries,
+                sizes.batch_bytes_max(),
+            ),
+        };
         let context = ExecutionContext {
             pages: &NewestPages { evaluator: self, row: key.row, loaded: &progress.loaded },
             unused_id,
             limits: CollectionLimits {
                 page_entries_max: limits.collection_page_entries_max,
-                element_bytes_max: sizes.value_bytes_max as usize,
-                read_entries_max: limits.collection_read_entries_max - progress.read_entries,
-                read_bytes_max: sizes.batch_bytes_max().into(),
+                element_bytes_max: self.ctx.longest_value() as usize,
+                field_bytes_max: match self.ctx.pages_long_values() {
+                    true => {
+                        sizes.value_bytes_max as usize + CollectionLimits::ELEMENT_PREFIX_BYTES_MAX
+                    }
+                    false => usize::MAX,
+                },
+                read_entries_max,
+                read_bytes_max: read_bytes_max.into(),
                 ..CollectionLimits::UNLIMITED
             },
         };

@@ -8,12 +8,15 @@ mod collection;
 mod index;
 mod lease;
 mod single_key;
+mod stage;
 mod working_row;
 
 pub use single_key::check_ttl_allowed;
 
 use tandem_protocol::evaluate::StepEvaluator;
-use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
+use tandem_protocol::message::{
+    BatchRole, Command, Outcome, Refusal, Rejection, Reply, ReservationUse, SizeLimits,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::space::SpaceLevel;
@@ -90,10 +93,10 @@ impl Mutation {
 }
 
 impl UnchangedOutcome {
-    pub fn into_reply(self, position: Position) -> Reply {
+    pub fn into_reply(self, position: Position, sizes: SizeLimits) -> Reply {
         match self {
             UnchangedOutcome::Absent => Reply::Absent { position },
-            UnchangedOutcome::Found(kind, found) => kind.reply(position, found),
+            UnchangedOutcome::Found(kind, found) => kind.reply(position, found, sizes),
             UnchangedOutcome::NothingToWrite => Reply::Unchanged { position },
             UnchangedOutcome::Records(records) => Reply::Records { position, records },
             UnchangedOutcome::Mismatch(found) => Reply::Mismatch { position, found },
@@ -142,7 +145,12 @@ impl<'a> Evaluator<'a> {
         full_server: Option<ServerId>,
     ) -> Self {
         let value_bytes_max = ctx.policy.sizes.value_bytes_max as usize;
-        let steps = StepEvaluator { now: ctx.ttl_time(), value_bytes_max };
+        let steps = StepEvaluator {
+            now: ctx.ttl_time(),
+            value_bytes_max,
+            pages_long_strings: ctx.pages_long_values(),
+            reads_paged_strings: false,
+        };
         let revision = state.revision_at(next_op);
         Evaluator { state, ctx, tables, turns, steps, revision, full_server }
     }
@@ -168,6 +176,7 @@ impl<'a> Evaluator<'a> {
         WorkingRow { evaluator: self, row, checks_ttl: true }
     }
 
+    /// A client that gets this refusal can try a transaction, which can use pages (rule 63).
     fn value_too_large(&self) -> Refusal {
         Refusal::ValueTooLarge { bytes_max: self.ctx.policy.sizes.value_bytes_max }
     }
@@ -201,7 +210,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         task: Task,
     ) {
-        let Task { job, mut rows, progress } = task;
+        let Task { job, mut rows, progress, .. } = task;
         if progress.is_none() && state.records_key_events() && state.is_format_2(ctx) {
             rows.record_events();
         }
@@ -209,7 +218,11 @@ impl Primary {
             Job::Request(queued) => {
                 return self.evaluate_request(state, ctx, queued, rows, progress);
             }
-            Job::Upkeep(KeyUpkeep::Expire, _) => {
+            Job::Upkeep(KeyUpkeep::Expire, key) => {
+                let deadline = rows.at(0).expiration().deadline();
+                if self.requests.reservations.defer_expiry(&key, deadline).is_some() {
+                    return;
+                }
                 let mutation = self.evaluator(state, ctx).expire(&mut rows);
                 ctx.counters.transactions.expired_keys += u64::from(mutation.is_some());
                 (mutation, None)
@@ -223,6 +236,12 @@ impl Primary {
                 if purpose == IndexPurpose::Expire && !entries.iter().all(is_due) {
                     entries.retain(is_due);
                     self.expiry.rewind();
+                }
+                if purpose == IndexPurpose::Expire && !self.requests.reservations.is_idle() {
+                    let reservations = &mut self.requests.reservations;
+                    entries.retain(|it| {
+                        reservations.defer_expiry(&it.key, it.expiration.deadline()).is_none()
+                    });
                 }
                 let mut page = index::clean(&entries, &purpose, &mut rows);
                 match purpose {
@@ -269,10 +288,10 @@ impl Primary {
         let evaluated = if let Command::Batch(batch) = command {
             let now = self.batch_start(state, ctx);
             let is_resumed = suspended.is_some();
-            let mut progress = suspended.map_or_else(|| BatchProgress::new(now), |it| *it);
+            let mut progress = suspended.map_or_else(|| BatchProgress::new(now, &queued), |it| *it);
             if is_resumed
                 && command.is_write()
-                && progress.start.is_outdated(&now, command.stores())
+                && progress.start.is_outdated(&now, queued.upload.is_some() || command.stores())
             {
                 return ctx.refuse(queued.handle, Refusal::Busy);
             }
@@ -280,15 +299,36 @@ impl Primary {
             let evaluator = self.evaluator(state, ctx);
             let evaluated = evaluator.batch(batch, &mut rows, &mut progress, &mut slice);
             ctx.pending.slices.current = slice;
+            let has_more_parts = progress.staged.as_ref().is_some_and(|it| it.has_more_parts());
+            if has_more_parts && let Ok(part) = evaluated {
+                self.append(state, ctx, part, None);
+                self.tables.transactions.last_part_op = state.log.prepared();
+                return self
+                    .requests
+                    .tasks
+                    .await_next_part(Task::suspended(queued, rows, progress));
+            }
             if let Err(NoLogEntryReason::Suspended) = evaluated {
                 if command.is_write() && !planted(Mutant::CollectionIdUnreserved) {
-                    self.requests.tasks.reserved_ids.reserve(&now, batch.batch.steps.len());
+                    let uploaded = queued.upload.as_ref().map_or(0, |upload| upload.steps().len());
+                    self.requests
+                        .tasks
+                        .reserved_ids
+                        .reserve(&now, uploaded + batch.batch.steps.len());
                 }
                 let loaded_rows = rows.as_slice().len();
-                let task =
-                    Task { job: Job::Request(queued), rows, progress: Some(Box::new(progress)) };
+                let task = Task::suspended(queued, rows, progress);
                 let ticket = self.requests.tasks.latch(task, loaded_rows);
                 return self.continue_task(state, ctx, ticket);
+            }
+            // After a refusal for its size, the transaction stages its commit with its reservation.
+            if let Some((reservation, ReservationUse::End)) = batch.batch.reservation()
+                && !matches!(evaluated, Err(NoLogEntryReason::Refused(_)))
+            {
+                self.requests.reservations.end(reservation.nonce);
+            }
+            if queued.upload.is_some() && evaluated.is_ok() {
+                self.tables.transactions.staging.drop_upload();
             }
             evaluated
         } else {
@@ -336,7 +376,7 @@ impl Primary {
         let full_server = self.full_server(ctx);
         let next_op = self.ops.next_op(state, ctx);
         let UnansweredRequests { tasks, turns, .. } = &mut self.requests;
-        let Some(Task { job: Job::Request(queued), rows, progress: Some(progress) }) =
+        let Some(Task { job: Job::Request(queued), rows, progress: Some(progress), .. }) =
             tasks.latched_mut(ticket)
         else {
             return false;

@@ -3,8 +3,7 @@
 //! Each is evaluated as updates, and keeps its own reply and its compact log entry.
 
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyFootprint, KeyUpdate, Only, Refusal, StepResult, Ttl, Update,
-    canonical_integer,
+    Action, Command, KeyUpdate, Only, Refusal, StepResult, Update, canonical_integer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -53,7 +52,7 @@ impl Evaluator<'_> {
                 return Err(UnchangedOutcome::Absent.into());
             }
             _ => {
-                let update = put_or_delete(command);
+                let update = command.put_or_delete().expect("the command is a write of one key");
                 match command.value() {
                     Some(value) => self.update(&mut key, &update, value)?,
                     None => {
@@ -149,21 +148,6 @@ impl Evaluator<'_> {
         }
         Err(outcome.into())
     }
-}
-
-/// The update of a put, a delete or a compare-and-swap. Its TTL has been validated not to be zero.
-fn put_or_delete(command: &Command) -> Update {
-    let KeyFootprint::Write { value, expect, ttl_ms, .. } = command.footprint() else {
-        unreachable!("{} is not a write of one key", command.name())
-    };
-    let only = match expect {
-        None => Only::Always,
-        Some(Expect::Absent) => Only::Absent,
-        Some(Expect::Value(value)) => Only::Value(value.clone()),
-        Some(Expect::Revision(revision)) => Only::Revision(*revision),
-    };
-    let ttl = ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
-    Update { only, action: value.map_or(Action::UNCONDITIONAL_DELETE, |_| Action::Put(ttl)) }
 }
 
 /// Unlike `Action::Increment`, `Command::Incr` accepts leading zeros and a plus sign.

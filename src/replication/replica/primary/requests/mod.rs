@@ -16,7 +16,9 @@ mod reads;
 mod uncommitted;
 
 pub use parked::ParkedRequests;
-pub use queue::{CommitWaiter, QueuedRequest, RequestQueue, RequestQueueKind, ScanProgress};
+pub use queue::{
+    CommitWaiter, QueuedRequest, RequestQueue, RequestQueueKind, ReservationConflict, ScanProgress,
+};
 pub use reads::{PendingStoreRead, PendingStoreReads, PointRead};
 
 use tandem_protocol::message::Reply;
@@ -25,6 +27,7 @@ use tandem_protocol::types::{LinkId, Op, RequestHandle};
 use self::uncommitted::UncommittedWrites;
 use super::key_polls::KeyPolls;
 use super::primary_ack::PendingPrimaryOnlyWrites;
+use super::reservations::Reservations;
 use super::task::Tasks;
 use super::turns::KeyTurns;
 use super::watch::WaitingWatches;
@@ -43,6 +46,7 @@ pub struct UnansweredRequests {
     pub lease_polls: ParkedRequests<u64>,
     pub key_polls: KeyPolls,
     pub turns: KeyTurns,
+    pub reservations: Reservations,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
     pub watches: WaitingWatches,
@@ -58,6 +62,7 @@ impl UnansweredRequests {
             && self.lease_polls.is_empty()
             && self.key_polls.is_empty()
             && self.turns.waiters.is_empty()
+            && self.reservations.waiters.is_empty()
             && !self.reads.has_client_reads()
     }
 
@@ -66,6 +71,7 @@ impl UnansweredRequests {
         let mut handles = self.tasks.extract(&predicate);
         handles.extend(self.blocked_scans.extract_handles(&predicate));
         handles.extend(self.turns.waiters.extract_handles(&predicate));
+        handles.extend(self.reservations.waiters.extract_handles(&predicate));
         handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
         handles
     }
@@ -90,6 +96,7 @@ impl UnansweredRequests {
         handles.extend(self.lease_polls.extract_handles(|_| true));
         handles.extend(self.key_polls.extract(|_| true));
         handles.extend(self.turns.waiters.extract_handles(|_| true));
+        handles.extend(self.reservations.waiters.extract_handles(|_| true));
         let (queued, waiters) = self.queue.into_parts();
         for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {
             state.redirect(ctx, handle);

@@ -46,6 +46,13 @@ impl<K: Ord + Clone> ParkedRequests<K> {
         queued
     }
 
+    /// Removes the requests that wait for `event`, in order.
+    pub fn take(&mut self, event: &K) -> VecDeque<QueuedRequest> {
+        let queue = self.queues.remove(event).unwrap_or_default();
+        self.count -= queue.len();
+        queue
+    }
+
     /// Removes and returns the requests that match `predicate`.
     pub fn extract(
         &mut self,

@@ -4,16 +4,18 @@
 //! its deadline passes. A write that has a log entry is never refused.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
-    BatchRole, Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request,
+    BatchCommand, BatchRole, Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
 use crate::replica::ReplicaContext;
 use crate::replica::primary::evaluate::UnchangedOutcome;
+use crate::replica::primary::transactions::Upload;
 
 /// A request that has had no effect yet.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -23,6 +25,19 @@ pub struct QueuedRequest {
     /// The request is refused if it is still queued at this time.
     pub deadline: Time,
     pub scan: ScanProgress,
+    /// Set at the admission of a batch that must fail because of a reservation (rule 62).
+    pub yields: Option<ReservationConflict>,
+    /// Set at the admission of a `Stage`: the steps that precede those of its batch (rule 61).
+    pub upload: Option<Rc<Upload>>,
+}
+
+/// How a batch fails that would write a key of another transaction's reservation.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum ReservationConflict {
+    /// The condition with this index does not hold.
+    Condition(u32),
+    /// The attempt of two-phase commit aborts.
+    Lock,
 }
 
 /// How far the page of a scan has come.
@@ -81,7 +96,14 @@ impl QueuedRequest {
             request,
             deadline: ctx.now + ctx.timing.queue,
             scan: ScanProgress::New,
+            yields: None,
+            upload: None,
         }
+    }
+
+    #[inline]
+    pub fn batch(&self) -> Option<&BatchCommand> {
+        if let Command::Batch(command) = &self.request.command { Some(command) } else { None }
     }
 
     /// Whether the request may wait for a lock or a turn without the risk of a deadlock.
@@ -118,7 +140,7 @@ impl QueuedRequest {
             KeyFootprint::Batch(_) if command.is_write() => RequestQueueKind::Writes,
             KeyFootprint::Read(_) | KeyFootprint::Batch(_) => RequestQueueKind::Reads,
             KeyFootprint::ById { .. } => match command {
-                Command::FindLease { .. } => RequestQueueKind::Reads,
+                Command::FindLease { .. } | Command::KeepAlive { .. } => RequestQueueKind::Reads,
                 Command::LeaseKeys { .. } => RequestQueueKind::Scans,
                 _ => RequestQueueKind::Writes,
             },

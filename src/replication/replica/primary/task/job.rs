@@ -8,6 +8,7 @@ use tandem_protocol::types::Key;
 
 use super::rows::{KeyAccess, RowNeed, TaskRows};
 use crate::replica::primary::requests::QueuedRequest;
+use crate::replica::primary::transactions::Upload;
 
 /// What a task does with its rows.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -70,22 +71,22 @@ impl Job {
     /// The job's keys, which are not loaded yet.
     pub fn rows(&self) -> TaskRows {
         match self {
-            Job::Request(queued) => command_rows(&queued.request.command),
+            Job::Request(queued) => command_rows(&queued.request.command, queued.upload.as_deref()),
             Job::Upkeep(_, key) => TaskRows::one(key.clone(), KeyAccess::REPLACE),
             Job::Index(entries, _) => {
-                TaskRows::of(entries.iter().map(|it| (&it.key, KeyAccess::REPLACE)))
+                TaskRows::of(entries.iter().map(|it| (it.key.clone(), KeyAccess::REPLACE)))
             }
         }
     }
 }
 
-fn command_rows(command: &Command) -> TaskRows {
+fn command_rows(command: &Command, upload: Option<&Upload>) -> TaskRows {
     let access = match command {
-        Command::Batch(command) => return batch_rows(&command.batch),
+        Command::Batch(command) => return batch_rows(&command.batch, upload),
         Command::Transaction { updates } => {
             return TaskRows::of(updates.iter().map(|it| {
                 let is_exclusive = !it.update.action.is_read_only();
-                (&it.key, KeyAccess { is_exclusive, needs: RowNeed::Value })
+                (it.key.clone(), KeyAccess { is_exclusive, needs: RowNeed::Value })
             }));
         }
         Command::Lease(it) if it.action == LeaseAction::Renew => KeyAccess::INSPECT,
@@ -96,28 +97,35 @@ fn command_rows(command: &Command) -> TaskRows {
     TaskRows::one(command.key().expect("the command has one key").clone(), access)
 }
 
-fn batch_rows(batch: &Batch) -> TaskRows {
+fn batch_rows(batch: &Batch, upload: Option<&Upload>) -> TaskRows {
     let conditions = batch.conditions.iter().map(|it| {
-        (&it.key, if it.value().is_some() { KeyAccess::READ } else { KeyAccess::INSPECT })
+        (it.key.clone(), if it.value().is_some() { KeyAccess::READ } else { KeyAccess::INSPECT })
     });
+    let uploaded = upload.into_iter().flat_map(Upload::accesses);
+    TaskRows::of(conditions.chain(batch.steps.iter().map(step_access)).chain(uploaded))
+}
+
+/// The row that a step latches, and what it needs of that row.
+pub fn step_access(step: &Step) -> (Key, KeyAccess) {
     // A message locks the row key of its channel, and not the key with the same name (rule 56).
-    let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
-    let channels = messages.iter().map(|it| (&it.key, KeyAccess::PUBLISH));
-    let steps = batch.steps.iter().filter_map(|it| {
-        let needs = match &it.action {
-            StepAction::Publish { .. } => return None,
-            StepAction::Describe(_) | StepAction::Merged(_) => RowNeed::Nothing,
-            StepAction::Get | StepAction::Fetch => RowNeed::Value,
-            StepAction::Stat
-            | StepAction::PutWithLease { .. }
-            | StepAction::Collection(_)
-            | StepAction::Pages(_) => RowNeed::Metadata,
-            StepAction::UpdateString { update, .. } => update_need(update).max(RowNeed::Metadata),
-            StepAction::Update { update, .. } => update_need(update),
-        };
-        Some((&it.key, KeyAccess { is_exclusive: it.is_write(), needs }))
-    });
-    TaskRows::of(conditions.chain(steps).chain(channels))
+    if let Some(message) = step.message_row() {
+        return (message.key, KeyAccess::PUBLISH);
+    }
+    let needs = match &step.action {
+        StepAction::Publish { .. } | StepAction::Describe(_) | StepAction::Merged(_) => {
+            RowNeed::Nothing
+        }
+        StepAction::Get | StepAction::Fetch | StepAction::Extend(_) => RowNeed::Value,
+        StepAction::Stat
+        | StepAction::PutWithLease { .. }
+        | StepAction::Collection(_)
+        | StepAction::MoveOut
+        | StepAction::MoveIn
+        | StepAction::Pages(_) => RowNeed::Metadata,
+        StepAction::UpdateString { update, .. } => update_need(update).max(RowNeed::Metadata),
+        StepAction::Update { update, .. } => update_need(update),
+    };
+    (step.key.clone(), KeyAccess { is_exclusive: step.is_write(), needs })
 }
 
 fn update_need(update: &Update) -> RowNeed {
@@ -153,8 +161,9 @@ mod tests {
             Step::update(key.clone(), Update { only, action: Action::Put(ttl) }, Value::new())
         };
         let plain = put(Only::Always, Ttl::Endless);
-        let rows =
-            |conditions, step| batch_rows(&Batch { conditions, steps: vec![plain.clone(), step] });
+        let rows = |conditions, step| {
+            batch_rows(&Batch { conditions, steps: vec![plain.clone(), step] }, None)
+        };
         let needs_read = |rows: &TaskRows| rows.as_slice()[0].needs_read();
         for step in [
             Step::stat(key.clone()),

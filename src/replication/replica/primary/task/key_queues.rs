@@ -7,6 +7,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::message::BatchRole;
 use tandem_protocol::types::Key;
 
 use super::Task;
@@ -15,6 +16,9 @@ use super::rows::TaskRow;
 /// Identifies a task, and orders the waiting tasks by arrival.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Ticket(pub u64);
+
+/// A key set has at most one `Stage`, so one ticket is enough for them.
+const FIRST_TICKET: Ticket = Ticket(0);
 
 /// A set of shared and exclusive locks on keys. The caller checks for conflicts.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -91,9 +95,16 @@ impl KeyQueues {
         self.tasks.get(&ticket)
     }
 
-    /// The ticket that follows all waiting tasks.
-    pub fn next_ticket(&self) -> Ticket {
-        self.tasks.last_key_value().map_or(Ticket(0), |(last, _)| Ticket(last.0 + 1))
+    /// The ticket that `task` would get. A large transaction that has locks already goes before all
+    /// requests, because they may be waiting for those locks (rule 61).
+    pub fn next_ticket(&self, task: &Task) -> Ticket {
+        match (self.tasks.last_key_value(), task.job.role()) {
+            (_, Some(BatchRole::Stage { first_part: 1.., .. })) if !task.awaits_expiry => {
+                FIRST_TICKET
+            }
+            (Some((last, _)), _) => Ticket(last.0 + 1),
+            (None, _) => Ticket(FIRST_TICKET.0 + 1),
+        }
     }
 
     /// Whether a task ahead of `ticket` waits for a conflicting access to `key`.
@@ -106,7 +117,7 @@ impl KeyQueues {
     }
 
     pub fn push(&mut self, task: Task) -> Ticket {
-        let ticket = self.next_ticket();
+        let ticket = self.next_ticket(&task);
         for TaskRow { key, access, .. } in task.rows.as_slice() {
             let queue = self.queues.entry(key.clone()).or_default();
             queue.all.insert(ticket);

@@ -1,5 +1,6 @@
 //! Reads the rows and pages of a task from the store, while the task holds its latches.
 
+use tandem_protocol::message::BatchRole;
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet};
 
@@ -113,7 +114,10 @@ impl Tasks {
         reads: &mut PendingStoreReads,
     ) -> LoadState {
         let Some(loading) = self.loading.get_mut(&ticket) else { return LoadState::Waiting };
-        let bytes_max = ctx.policy.sizes.batch_bytes_max() as usize;
+        let bytes_max = match loading.task.job.role() {
+            Some(BatchRole::Stage { .. }) => ctx.limits.large_transactions_bytes_max as usize / 2,
+            _ => ctx.policy.sizes.batch_bytes_max() as usize,
+        };
         // Other tasks have few keys.
         let is_batch = loading.task.job.role().is_some();
         let is_too_large = is_batch && loading.loaded_bytes() > 2 * bytes_max;

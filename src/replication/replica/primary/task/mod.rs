@@ -14,16 +14,19 @@ mod job;
 mod key_queues;
 mod loading;
 mod pages;
+mod parts;
 mod progress;
 mod rows;
 mod slices;
 mod versions;
 
+pub use job::step_access;
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};
 pub use loading::LoadState;
+pub use parts::StagedProgress;
 pub use progress::{BatchProgress, BatchStart};
-pub use rows::{TaskRow, TaskRows};
+pub use rows::{KeyAccess, MovedCollection, TaskRow, TaskRows};
 pub use slices::SliceDecision;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +39,7 @@ use self::key_queues::KeyQueues;
 use self::loading::LoadingTask;
 use self::progress::ReservedIds;
 use super::requests::QueuedRequest;
+use super::reservations::Reservations;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -46,6 +50,8 @@ pub struct Task {
     pub rows: TaskRows,
     /// `None` unless the evaluation of a batch has been suspended.
     pub progress: Option<Box<BatchProgress>>,
+    /// The task starts again, behind the expiry of one of its keys.
+    awaits_expiry: bool,
 }
 
 /// Why a task cannot start. The order is that of severity.
@@ -65,6 +71,8 @@ pub struct Tasks {
     latches: KeyLocks,
     /// The long writes that get no turns while the log is over its budget.
     paused: BTreeSet<Ticket>,
+    /// The task that waits for the commit of its last part, to log the next one (rule 61).
+    staging: Option<Ticket>,
     pub reserved_ids: ReservedIds,
     /// The `Job::Upkeep` that have not been evaluated yet.
     upkeep: BTreeSet<(KeyUpkeep, Key)>,
@@ -72,7 +80,16 @@ pub struct Tasks {
 
 impl Task {
     fn new(job: Job) -> Task {
-        Task { rows: job.rows(), job, progress: None }
+        Task { rows: job.rows(), job, progress: None, awaits_expiry: false }
+    }
+
+    pub fn suspended(queued: QueuedRequest, rows: TaskRows, progress: BatchProgress) -> Task {
+        Task {
+            job: Job::Request(queued),
+            rows,
+            progress: Some(Box::new(progress)),
+            awaits_expiry: false,
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -112,6 +129,28 @@ impl Tasks {
         self.waiting.tasks().map(|(_, task)| task).chain(suspended).any(|task| {
             matches!(task.job.role(), Some(BatchRole::Commit { id, .. }) if id.nonce == nonce)
         })
+    }
+
+    /// Whether a `Stage` waits for its keys, or is being evaluated or logged.
+    pub fn has_stage(&self) -> bool {
+        let waiting = self.waiting.tasks().map(|(_, task)| task);
+        let mut tasks = waiting.chain(self.loading.values().map(|it| &it.task));
+        tasks.any(|task| matches!(task.job.role(), Some(BatchRole::Stage { .. })))
+    }
+
+    /// Latches the keys of a `Stage` until `take_staging`.
+    pub fn await_next_part(&mut self, task: Task) {
+        let loaded_rows = task.rows.as_slice().len();
+        self.staging = Some(self.latch(task, loaded_rows));
+    }
+
+    #[inline]
+    pub fn is_staging(&self) -> bool {
+        self.staging.is_some()
+    }
+
+    pub fn take_staging(&mut self) -> Option<Task> {
+        self.staging.take().map(|ticket| self.unlatch(ticket))
     }
 
     /// Whether a suspended batch does not record the versions of a key with this prefix.
@@ -166,7 +205,7 @@ impl Tasks {
         locks: &KeyLocks,
     ) -> Option<Task> {
         let task = Task::new(job);
-        let Some(obstacle) = self.obstacle(&task, self.waiting.next_ticket(), locks) else {
+        let Some(obstacle) = self.obstacle(&task, self.waiting.next_ticket(&task), locks) else {
             return Some(task);
         };
         self.wait(state, ctx, task, obstacle, locks);
@@ -261,16 +300,32 @@ impl Tasks {
         ctx: &mut ReplicaContext<'_>,
         task: Task,
         locks: &KeyLocks,
+        reservations: &mut Reservations,
     ) -> Option<Task> {
         match &task.job {
-            Job::Request(_) if !state.is_below_write_floor(ctx.limits) => {
+            Job::Request(queued) if !state.is_below_write_floor(ctx.limits) => {
+                let own = queued.batch().and_then(|command| Some(command.batch.reservation()?.0));
                 let mut has_expired = false;
                 for row in task.rows.as_slice().iter().filter(|it| it.is_expired(ctx.ttl_time())) {
-                    self.schedule(KeyUpkeep::Expire, &row.key);
-                    has_expired = true;
+                    match reservations.defer_expiry(&row.key, row.expiration().deadline()) {
+                        Some((_, reservation)) if Some(reservation) == own => {}
+                        Some(_) if !queued.may_wait() => {
+                            state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
+                            return None;
+                        }
+                        Some((holder, _)) => {
+                            reservations.waiters.push(ctx, holder, queued.clone());
+                            return None;
+                        }
+                        None => {
+                            self.schedule(KeyUpkeep::Expire, &row.key);
+                            has_expired = true;
+                        }
+                    }
                 }
                 if has_expired {
-                    self.wait(state, ctx, Task::new(task.job), Obstacle::Lock, locks);
+                    let task = Task { awaits_expiry: true, ..Task::new(task.job) };
+                    self.wait(state, ctx, task, Obstacle::Lock, locks);
                     return None;
                 }
             }

@@ -39,10 +39,31 @@ impl PageChanges {
     }
 
     pub fn changes(&self) -> impl Iterator<Item = RowChange> {
-        let pages = self.pages.iter().map(|(key, value)| match value {
-            Some(value) => RowChange::put(key.encode(), value.clone()),
-            None => RowChange::delete(key.encode()),
-        });
+        let pages = self.pages.iter().map(|(key, value)| page_change(*key, value.clone()));
         pages.chain(self.garbage.iter().cloned().map(GarbagePages::change))
+    }
+
+    /// Adds the changes of other collections, in the time that the smaller of both takes.
+    pub fn merge(&mut self, mut other: PageChanges) {
+        if other.pages.len() > self.pages.len() {
+            std::mem::swap(self, &mut other);
+        }
+        self.pages.extend(other.pages);
+        self.garbage.extend(other.garbage);
+    }
+
+    pub fn pop_page(&mut self) -> Option<RowChange> {
+        self.pages.pop_first().map(|(key, value)| page_change(key, value))
+    }
+
+    pub fn pop_garbage(&mut self) -> Option<RowChange> {
+        self.garbage.pop().map(GarbagePages::change)
+    }
+}
+
+fn page_change(key: PageKey, value: Option<Value>) -> RowChange {
+    match value {
+        Some(value) => RowChange::put(key.encode(), value),
+        None => RowChange::delete(key.encode()),
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::{CollectionId, Execution};
-use tandem_protocol::message::{Refusal, StepResult};
+use tandem_protocol::message::{BatchRole, Refusal, StepResult};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Revision, Value};
 
+use super::{MovedCollection, StagedProgress};
 use crate::replica::TtlClockReading;
+use crate::replica::primary::requests::{QueuedRequest, ReservationConflict};
 
 /// How far the steps of a batch have run. Their changes are in the rows of the task.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -15,8 +17,13 @@ pub struct BatchProgress {
     pub start: BatchStart,
     /// The conditions have been checked.
     pub has_started: bool,
-    /// The results of the completed steps.
+    /// The number of completed steps, and their results. A `Stage` keeps no results.
+    pub completed: usize,
     pub results: Vec<StepResult>,
+    pub yields: Option<ReservationConflict>,
+    pub staged: Option<Box<StagedProgress>>,
+    /// The collection of the previous step, if that was a `MoveOut`.
+    pub moved: Option<Box<MovedCollection>>,
     /// The next step, if that is an operation on a collection that has started.
     pub execution: Option<Box<Execution<'static>>>,
     /// `Some` once no further step will run.
@@ -52,11 +59,21 @@ pub struct ReservedIds {
 }
 
 impl BatchProgress {
-    pub fn new(start: BatchStart) -> BatchProgress {
+    pub fn new(start: BatchStart, queued: &QueuedRequest) -> BatchProgress {
+        let staged = match (&queued.upload, queued.batch().map(|command| &command.role)) {
+            (Some(upload), Some(&BatchRole::Stage { first_part, .. })) => {
+                Some(Box::new(StagedProgress::new(upload.clone(), first_part)))
+            }
+            _ => None,
+        };
         BatchProgress {
             start,
             has_started: false,
+            completed: 0,
             results: Vec::new(),
+            yields: queued.yields,
+            staged,
+            moved: None,
             execution: None,
             end: None,
             bytes: 0,
@@ -73,7 +90,7 @@ impl BatchProgress {
         CollectionId {
             loss_epoch: revision.loss_epoch.0.into(),
             op: revision.op.0,
-            sequence: first_sequence.wrapping_add(self.results.len() as u32),
+            sequence: first_sequence.wrapping_add(self.completed as u32),
         }
     }
 }

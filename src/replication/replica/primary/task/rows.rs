@@ -36,6 +36,13 @@ impl KeyAccess {
     pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Metadata };
     pub const PUBLISH: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Nothing };
     pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Metadata };
+
+    pub fn union(self, other: KeyAccess) -> KeyAccess {
+        KeyAccess {
+            is_exclusive: self.is_exclusive || other.is_exclusive,
+            needs: self.needs.max(other.needs),
+        }
+    }
 }
 
 /// The state of a key that exists.
@@ -68,6 +75,15 @@ pub struct TaskRow {
     events: Option<Vec<KeyEvent>>,
     /// Set if several transactions of a batch write the key (rule 24).
     versions: Option<Box<KeyVersions>>,
+}
+
+/// A collection between its `MoveOut` and its `MoveIn`. Pages are named by the ID in the header, so
+/// the stored ones stay where they are.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct MovedCollection {
+    kind: ValueKind,
+    header: Value,
+    pages: Option<Box<PageChanges>>,
 }
 
 /// The rows of a task, with distinct keys in ascending order.
@@ -164,6 +180,25 @@ impl TaskRow {
         }
     }
 
+    /// Deletes the key without its pages. `None` unless it is a collection.
+    pub fn move_out(&mut self) -> Option<MovedCollection> {
+        if planted(Mutant::MovedPagesDetached) {
+            self.detach_pages();
+        }
+        let KeyState { kind, value, .. } =
+            self.state.take_if(|state| state.kind.is_collection())?;
+        self.store(None, Expiration::Never);
+        Some(MovedCollection { kind, header: value, pages: self.pages.take() })
+    }
+
+    pub fn move_in(&mut self, MovedCollection { kind, header, pages }: MovedCollection) {
+        self.detach_pages();
+        if let Some(pages) = pages {
+            self.pages.get_or_insert_default().merge(*pages);
+        }
+        self.store(Some((kind, header)), Expiration::Never);
+    }
+
     fn store(&mut self, stored: Option<(ValueKind, Value)>, expiration: Expiration) {
         assert!(self.access.is_exclusive, "a task changes only the keys that it holds exclusively");
         self.state = stored.map(|(kind, value)| KeyState {
@@ -251,6 +286,16 @@ impl TaskRow {
         RowChange { key: self.key.clone(), value, expiration: self.expiration(), kind }
     }
 
+    /// The changes that must be applied together with the key's own row, and that row.
+    pub fn key_changes(&self) -> impl Iterator<Item = RowChange> {
+        let events = self.notable_events().map(|events| key_events_row(&self.key, events));
+        std::iter::once(self.change()).chain(self.index_changes()).chain(events)
+    }
+
+    pub fn page_changes(&mut self) -> Option<&mut PageChanges> {
+        self.pages.as_deref_mut()
+    }
+
     /// The changes that keep the indexes in step with the key's expiration (rules 43 and 45).
     fn index_changes(&self) -> impl Iterator<Item = RowChange> {
         let (old, new) = (self.indexed, self.expiration());
@@ -265,15 +310,14 @@ impl TaskRows {
     }
 
     /// Merges the accesses to the same key.
-    pub fn of<'a>(accesses: impl Iterator<Item = (&'a Key, KeyAccess)>) -> TaskRows {
+    pub fn of(accesses: impl Iterator<Item = (Key, KeyAccess)>) -> TaskRows {
         let mut rows: Vec<TaskRow> =
-            accesses.map(|(key, access)| TaskRow::new(key.clone(), access)).collect();
+            accesses.map(|(key, access)| TaskRow::new(key, access)).collect();
         rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         rows.dedup_by(|later, first| {
             let is_same = later.key == first.key;
-            first.access.is_exclusive |= is_same && later.access.is_exclusive;
             if is_same {
-                first.access.needs = first.access.needs.max(later.access.needs);
+                first.access = first.access.union(later.access);
             }
             is_same
         });

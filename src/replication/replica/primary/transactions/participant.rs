@@ -1,38 +1,74 @@
 //! A participant: resolves intents (rule 36), and recovers those of silent coordinators (rule 39).
 
-use tandem_protocol::message::{Command, SetRevision, TransactionId, TransactionNonce};
+use tandem_protocol::message::{Command, Outcome, SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
-use tandem_protocol::system::{PageKey, ResidentKey, ResidentRow};
-use tandem_protocol::types::Revision;
+use tandem_protocol::system::{PageKey, ResidentRow, is_system};
+use tandem_protocol::types::{Op, Revision};
 
-use super::{QUERY_INTERVAL, TransactionTable};
+use super::{IntentRow, PreparedIntent, QUERY_INTERVAL, TransactionTable};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::calls::{CallPurpose, OutgoingCalls};
 use crate::replica::state::ReplicaState;
 
 impl TransactionTable {
-    /// The changes that delete an intent, if it exists, and with a `record` apply its rows.
+    /// The changes that delete an intent, if it exists, and with a `record` apply its rows. An
+    /// intent with parts is left to `resolve_next_part`.
     pub fn resolution(
-        &self,
+        &mut self,
         ctx: &mut ReplicaContext<'_>,
         nonce: TransactionNonce,
         record: Option<Revision>,
     ) -> Option<Vec<RowChange>> {
-        let prepared = self.intents.get(&nonce)?;
-        let mut changes = Vec::new();
-        if let Some(revision) = record {
-            let record = SetRevision { set: prepared.intent.id.record_set, revision };
-            changes.clone_from(&prepared.intent.rows);
-            if planted(Mutant::PagesNotResolved) {
-                changes.retain(|row| PageKey::decode(&row.key).is_none());
-            }
-            changes.push(ResidentRow::Dependencies(vec![record]).put());
-        } else {
-            ctx.counters.transactions.aborted_intents += 1;
+        self.staging.end(nonce);
+        let prepared = self.intents.get(&nonce).filter(|_| !self.resolving.contains_key(&nonce))?;
+        ctx.counters.transactions.aborted_intents += u64::from(record.is_none());
+        if prepared.is_staged() {
+            self.resolving.insert(nonce, record);
+            return None;
         }
-        changes.push(ResidentKey::Intent(nonce).delete());
+        Some(prepared.resolve_row(record))
+    }
+
+    #[inline]
+    pub fn is_resolving(&self) -> bool {
+        !self.resolving.is_empty()
+    }
+
+    /// The changes that resolve one part of an intent whose outcome is known (rule 61).
+    /// They must become the entry `op`.
+    pub fn resolve_next_part(&mut self, op: Op) -> Option<Vec<RowChange>> {
+        let (&nonce, &record) = self.resolving.first_key_value()?;
+        let changes = self.intents.get(&nonce)?.resolve_row(record);
+        if changes.iter().any(|change| !is_system(&change.key)) {
+            self.applied_keys = Some((nonce, op));
+        }
         Some(changes)
+    }
+
+    /// The reply to a `KeepAlive`.
+    pub fn progress(&self, state: &ReplicaState, nonce: TransactionNonce) -> Outcome {
+        match self.applied_keys {
+            Some((applied, op))
+                if applied == nonce
+                    && op <= state.log.committed()
+                    && !self.intents.contains_key(&nonce) =>
+            {
+                Outcome::Applied { revision: state.revision_at(op) }
+            }
+            _ => Outcome::Pending,
+        }
+    }
+
+    /// Whether an intent ends before `last_part`, because its key set was recovered from a stale
+    /// replica. Applying it could change the pages of a collection without the header.
+    pub fn lacks_parts(&self, nonce: TransactionNonce, last_part: Revision) -> bool {
+        self.intents.get(&nonce).is_some_and(|it| it.is_staged() && it.last_op < last_part.op)
+    }
+
+    /// Whether an intent may be applied only after `lacks_parts`.
+    pub fn may_lack_parts(&self, nonce: TransactionNonce) -> bool {
+        self.intents.get(&nonce).is_some_and(|it| it.is_staged() && !it.is_partly_applied())
     }
 
     /// Asks the record key sets about the intents that their coordinators have not resolved in
@@ -44,9 +80,12 @@ impl TransactionTable {
         calls: &mut OutgoingCalls,
     ) {
         for (&nonce, prepared) in &mut self.intents {
-            if prepared.next_query <= ctx.now && !calls.is_in_flight(CallPurpose::Query(nonce)) {
+            if prepared.next_query <= ctx.now
+                && !self.resolving.contains_key(&nonce)
+                && !calls.is_in_flight(CallPurpose::Query(nonce))
+            {
                 prepared.next_query = ctx.now + QUERY_INTERVAL;
-                let id = Box::new(prepared.intent.id);
+                let id = Box::new(prepared.id);
                 let command =
                     Command::QueryTransaction { id, may_abort: prepared.times_out <= ctx.now };
                 calls.start(ctx, state.set, CallPurpose::Query(nonce), command);
@@ -55,6 +94,26 @@ impl TransactionTable {
     }
 
     pub fn intent_id(&self, nonce: TransactionNonce) -> Option<TransactionId> {
-        self.intents.get(&nonce).map(|prepared| prepared.intent.id)
+        self.intents.get(&nonce).map(|prepared| prepared.id)
+    }
+}
+
+impl PreparedIntent {
+    /// Applies the first row, or discards the last.
+    fn resolve_row(&self, record: Option<Revision>) -> Vec<RowChange> {
+        if record.is_none() && !self.is_partly_applied() {
+            return vec![self.rows.back().expect("it has a row").key.delete()];
+        }
+        let IntentRow { key, intent, .. } = &self.rows[0];
+        let mut changes = intent.rows.clone();
+        if planted(Mutant::PagesNotResolved) {
+            changes.retain(|row| PageKey::decode(&row.key).is_none());
+        }
+        if let Some(revision) = record {
+            let record = SetRevision { set: self.id.record_set, revision };
+            changes.push(ResidentRow::Dependencies(vec![record]).put());
+        }
+        changes.push(key.delete());
+        changes
     }
 }

@@ -13,7 +13,7 @@ use super::archiver::{parse, timestamp};
 use super::state::{Snapshot, StoredValue};
 use crate::Arguments;
 use crate::apps::lists;
-use crate::load::{may_have_ttl, value_name};
+use crate::load::{may_have_ttl, value_name, with_value_limits};
 
 /// What to restore.
 #[derive(Clone, Copy)]
@@ -48,7 +48,8 @@ pub fn restore(
         spawn: false,
         ..ClusterSpec::in_memory()
     };
-    let testbed = Testbed::start(&paths, &plan).context("starting a cluster for a restore")?;
+    let testbed = Testbed::start(&paths, &with_value_limits(plan))
+        .context("starting a cluster for a restore")?;
     let run = |options: &[&str]| {
         let mut command = testbed.cluster.client(ADMIN);
         command.args(["--timeout", "1m", "-o", "json", "admin", "restore"]).arg(source);

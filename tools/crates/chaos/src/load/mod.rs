@@ -41,7 +41,7 @@ use session::operate;
 
 pub use generator::LONG_TTL_MS;
 pub use keys::may_have_ttl;
-pub use request::{value_bytes, value_name};
+pub use request::{VALUE_BYTES_MAX, value_bytes, value_name, with_value_limits};
 
 /// How much longer the think times are with `--light`.
 const LIGHT_THINK_FACTOR: u32 = 10;

@@ -10,8 +10,8 @@ use tandem_protocol::message;
 
 use super::keys::KeyUsage;
 
-/// The default limit of `cluster.toml` for a value.
-const VALUE_BYTES_MAX: usize = 1 << 20;
+/// The longest value that is stored in one row. Only the applications write longer ones.
+pub const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// Marks the end of the name within its value.
 const END: u8 = b'~';
@@ -73,8 +73,16 @@ impl KeyRequest {
     }
 }
 
+pub fn with_value_limits(spec: tandem_local::ClusterSpec) -> tandem_local::ClusterSpec {
+    spec.with_paged_values("1MiB", "4MiB")
+}
+
 /// The name that the history records for a stored value of `key`.
 pub fn value_name(key: &str, value: Bytes) -> Bytes {
+    // A watch does not deliver the content of a paged string.
+    if value.len() > VALUE_BYTES_MAX {
+        return Bytes::new();
+    }
     if !KeyUsage::Big.is_of(key) {
         return value;
     }

@@ -220,7 +220,7 @@ impl Lockstep<'_> {
             BatchRole::Commit { intents, .. } => {
                 set == SetId::C && *intents == [SetId::A, SetId::B].map(intent)
             }
-            BatchRole::Standalone => false,
+            BatchRole::Standalone | BatchRole::Upload { .. } | BatchRole::Stage { .. } => false,
         };
         has_role
             && self.nonces.last() == Some(&id.nonce)

@@ -16,7 +16,7 @@ struct Prefix {
     rows: Rows,
     /// The lowest cut that has the dependencies of all entries.
     dependencies: Cut,
-    /// The attempts whose changes are in the rows.
+    /// The attempts whose changes are all in the rows.
     applied: [bool; ATTEMPTS_MAX],
 }
 
@@ -75,7 +75,8 @@ fn prefixes(spec: &TransactionSpec, log: &ModelLog) -> Vec<Prefix> {
             *known = new.max(*known);
         }
         prefix.applied[attempt.index()] |=
-            matches!(kind, EntryKind::Record { .. } | EntryKind::ApplyIntent { .. });
+            matches!(kind, EntryKind::Record { .. } | EntryKind::ApplyIntent { .. })
+                && prefix.rows.intent(attempt).is_none();
         all.push(prefix);
     }
     all
@@ -105,7 +106,7 @@ fn check_restore(world: &TransactionWorld, backup: [&Prefix; 3]) -> Checked {
         let has_record = backup[record_set.index()].rows.has_record(attempt);
         let is_restored = |set: SetId| {
             let prefix = backup[set.index()];
-            prefix.applied[attempt.index()] || (has_record && prefix.rows.intent(attempt).is_some())
+            prefix.applied[attempt.index()] || (has_record && prefix.rows.has_last_part(attempt))
         };
         let differs = |&set: &SetId| is_restored(set) != is_restored(record_set);
         if let Some(set) = program.participant_keys().sets().find(differs) {

@@ -130,6 +130,7 @@ fn entry(entry: ModelEntry) -> String {
     match entry.kind {
         EntryKind::Write(_) => format!("the write of {attempt}"),
         EntryKind::Intent(_) => format!("the intent of {attempt}"),
+        EntryKind::FirstPart(_) => format!("the first part of the intent of {attempt}"),
         EntryKind::Record { .. } => format!("the record of {attempt}"),
         EntryKind::ConditionFailed => format!("the failed condition of {attempt}"),
         EntryKind::CommitRejected => format!("the failed commit of {attempt}"),

@@ -53,6 +53,24 @@ pub struct Evaluated {
     pub results: Values,
 }
 
+impl Evaluated {
+    /// The part of the batch that is about these keys.
+    #[must_use]
+    pub fn only(self, keys: Keys) -> Evaluated {
+        let Locks { shared, exclusive } = self.locks;
+        let others = self.locks.keys().without(keys);
+        let locks = Locks { shared: shared.without(others), exclusive: exclusive.without(others) };
+        Evaluated { locks, results: self.results.only(keys) }
+    }
+
+    fn union(mut self, other: Evaluated) -> Evaluated {
+        self.locks.shared = self.locks.shared.union(other.locks.shared);
+        self.locks.exclusive = self.locks.exclusive.union(other.locks.exclusive);
+        self.results.copy_from(other.results, other.locks.keys());
+        self
+    }
+}
+
 /// A log entry, and the attempt that caused it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct ModelEntry {
@@ -63,7 +81,9 @@ pub struct ModelEntry {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub enum EntryKind {
     Write(Evaluated),
+    /// An intent, or the last of its two parts.
     Intent(Evaluated),
+    FirstPart(Evaluated),
     Record {
         batch: Evaluated,
         intents: Cut,
@@ -71,10 +91,12 @@ pub enum EntryKind {
     ConditionFailed,
     /// A commit whose start revision is too old (rule 38).
     CommitRejected,
+    /// Applies the first remaining part.
     ApplyIntent {
         record_set: SetId,
         record: ModelRevision,
     },
+    /// Discards the last remaining part.
     DiscardIntent,
     RaiseWatermark(ModelRevision),
     DeleteRecord {
@@ -96,6 +118,7 @@ impl EntryKind {
 pub struct Rows {
     pub values: Values,
     pub watermark: ModelRevision,
+    first_parts: [Option<Evaluated>; ATTEMPTS_MAX],
     intents: [Option<Evaluated>; ATTEMPTS_MAX],
     records: [bool; ATTEMPTS_MAX],
 }
@@ -106,24 +129,43 @@ impl Rows {
         match kind {
             EntryKind::Write(batch) => self.values.write(batch.locks.exclusive, attempt),
             EntryKind::Intent(batch) => self.intents[attempt.index()] = Some(batch),
+            EntryKind::FirstPart(part) => self.first_parts[attempt.index()] = Some(part),
             EntryKind::Record { batch, .. } => {
                 self.values.write(batch.locks.exclusive, attempt);
                 self.records[attempt.index()] = true;
             }
             EntryKind::ApplyIntent { .. } => {
-                let intent = self.intents[attempt.index()].take().expect("the intent exists");
+                let first_part = self.first_parts[attempt.index()].take();
+                let intent = first_part.or_else(|| self.intents[attempt.index()].take());
+                let intent = intent.expect("the intent exists");
                 self.values.write(intent.locks.exclusive, attempt);
             }
-            EntryKind::DiscardIntent => self.intents[attempt.index()] = None,
+            EntryKind::DiscardIntent => {
+                if self.intents[attempt.index()].take().is_none() {
+                    self.first_parts[attempt.index()] = None;
+                }
+            }
             EntryKind::RaiseWatermark(revision) => self.watermark = revision,
             EntryKind::DeleteRecord { .. } => self.records[attempt.index()] = false,
             EntryKind::ConditionFailed | EntryKind::CommitRejected => {}
         }
     }
 
+    /// All remaining parts of an attempt's intent together.
     #[must_use]
     pub fn intent(&self, attempt: AttemptId) -> Option<Evaluated> {
-        self.intents[attempt.index()]
+        let parts = [self.first_parts[attempt.index()], self.intents[attempt.index()]];
+        parts.into_iter().flatten().reduce(Evaluated::union)
+    }
+
+    #[must_use]
+    pub fn has_first_part(&self, attempt: AttemptId) -> bool {
+        self.first_parts[attempt.index()].is_some()
+    }
+
+    #[must_use]
+    pub fn has_last_part(&self, attempt: AttemptId) -> bool {
+        self.intents[attempt.index()].is_some()
     }
 
     #[must_use]

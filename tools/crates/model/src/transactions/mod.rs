@@ -1,4 +1,4 @@
-//! A model of cross-shard transactions (rules 36 to 42) with three key sets.
+//! A model of cross-shard transactions (rules 36 to 42, and 61) with three key sets.
 //!
 //! The production replication code has too many states for three key sets, so this model has its
 //! own implementation of the rules, on top of an abstract log (`log`). The worlds of

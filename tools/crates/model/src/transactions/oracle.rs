@@ -7,7 +7,8 @@
 //!
 //! If a key set loses a committed change, its attempt is **damaged** (rule 42): it may be partially
 //! applied, and the values of the keys that it writes are no longer checked. All other attempts and
-//! keys keep every guarantee. Even a damaged attempt is never applied unless it has committed.
+//! keys keep every guarantee. Even a damaged attempt is never applied unless it has committed, and
+//! a key set applies both parts of its intent or neither (rule 61).
 
 use std::rc::Rc;
 
@@ -40,6 +41,23 @@ fn broken(property: &'static str, message: String) -> Checked {
     Err(ModelViolation { property, message })
 }
 
+/// Checks the entry that has just committed against the parts before it.
+fn check_parts(primary: &ModelPrimary, ModelEntry { attempt, kind }: ModelEntry) -> Checked {
+    let before = primary.log.rows_at(primary.log.commit_point().op - 1);
+    let is_torn = match kind {
+        EntryKind::ApplyIntent { .. } => !before.has_last_part(attempt),
+        EntryKind::DiscardIntent => !before.has_first_part(attempt),
+        _ => false,
+    };
+    if is_torn {
+        return broken(
+            "atomicity",
+            format!("{:?} applies only one part of {attempt}", primary.set),
+        );
+    }
+    Ok(())
+}
+
 impl TransactionOracle {
     #[must_use]
     pub fn values(&self) -> Values {
@@ -58,12 +76,15 @@ impl TransactionOracle {
 
     /// Notes that a committed entry was lost.
     pub fn on_loss(&mut self, spec: &TransactionSpec, set: SetId, entry: ModelEntry) {
-        use EntryKind::{ApplyIntent, Intent, Record, Write};
+        use EntryKind::{ApplyIntent, FirstPart, Intent, Record, Write};
         let fate = &mut self.fates[entry.attempt.index()];
         if entry.kind.is_outcome() {
             fate.lost_outcomes = fate.lost_outcomes.union(set.keys());
         }
-        if matches!(entry.kind, Write(_) | Intent(_) | Record { .. } | ApplyIntent { .. }) {
+        if matches!(
+            entry.kind,
+            Write(_) | FirstPart(_) | Intent(_) | Record { .. } | ApplyIntent { .. }
+        ) {
             fate.is_damaged = true;
             self.unchecked = self.unchecked.union(spec.program(entry.attempt).writes);
         }
@@ -79,11 +100,16 @@ impl TransactionOracle {
     ) -> Checked {
         let (attempt, program) = (entry.attempt, spec.program(entry.attempt));
         let Fate { is_committed, is_damaged, .. } = self.fates[attempt.index()];
+        if program.has_parts_in(set) {
+            check_parts(&primaries[set.index()], entry)?;
+        }
         match entry.kind {
             EntryKind::Write(batch) | EntryKind::Record { batch, .. } => {
                 self.check_results(attempt, batch)?;
                 for set in program.participant_keys().sets().filter(|_| !is_damaged) {
-                    let Some(intent) = primaries[set.index()].log.newest().intent(attempt) else {
+                    let intent = primaries[set.index()].log.newest().intent(attempt);
+                    let is_whole = |it: &Evaluated| it.locks.keys() == program.keys().within(set);
+                    let Some(intent) = intent.filter(is_whole) else {
                         let message = format!("{attempt} commits, but {set:?} has no intent");
                         return broken("atomicity", message);
                     };
@@ -109,6 +135,7 @@ impl TransactionOracle {
                 broken("atomicity", format!("{set:?} discards {attempt}, which has committed"))
             }
             EntryKind::Intent(_)
+            | EntryKind::FirstPart(_)
             | EntryKind::CommitRejected
             | EntryKind::ApplyIntent { .. }
             | EntryKind::DiscardIntent

@@ -284,7 +284,9 @@ impl ModelPrimary {
         } else {
             self.log.committed()
         };
-        if !reached || rows.intent(attempt).is_some() {
+        let ignores_parts = spec.planted(Mutant::PartsConfirmedEarly)
+            && spec.program(attempt).has_parts_in(self.set);
+        if !reached || rows.intent(attempt).is_some() && !ignores_parts {
             return None;
         }
         let resolution = self.log.find(attempt, |it| !it.is_outcome());

@@ -50,6 +50,8 @@ pub struct Program {
     /// Whether this is the retry of the previous attempt, and runs only if that has aborted. It
     /// may regard any of its participants as contended (rule 37).
     pub is_retry: bool,
+    /// Whether its intent has one part for each key of key set A (rule 61).
+    pub is_staged: bool,
 }
 
 /// The part that a key set plays in an attempt.
@@ -76,6 +78,11 @@ impl Program {
     #[must_use]
     pub fn participant_keys(self) -> Keys {
         self.keys().without(self.record_set().keys())
+    }
+
+    #[must_use]
+    pub fn has_parts_in(self, set: SetId) -> bool {
+        self.is_staged && set == SetId::A
     }
 
     #[must_use]
@@ -154,7 +161,7 @@ impl TransactionSpec {
     pub fn bounds(&self) -> String {
         let mut parts = Vec::new();
         for id in self.attempts() {
-            let Program { writes, reads, requires, is_retry } = self.program(id);
+            let Program { writes, reads, requires, is_retry, is_staged } = self.program(id);
             if is_retry {
                 parts.push(format!("{id} retries T{}", id.number() - 1));
                 continue;
@@ -162,7 +169,8 @@ impl TransactionSpec {
             let clauses = [("writes", writes), ("reads", reads), ("requires", requires)];
             let clauses = clauses.into_iter().filter(|(_, keys)| *keys != Keys::NONE);
             let clauses: Vec<_> = clauses.map(|(verb, keys)| format!("{verb} {keys}")).collect();
-            parts.push(format!("{id} {}", clauses.join(" and ")));
+            let manner = if is_staged { ", in two parts" } else { "" };
+            parts.push(format!("{id} {}{manner}", clauses.join(" and ")));
         }
         if self.read != Keys::NONE {
             let kind = match self.read_kind {

@@ -83,7 +83,13 @@ impl TransactionWorld {
         let locks = primary.locks_of(request.program);
         let waiter = Waiter { requester: Requester::Attempt(attempt), locks };
         let is_blocked = primary.blocks(&self.spec, waiter);
-        if (is_blocked && !request.may_wait) || (primary.is_full && role == Role::Prepare) {
+        // Rule 61: a failover has kept only the first part.
+        let is_interrupted = primary.log.newest().has_first_part(attempt)
+            && !self.spec.planted(Mutant::PartNumberUnchecked);
+        if is_interrupted
+            || (is_blocked && !request.may_wait)
+            || (primary.is_full && role == Role::Prepare)
+        {
             self.attempts[attempt.index()].on_conflict(set);
         } else if self.spec.planted(Mutant::WatermarkCheckedEarly)
             && role == Role::Commit
@@ -100,9 +106,15 @@ impl TransactionWorld {
     fn evaluate(&mut self, attempt: AttemptId, at: Receiver) {
         let primary = self.receiver(at);
         let (set, request) = (primary.set, self.request(attempt, primary.set));
-        let kind = primary.evaluate(&self.spec, &request);
+        let mut kind = primary.evaluate(&self.spec, &request);
         if kind == EntryKind::ConditionFailed && self.spec.planted(Mutant::FailureUnlogged) {
             return self.attempts[attempt.index()].on_condition_failed();
+        }
+        if let EntryKind::Intent(batch) = kind
+            && request.program.has_parts_in(set)
+        {
+            self.append(at, attempt, EntryKind::FirstPart(batch.only(Keys::named("a"))));
+            kind = EntryKind::Intent(batch.only(Keys::named("x")));
         }
         let revision = self.append(at, attempt, kind);
         if let EntryKind::Intent(_) = kind {
@@ -138,7 +150,8 @@ impl TransactionWorld {
             EntryKind::Record { .. } => {
                 (state.phase, state.commit_sent) = (Phase::Finished, Some(revision));
             }
-            EntryKind::ApplyIntent { .. }
+            EntryKind::FirstPart(_)
+            | EntryKind::ApplyIntent { .. }
             | EntryKind::DiscardIntent
             | EntryKind::RaiseWatermark(_)
             | EntryKind::DeleteRecord { .. } => {}
@@ -146,14 +159,19 @@ impl TransactionWorld {
         self.release_read(set)
     }
 
-    /// Rule 36: applies or discards an intent.
+    /// Rule 36: applies or discards an intent. Each decision that arrives resolves one part, which
+    /// includes the behaviour of a primary that remembers the first (rule 61).
     fn resolve(&mut self, attempt: AttemptId, set: SetId, record: Option<ModelRevision>) {
         let primary = self.primary(set);
-        if primary.log.newest().intent(attempt).is_none() {
+        let rows = primary.log.newest();
+        if rows.intent(attempt).is_none() {
             return;
         }
         let is_rejected = primary.is_full && self.spec.planted(Mutant::ResolveRejectedWhenFull);
-        let record = record.filter(|_| !is_rejected);
+        let mut record = record.filter(|_| !is_rejected && rows.has_last_part(attempt));
+        if self.spec.program(attempt).has_parts_in(set) && !rows.has_first_part(attempt) {
+            record.get_or_insert_default();
+        }
         let record_set = self.spec.program(attempt).record_set();
         let apply = |record| EntryKind::ApplyIntent { record_set, record };
         self.append(

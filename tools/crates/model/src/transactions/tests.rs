@@ -72,6 +72,21 @@ fn only_a_loss_can_leave_a_transaction_partially_applied() {
 }
 
 #[test]
+fn a_failover_can_separate_the_parts_of_an_intent() {
+    for has_first_part in [true, false] {
+        assert!(reaches(begin("txn-parts"), |world| {
+            world.deposed.iter().any(|it| it.set == SetId::A)
+                && !world.primary(SetId::A).log.has_window()
+                && {
+                    let rows = world.primary(SetId::A).log.committed();
+                    (rows.has_first_part(FIRST), rows.has_last_part(FIRST))
+                        == (has_first_part, !has_first_part)
+                }
+        }));
+    }
+}
+
+#[test]
 fn an_intent_that_no_query_resolves_is_reported() {
     let mut world = begin("txn-one");
     // No key set has this loss epoch, so no primary answers for it.

@@ -1,6 +1,6 @@
 //! The transaction worlds that are explored. `tools/model --list` prints their bounds.
 
-use super::keys::Keys;
+use super::keys::{Keys, SetId};
 use super::spec::ReadKind::{Atomic, Follower, Scan};
 use super::spec::{FaultBudget, Program, ReadKind, TransactionSpec};
 
@@ -13,7 +13,13 @@ const fn failovers(count: u8) -> FaultBudget {
 }
 
 fn writes(keys: &str) -> Program {
-    Program { writes: Keys::named(keys), reads: Keys::NONE, requires: Keys::NONE, is_retry: false }
+    Program {
+        writes: Keys::named(keys),
+        reads: Keys::NONE,
+        requires: Keys::NONE,
+        is_retry: false,
+        is_staged: false,
+    }
 }
 
 impl Program {
@@ -23,6 +29,11 @@ impl Program {
 
     fn requiring(self, keys: &str) -> Program {
         Program { requires: Keys::named(keys), ..self }
+    }
+
+    fn staged(self) -> Program {
+        assert_eq!(self.keys().within(SetId::A), SetId::A.keys(), "each part needs a key");
+        Program { is_staged: true, ..self }
     }
 
     fn retry(self) -> Program {
@@ -73,6 +84,7 @@ pub fn all() -> Vec<TransactionSpec> {
 /// Worlds for one rule each.
 fn small() -> Vec<TransactionSpec> {
     let (abc, ac, xc) = (writes("abc"), writes("ac"), writes("xc"));
+    let staged = writes("axc").staged();
     vec![
         world("txn-one", &[abc]).with_faults(failovers(3)).with_slow_loads(),
         world("txn-full", &[abc]).with_faults(FaultBudget { fills: 1, ..FAILOVER }),
@@ -86,6 +98,9 @@ fn small() -> Vec<TransactionSpec> {
         world("txn-retry", &[abc, abc.retry(), abc]).with_faults(NO_FAULTS).without_timeouts(),
         world("txn-retry-faults", &[abc, abc.retry()]),
         world("txn-loss", &[abc, writes("b")]).with_faults(FaultBudget { failovers: 1, ..LOSS }),
+        world("txn-parts", &[staged]).with_faults(failovers(2)).with_read(Atomic, "axc"),
+        world("txn-parts-two", &[staged, ac]),
+        world("txn-parts-loss", &[staged]).with_faults(FaultBudget { failovers: 1, ..LOSS }),
     ]
 }
 

@@ -243,8 +243,19 @@ impl Workload {
                 ValueKind::Stream => Step::stat(key),
                 _ => list_step(&key, list_operation(rng, is_read, elements)),
             });
+            if self.features.has(Feature::Format3) && !is_read && rng.chance(100_000) {
+                self.add_move(rng, set, &mut batch);
+            }
         }
         batch
+    }
+
+    /// Moves the key of the last step, which is refused unless that key is a collection then.
+    fn add_move(&self, rng: &mut Rng, set: KeySet, batch: &mut Batch) {
+        let source = batch.steps.last().expect("the batch has a step").key.clone();
+        let target = self.collection_key(rng, set).0;
+        batch.steps.push(Step { key: source, action: StepAction::MoveOut });
+        batch.steps.push(Step { key: target, action: StepAction::MoveIn });
     }
 
     fn string_step(&self, rng: &mut Rng, key: Key, is_read: bool, operand: Value) -> Step {

@@ -10,6 +10,7 @@ pub mod collections;
 mod format_2;
 pub mod operations;
 pub mod repeater;
+pub mod staging;
 pub mod subscriber;
 pub mod transactions;
 pub mod watchers;

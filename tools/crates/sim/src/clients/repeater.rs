@@ -69,6 +69,7 @@ impl RepeatedCall {
             | Command::ScanRows { .. }
             | Command::WatchRows { .. }
             | Command::HoldCommits { .. }
+            | Command::KeepAlive { .. }
             | Command::ReleaseOutcomes(_)
             | Command::QueryTransaction { .. }
             | Command::DeleteLeaseKeys { .. } => false,

@@ -1,4 +1,5 @@
-//! Hosts the production `Coordinator` on a client's session (rules 36 to 41).
+//! Hosts the production `Coordinator` on a client's session (rules 36 to 41), or a
+//! `StagingCoordinator`.
 //!
 //! The host can crash, pause or cancel between any two steps of a coordinator. Each call of the
 //! coordinator is an ordinary operation, and is checked as one.
@@ -6,16 +7,17 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Batch, Request, SizeLimits, TransactionNonce};
+use tandem_protocol::message::{Batch, Request, SizeLimits, StepAction, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_session::coordinator::{
     Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionLimits,
     TransactionOutcome, TransactionSettings,
 };
-use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_session::session::{CallId, SessionCallOutcome, SessionInput, SessionMachine};
 
 use super::ClientMachine;
 use super::operations::OperationMode;
+use super::staging::{StagingCoordinator, StagingPlan};
 use crate::oracle::{Fact, OperationId, TransactionStep};
 use crate::stats::counts::Count;
 use crate::world::node::Input;
@@ -41,11 +43,39 @@ pub struct RunningTransaction {
     /// The application has the outcome.
     pub is_reported: bool,
     is_cancelled: bool,
-    coordinator: Coordinator,
+    coordinator: HostedCoordinator,
     faults: HostFaults,
     inputs: VecDeque<CoordinatorInput>,
     effects: VecDeque<CoordinatorEffect>,
     paused_until: Time,
+}
+
+#[derive(Clone, Debug)]
+enum HostedCoordinator {
+    TwoPhase(Box<Coordinator>),
+    Staging(Box<StagingCoordinator>),
+}
+
+impl HostedCoordinator {
+    fn machine(
+        &mut self,
+    ) -> &mut dyn Machine<Input = CoordinatorInput, Effect = CoordinatorEffect> {
+        match self {
+            HostedCoordinator::TwoPhase(coordinator) => &mut **coordinator,
+            HostedCoordinator::Staging(coordinator) => &mut **coordinator,
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        match self {
+            HostedCoordinator::TwoPhase(coordinator) => coordinator.is_finished(),
+            HostedCoordinator::Staging(coordinator) => coordinator.is_finished(),
+        }
+    }
+
+    fn wants_withdrawal(&self) -> bool {
+        matches!(self, HostedCoordinator::TwoPhase(coordinator) if coordinator.wants_withdrawal())
+    }
 }
 
 impl World {
@@ -72,6 +102,35 @@ impl World {
         timeout: Span,
         faults: HostFaults,
     ) -> OperationId {
+        self.host(client, batch, timeout, faults, |batch, settings, session, now| {
+            let coordinator = Coordinator::new(batch, settings, |set| session.base(set));
+            HostedCoordinator::TwoPhase(Box::new(coordinator.with_limits(now, limits)))
+        })
+    }
+
+    /// Like `transact`, for a transaction that writes and is staged (rule 61).
+    pub fn transact_staged(
+        &mut self,
+        client: ClientId,
+        mut batch: Batch,
+        plan: StagingPlan,
+        timeout: Span,
+        faults: HostFaults,
+    ) -> OperationId {
+        batch.steps.retain(|step| !matches!(step.action, StepAction::Merged(_)));
+        self.host(client, batch, timeout, faults, |batch, settings, _, _| {
+            HostedCoordinator::Staging(Box::new(StagingCoordinator::new(batch, plan, settings)))
+        })
+    }
+
+    fn host(
+        &mut self,
+        client: ClientId,
+        batch: Batch,
+        timeout: Span,
+        faults: HostFaults,
+        create: impl FnOnce(Batch, TransactionSettings, &SessionMachine, Time) -> HostedCoordinator,
+    ) -> OperationId {
         self.operation_last += 1;
         let id = OperationId(self.operation_last);
         self.record(Fact::Transacted { transaction: id, step: TransactionStep::Began(&batch) });
@@ -90,8 +149,7 @@ impl World {
         };
         let transaction = RunningTransaction {
             client,
-            coordinator: Coordinator::new(batch.clone(), settings, |set| session.base(set))
-                .with_limits(now, limits),
+            coordinator: create(batch.clone(), settings, session, now),
             batch,
             is_reported: false,
             is_cancelled: false,
@@ -122,7 +180,7 @@ impl World {
         let now = self.now();
         while let Some(it) = self.transactions.get_mut(&id).filter(|it| it.paused_until <= now) {
             let (client, clock) = (it.client, self.clients[&it.client].host.clock);
-            let due = it.coordinator.deadline().map(|deadline| clock.when(deadline));
+            let due = it.coordinator.machine().deadline().map(|deadline| clock.when(deadline));
             if it.effects.is_empty() && it.inputs.is_empty() && due.is_none_or(|due| due > now) {
                 if it.coordinator.is_finished() {
                     self.transactions.remove(&id);
@@ -150,7 +208,7 @@ impl World {
                 let input = it.inputs.pop_front().unwrap_or(CoordinatorInput::Tick);
                 self.trace.step(now, Node::Client(client), &input);
                 let mut effects = Vec::new();
-                it.coordinator.handle(clock.read(now), input, &mut effects);
+                it.coordinator.machine().handle(clock.read(now), input, &mut effects);
                 it.effects.extend(effects);
                 if it.coordinator.wants_withdrawal() {
                     self.withdraw_calls(id, client);

@@ -17,6 +17,7 @@ use crate::ClientId;
 use crate::clients::ClientMachine;
 use crate::clients::collections::FollowUp;
 use crate::clients::operations::OperationMode;
+use crate::clients::staging::{STAGED_PPM, StagingPlan};
 use crate::clients::transactions::HostFaults;
 use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
@@ -228,7 +229,7 @@ impl World {
         }
         workload.left -= 1;
         // At format 1, the operations of format 2 are tried rarely, because they are refused.
-        let tries_format_2 = self.format == FormatVersion::V2 || self.rng.chance(30_000);
+        let tries_format_2 = self.format >= FormatVersion::V2 || self.rng.chance(30_000);
         let coordinates = matches!(node.running.machine, ClientMachine::Session(_));
         let operation = tries_format_2
             .then(|| workload.format_2_operation(&mut self.rng, unique, coordinates))
@@ -247,7 +248,15 @@ impl World {
             Operation::Transaction(batch) if is_in_flight(&batch) => {}
             Operation::Transaction(batch) => {
                 let faults = workload.host_faults;
-                self.transact(client, batch, timeout, faults);
+                if self.format == FormatVersion::V3
+                    && !batch.is_read_only()
+                    && self.rng.chance(STAGED_PPM)
+                {
+                    let plan = StagingPlan::draw(&mut self.rng);
+                    self.transact_staged(client, batch, plan, timeout, faults);
+                } else {
+                    self.transact(client, batch, timeout, faults);
+                }
             }
             Operation::Command(command)
                 if command.is_write() && in_flight().any(|it| *it == command) => {}

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::message::{ClusterRequest, ReplicationChange};
 use tandem_protocol::records::RecoveryStep;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::RequestHandle;
@@ -87,8 +88,8 @@ pub enum Fault {
     Raise(LossEpoch),
     /// An operator changes the cluster settings, or a file.
     Settings(SettingsEdit),
-    /// An operator asks to finalize format 2.
-    FinalizeFormat,
+    /// An operator asks to finalize this format.
+    FinalizeFormat(FormatVersion),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -158,7 +159,7 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
             Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
-            Fault::FinalizeFormat | Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
+            Fault::FinalizeFormat(_) | Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
         }
     }
 
@@ -178,7 +179,7 @@ impl Fault {
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) => [None, None],
-            Fault::FinalizeFormat | Fault::Replication(_) | Fault::ResyncCapacity(..) => {
+            Fault::FinalizeFormat(_) | Fault::Replication(_) | Fault::ResyncCapacity(..) => {
                 [None, None]
             }
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
@@ -321,7 +322,7 @@ impl World {
             }
             Fault::Scale(servers) => drop(self.scale_to(servers)),
             Fault::Settings(edit) => self.edit_settings(edit),
-            Fault::FinalizeFormat => self.finalize_format(),
+            Fault::FinalizeFormat(format) => self.finalize_format(format),
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }

@@ -19,7 +19,7 @@ impl Invariant for AbsentSince {
         let end = match answer {
             Reply::Written { position, .. } => (position.loss_epoch, position.op),
             Reply::Unchanged { position } => (position.loss_epoch, position.op.next()),
-            Reply::Executed { position, outcome: Outcome::Results(_) } => {
+            Reply::Executed { position, outcome: Outcome::Results(_) | Outcome::Staged { .. } } => {
                 let is_logged = request.command.is_write();
                 (position.loss_epoch, if is_logged { position.op } else { position.op.next() })
             }

@@ -8,7 +8,7 @@ use tandem_protocol::message::{
     Command, Decision, Outcome, Reply, ResolveCommand, TransactionId, TransactionNonce,
 };
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{KeySet, Position};
+use tandem_protocol::types::{KeySet, Position, Revision};
 
 use super::Invariant;
 use crate::oracle::commits::{Attempt, Commit};
@@ -26,6 +26,9 @@ impl Invariant for Atomic {
         match (&request.command, outcome) {
             (Command::QueryTransaction { id, .. }, _) => check_query(id, outcome, *position, truth),
             (Command::Resolve(command), Outcome::Resolved) => check_confirmed(set, command, truth),
+            (&Command::KeepAlive { nonce, .. }, &Outcome::Applied { revision }) => {
+                intact(nonce, truth).map_or(Ok(()), |attempt| check_applied(set, attempt, revision))
+            }
             _ => Ok(()),
         }
     }
@@ -37,10 +40,15 @@ impl Invariant for Atomic {
         truth: &GroundTruth,
     ) -> Result<(), String> {
         let Commit { set, entry, before, .. } = commit;
-        if let Some(attempt) = entry.new_intent().and_then(|it| intact(it.id.nonce, truth))
-            && attempt.intents.contains_key(set)
+        if let Some((key, intent)) = entry.new_intent_row()
+            && let Some(attempt) = intact(intent.id.nonce, truth)
+            && let Some(earlier) = attempt.intents.get(&(*set, key))
         {
-            return Err(format!("prepares {:?} again", attempt.id));
+            // Only the last part of a stage is deduplicated. A delayed request may repeat the
+            // others once they are discarded, and the attempt can no longer commit then.
+            if !attempt.is_staged() || earlier.resolved.is_none() || attempt.record.is_some() {
+                return Err(format!("prepares {:?} again", attempt.id));
+            }
         }
         for intent in entry.deleted_intents().filter_map(|it| before.intents.get(&it)) {
             let (id, has_committed) = (intent.id, truth.has_committed(intent.id.nonce));
@@ -60,8 +68,10 @@ impl Invariant for Atomic {
                 !entry.changes.is_empty() || it.intents.values().any(|it| !it.exclusive.is_empty())
             };
             if let Some(attempt) = intact(nonce, truth).filter(writes) {
-                let is_prepared =
-                    |set| attempt.intents.get(set).is_some_and(|it| it.resolved.is_none());
+                let is_prepared = |&set: &KeySet| {
+                    attempt.intents_in(set).next().is_some()
+                        && attempt.intents_in(set).all(|it| it.resolved.is_none())
+                };
                 if attempt.record.is_some()
                     || attempt.id.start < before.abort_watermark
                     || !listed.iter().all(|it| is_prepared(&it.set))
@@ -104,6 +114,17 @@ fn check_query(
     if is_final { Ok(()) } else { Err(format!("a query got {outcome:?} for {attempt:?}")) }
 }
 
+/// `revision` must have applied the last part that has keys (rule 61).
+fn check_applied(set: KeySet, attempt: &Attempt, revision: Revision) -> Result<(), String> {
+    let last = attempt.intents_in(set).filter(|part| !part.exclusive.is_empty()).last();
+    if attempt.record.is_none()
+        || last.and_then(|part| part.resolved).map(|it| it.op) != Some(revision.op)
+    {
+        return Err(format!("{set} reports that {revision:?} has applied {attempt:?}"));
+    }
+    Ok(())
+}
+
 fn check_confirmed(
     set: KeySet,
     command: &ResolveCommand,
@@ -111,7 +132,7 @@ fn check_confirmed(
 ) -> Result<(), String> {
     let commits = command.resolutions.iter().filter(|it| it.decision != Decision::Abort);
     for attempt in commits.filter_map(|it| intact(it.nonce, truth)) {
-        if attempt.intents.get(&set).is_some_and(|it| it.resolved.is_none()) {
+        if attempt.intents_in(set).any(|it| it.resolved.is_none()) {
             return Err(format!("{set} confirmed {attempt:?} before its resolution had committed"));
         }
     }

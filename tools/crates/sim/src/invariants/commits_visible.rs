@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::database::Database;
-use tandem_protocol::message::{Command, Outcome, Reply, TransactionNonce};
+use tandem_protocol::message::{BatchRole, Command, Outcome, Reply, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, Position};
@@ -71,7 +71,7 @@ impl Invariant for CommitsVisible {
     ) -> Result<(), String> {
         let attempt = commit.entry.new_record().and_then(|it| truth.commits.attempts.get(&it.0));
         let Some(attempt) = attempt else { return Ok(()) };
-        for (&set, intent) in &attempt.intents {
+        for (&(set, _), intent) in &attempt.intents {
             for key in &intent.exclusive {
                 let commits = self.commits.entry(set).or_default().entry(key.clone()).or_default();
                 commits.push((at, attempt.id.nonce));
@@ -98,6 +98,7 @@ impl CommitsVisible {
             }
             // Its reply describes the lease, and not the name key.
             Command::Lease(_) => false,
+            Command::Batch(it) if matches!(it.role, BatchRole::Upload { .. }) => false,
             _ => command.any_key(|it| it == key),
         };
         // The clock that measures the age may be slow.
@@ -127,7 +128,8 @@ impl PendingRead {
         };
         for (key, nonce) in self.preceding.iter().filter(|(key, _)| is_covered(key)) {
             let attempt = &truth.commits.attempts[nonce];
-            let intent = &attempt.intents[&self.set];
+            let intent = attempt.intents_in(self.set).find(|it| it.exclusive.contains(key));
+            let intent = intent.expect("the attempt has changed the key");
             if intent.resolved.is_none_or(|it| it.op > position.op)
                 && !uncommitted_reads.contains(&(key.clone(), position))
                 && !truth.is_affected_by_loss(attempt)

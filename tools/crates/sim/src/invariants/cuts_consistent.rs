@@ -64,7 +64,10 @@ impl CutsConsistent {
         self.changes.clear();
         for (&set, &revision) in &self.start {
             let state = truth.state(set);
-            let intents = state.intents.values().cloned().map(ResidentRow::Intent);
+            let intents = state.intents.clone().into_iter().map(|(key, intent)| match key {
+                ResidentKey::IntentPart(_, number) => ResidentRow::IntentPart(intent, number),
+                _ => ResidentRow::Intent(intent),
+            });
             let records = state.records.clone().into_iter();
             let rows = intents
                 .chain(records.map(|(nonce, intents)| ResidentRow::Record { nonce, intents }));
@@ -113,8 +116,11 @@ impl CutsConsistent {
         let mut restored = ResidentState::default();
         let mut nonces: BTreeSet<TransactionNonce> = BTreeSet::new();
         for (entry, row) in &self.changes {
-            if let Some(ResidentKey::Intent(nonce) | ResidentKey::Record(nonce)) =
-                ResidentKey::decode(&row.key)
+            if let Some(
+                ResidentKey::Intent(nonce)
+                | ResidentKey::IntentPart(nonce, _)
+                | ResidentKey::Record(nonce),
+            ) = ResidentKey::decode(&row.key)
             {
                 nonces.insert(nonce);
             }
@@ -122,17 +128,20 @@ impl CutsConsistent {
                 restored.on_change(entry.set, &row.key, row.value.as_ref());
             }
         }
-        let applied: BTreeSet<_> =
-            restored.committed_intents().map(|(set, it)| (set, it.id)).collect();
+        let applied: BTreeSet<_> = restored
+            .committed_intents()
+            .map(|(set, it)| (set, it.id, it.rows.first().map(|row| &row.key)))
+            .collect();
         let attempts = nonces.iter().filter_map(|it| truth.commits.attempts.get(it));
         for attempt in attempts.filter(|it| it.record.is_some() && !truth.is_affected_by_loss(it)) {
             let contains = |set, revision: Option<Revision>| {
                 revision.is_some_and(|revision| cut.contains(SetRevision { set, revision }))
             };
             let has_record = contains(attempt.id.record_set, attempt.record);
-            let mut intents = attempt.intents.iter().filter(|(_, it)| !it.exclusive.is_empty());
-            if intents.any(|(&set, it)| {
-                has_record != (contains(set, it.resolved) || applied.contains(&(set, attempt.id)))
+            let mut intents = attempt.intents.iter().filter(|(_, it)| it.first_row.is_some());
+            if intents.any(|(&(set, _), it)| {
+                let is_applied = applied.contains(&(set, attempt.id, it.first_row.as_ref()));
+                has_record != (contains(set, it.resolved) || is_applied)
             }) {
                 return Err(format!("follows {cut:?}, which restores a part of {attempt:?}"));
             }

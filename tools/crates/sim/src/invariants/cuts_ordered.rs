@@ -2,7 +2,9 @@
 //! (rule 42).
 //!
 //! The check is stricter than what clients can observe: a cut must not have an entry that was
-//! logged after the commit of an entry that it lacks.
+//! logged after the commit of an entry that it lacks. An entry that a new primary commits counts
+//! from that primary's opening: until then nobody can observe it, and the old primary may serve
+//! reads.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -13,6 +15,7 @@ use tandem_protocol::types::{KeySet, Op};
 use tandem_session::cut::Cut;
 
 use super::Invariant;
+use crate::Process;
 use crate::oracle::commits::Commit;
 use crate::oracle::{Fact, GroundTruth};
 
@@ -28,22 +31,44 @@ pub struct CutsOrdered {
     /// When each uncommitted op was first assigned.
     logged: BTreeMap<(KeySet, Op), Time>,
     pub entries: BTreeMap<SetRevision, EntryTimes>,
+    /// The last primary that has opened, and the entries that wait for an opening.
+    opened: BTreeMap<KeySet, Process>,
+    unopened: Vec<(SetRevision, Time)>,
 }
 
 impl Invariant for CutsOrdered {
     const NAME: &'static str = "cuts-ordered";
 
     fn check(&mut self, at: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
-        if let Fact::Logged { set, id, .. } = *fact {
-            self.logged.entry((set, id.op)).or_insert(at);
+        match *fact {
+            Fact::Logged { set, id, .. } => _ = self.logged.entry((set, id.op)).or_insert(at),
+            Fact::Opened { process, set, .. } => {
+                self.opened.insert(set, process);
+                for (entry, logged) in self.unopened.extract_if(.., |(entry, _)| entry.set == set) {
+                    self.entries.insert(entry, EntryTimes { logged, committed: at });
+                }
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    fn check_commit(&mut self, at: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
-        let Commit { set, revision, ref entry, .. } = *commit;
+    fn check_commit(
+        &mut self,
+        at: Time,
+        commit: &Commit,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let Commit { process, set, revision, ref entry, .. } = *commit;
         let logged = self.logged.remove(&(set, revision.op)).unwrap_or_default();
-        if !entry.changes.is_empty() || !entry.resident.is_empty() {
+        if entry.changes.is_empty() && entry.resident.is_empty() {
+            return Ok(());
+        }
+        let primary =
+            truth.configurations.get(&set).and_then(|it| truth.processes.get(&it.primary));
+        if primary == Some(&process) && primary != self.opened.get(&set) {
+            self.unopened.push((SetRevision { set, revision }, logged));
+        } else {
             self.entries
                 .insert(SetRevision { set, revision }, EntryTimes { logged, committed: at });
         }

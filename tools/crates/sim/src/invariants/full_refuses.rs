@@ -1,7 +1,7 @@
 //! A full primary admits no write that increases its data, and refuses no read, delete or pop for
 //! lack of space.
 
-use tandem_protocol::message::{Command, Refusal, Reply};
+use tandem_protocol::message::{BatchRole, Command, Refusal, Reply};
 use tandem_protocol::row::length_of;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Written;
@@ -32,6 +32,11 @@ impl Invariant for FullRefuses {
                 let full = matches!(answer, Reply::Refused(Refusal::Full { .. }));
                 let operation = &request.command;
                 let grows = match operation {
+                    Command::Batch(it)
+                        if matches!(it.role, BatchRole::Stage { pieces: 1.., .. }) =>
+                    {
+                        true
+                    }
                     Command::Batch(_) => operation.stores(),
                     _ => operation.is_write() && !matches!(operation, Command::Delete { .. }),
                 };

@@ -113,6 +113,8 @@ impl Invariant for Linearizable {
         match *fact {
             // `messages-once` checks a subscription, which may lag.
             Fact::Invoked { command: Command::Watch { .. }, .. } => Ok(()),
+            // `atomic` checks a resolution, whose reply needs no lease.
+            Fact::Invoked { command: Command::Resolve(_), .. } => Ok(()),
             Fact::Invoked { operation, set, age_max, command, .. } => {
                 let after = self.highest_at(set, at, age_max);
                 let command = command.clone();

@@ -18,9 +18,13 @@ impl Invariant for LocksHold {
         let Commit { entry, before, after, .. } = commit;
         for row in &entry.changes {
             let mut holders = before.conflicts(&row.key, true);
-            if let Some(holder) = holders.find(|it| {
-                after.intents.contains_key(&it.id.nonce) || user_changes(it).all(|it| it != row)
-            }) {
+            let other = holders.find(|it| user_changes(it).all(|it| it != row));
+            let remaining = || {
+                before
+                    .conflicts(&row.key, true)
+                    .find(|it| after.intents.values().any(|kept| kept == *it))
+            };
+            if let Some(holder) = other.or_else(remaining) {
                 return Err(format!("changes {:?}, which {:?} has locked", row.key, holder.id));
             }
         }

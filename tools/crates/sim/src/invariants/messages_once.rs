@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
 
@@ -61,7 +62,10 @@ impl Invariant for MessagesOnce {
         truth: &GroundTruth,
     ) -> Result<(), String> {
         let Commit { entry, before, after, .. } = commit;
-        let mut held = after.intents.values().flat_map(|it| messages_of(&it.rows));
+        // The later parts of an intent have the later messages.
+        let resolved = entry.deleted_intents().find_map(ResidentKey::intent_nonce);
+        let others = after.intents.values().filter(|it| Some(it.id.nonce) != resolved);
+        let mut held = others.flat_map(|it| messages_of(&it.rows));
         if let Some(held) = held.find(|held| entry.messages.iter().any(|it| it.key == held.key)) {
             return Err(format!("overtakes the message {held:?}"));
         }

@@ -32,6 +32,7 @@ pub mod no_deadlock;
 pub mod one_primary;
 pub mod outcomes_kept;
 pub mod pages_owned;
+pub mod parts_ordered;
 pub mod popped_once;
 pub mod quiescent;
 pub mod read_exclusion;
@@ -39,6 +40,7 @@ pub mod refusals_hold;
 pub mod revisions_unique;
 pub mod serializable;
 pub mod settings_kept;
+pub mod stages_correct;
 pub mod states_agree;
 #[cfg(test)]
 pub(super) mod tests;
@@ -46,6 +48,7 @@ pub mod true_alarms;
 pub mod true_causes;
 pub mod watches;
 pub mod well_behaved;
+pub mod wound_wait;
 
 use std::fmt;
 
@@ -154,7 +157,7 @@ impl Invariants {
     }
 }
 
-/// The invariants of transactions, TTLs, leases and collections (rules 36 to 56). They check each
+/// The invariants of transactions, TTLs, leases and collections (rules 36 to 62). They check each
 /// commit, and the facts about clients.
 #[derive(Clone, Debug, Default)]
 pub struct RowInvariants {
@@ -169,8 +172,11 @@ pub struct RowInvariants {
     messages_once: messages_once::MessagesOnce,
     no_deadlock: no_deadlock::NoDeadlock,
     pages_owned: pages_owned::PagesOwned,
+    parts_ordered: parts_ordered::PartsOrdered,
     popped_once: popped_once::PoppedOnce,
     serializable: serializable::Serializable,
+    stages_correct: stages_correct::StagesCorrect,
+    wound_wait: wound_wait::WoundWait,
 }
 
 impl RowInvariants {
@@ -186,6 +192,9 @@ impl RowInvariants {
         truth: &GroundTruth,
     ) -> Result<(), Violation> {
         check_either(&mut self.locks_hold, at, fact, commit, truth)?;
+        check_either(&mut self.parts_ordered, at, fact, commit, truth)?;
+        check_either(&mut self.stages_correct, at, fact, commit, truth)?;
+        check_either(&mut self.wound_wait, at, fact, commit, truth)?;
         check_either(&mut self.pages_owned, at, fact, commit, truth)?;
         check_either(&mut self.popped_once, at, fact, commit, truth)?;
         check_either(&mut self.atomic, at, fact, commit, truth)?;

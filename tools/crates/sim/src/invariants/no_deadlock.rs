@@ -1,32 +1,45 @@
 //! The transactions that wait for locks never form a cycle (rule 37).
 //!
-//! An attempt waits for another if a primary has received its commit, or its prepare with
+//! An attempt waits for another if a primary has received its commit, a stage, or its prepare with
 //! permission to wait, and an intent of the other has a conflicting lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{Batch, BatchRole, Command, TransactionNonce};
+use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
+use crate::oracle::uploads::Uploads;
 use crate::oracle::{Fact, GroundTruth};
 
 #[derive(Clone, Debug, Default)]
 pub struct NoDeadlock {
     /// The unanswered requests that may wait.
-    requests: BTreeMap<TransactionNonce, BTreeMap<KeySet, Batch>>,
+    requests: BTreeMap<TransactionNonce, BTreeMap<KeySet, WaitingRequest>>,
+    uploads: Uploads,
 }
 
-/// The attempt and the batch of a request that may wait.
-fn waiter(command: &Command) -> Option<(TransactionNonce, &Batch)> {
+#[derive(Clone, Debug)]
+struct WaitingRequest {
+    /// The row that the request creates.
+    intent: ResidentKey,
+    batch: Batch,
+}
+
+/// The attempt and the intent's row of a request that may wait.
+fn waiter(command: &Command) -> Option<(TransactionNonce, ResidentKey)> {
     let Command::Batch(command) = command else { return None };
     match command.role {
         BatchRole::Prepare { id, may_wait: true, .. } | BatchRole::Commit { id, .. } => {
-            Some((id.nonce, &command.batch))
+            Some((id.nonce, ResidentKey::Intent(id.nonce)))
         }
-        BatchRole::Prepare { .. } | BatchRole::Standalone => None,
+        BatchRole::Stage { id, first_part, .. } => {
+            Some((id.nonce, ResidentKey::IntentPart(id.nonce, first_part)))
+        }
+        BatchRole::Prepare { .. } | BatchRole::Standalone | BatchRole::Upload { .. } => None,
     }
 }
 
@@ -36,8 +49,13 @@ impl Invariant for NoDeadlock {
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Received { set, command } => {
-                let Some((nonce, batch)) = waiter(command) else { return Ok(()) };
-                self.requests.entry(nonce).or_default().insert(set, batch.clone());
+                self.uploads.add(set, command);
+                let Some((nonce, intent)) = waiter(command) else { return Ok(()) };
+                let Some(batch) = self.uploads.whole_batch(set, command) else { return Ok(()) };
+                self.requests
+                    .entry(nonce)
+                    .or_default()
+                    .insert(set, WaitingRequest { intent, batch });
                 self.find_cycle(nonce, truth)
             }
             Fact::Answered { set, request, .. } => {
@@ -61,7 +79,8 @@ impl Invariant for NoDeadlock {
         commit: &Commit,
         truth: &GroundTruth,
     ) -> Result<(), String> {
-        commit.entry.deleted_intents().try_for_each(|nonce| self.find_cycle(nonce, truth))
+        let mut nonces = commit.entry.deleted_intents().filter_map(ResidentKey::intent_nonce);
+        nonces.try_for_each(|nonce| self.find_cycle(nonce, truth))
     }
 }
 
@@ -81,14 +100,20 @@ impl NoDeadlock {
     fn awaited_by(&self, nonce: TransactionNonce, truth: &GroundTruth) -> Vec<TransactionNonce> {
         let attempt = truth.commits.attempts.get(&nonce);
         let mut holders = Vec::new();
-        for (&set, batch) in self.requests.get(&nonce).into_iter().flatten() {
+        for (&set, WaitingRequest { intent, batch }) in
+            self.requests.get(&nonce).into_iter().flatten()
+        {
             // A duplicate of a request that has succeeded does not wait.
-            if attempt.is_some_and(|it| it.record.is_some() || it.intents.contains_key(&set)) {
+            if attempt
+                .is_some_and(|it| it.record.is_some() || it.intents.contains_key(&(set, *intent)))
+            {
                 continue;
             }
             let state = truth.state(set);
-            for key in batch.keys() {
-                let is_exclusive = batch.steps.iter().any(|it| it.key == key && it.is_write());
+            // A message does not lock the key that has the name of its channel (rule 56).
+            let steps = batch.steps.iter().filter(|step| step.message_row().is_none());
+            for key in batch.conditions.iter().map(|it| &it.key).chain(steps.map(|it| &it.key)) {
+                let is_exclusive = batch.steps.iter().any(|it| it.key == key && it.writes_key());
                 holders.extend(state.conflicts(key, is_exclusive).map(|it| it.id.nonce));
             }
         }

@@ -1,8 +1,9 @@
 //! Every page belongs to exactly one header or garbage row (rules 53 and 54).
 //!
-//! The pages of an intent are part of the intent's row, and are checked when it is applied. A live
-//! page changes only together with its header, and the name of a deleted page is never used again.
-//! `quiescent` checks that all garbage is eventually deleted.
+//! The pages of an intent are part of the intent's row, and are checked when it is applied. An
+//! intent with parts counts as applied with its first part, and no key is unlocked before its
+//! pages. A live page changes only together with its header, and the name of a deleted page is
+//! never used again. `quiescent` checks that all garbage is eventually deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,22 @@ impl Invariant for PagesOwned {
     const NAME: &'static str = "pages-owned";
 
     fn check_commit(&mut self, _: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
-        let Commit { set, revision, entry, before, after } = commit;
+        let Some(at_once) = commit.as_if_applied_at_once() else {
+            return self.check_owners(commit);
+        };
+        let Commit { after, .. } = commit;
+        let mut unlocked =
+            after.keys.keys().filter(|key| after.conflicts(key, false).next().is_none());
+        if let Some(key) = unlocked.find(|key| after.pages_of(key) != at_once.after.pages_of(key)) {
+            return Err(format!("leaves {key:?} unlocked without its pages"));
+        }
+        self.check_owners(&at_once)
+    }
+}
+
+impl PagesOwned {
+    fn check_owners(&mut self, commit: &Commit) -> Result<(), String> {
+        let Commit { set, revision, entry, before, after, .. } = commit;
         let is_collection = |key: &Key| {
             let mut rows = before.keys.get(key).into_iter().chain(after.keys.get(key));
             rows.any(|it| it.kind.is_collection())
@@ -114,5 +130,19 @@ mod tests {
         assert!(run(&[&list[1..2]]).contains("without the header"));
         assert!(run(&[&list_rows("b", 0..20)]).contains("to both"));
         assert!(run(&[&deletes, &list]).contains("reuses"));
+    }
+
+    #[test]
+    fn a_key_that_is_unlocked_before_its_pages_is_found() {
+        let list = list_rows("a", 0..20);
+        let (header, pages) = list.split_at(1);
+        let run = |parts: [&[RowChange]; 2]| {
+            let staged = (0..).zip(parts).map(|(number, rows)| vec![part(1, number, rows)]);
+            let applied = (0..).zip(parts).map(|(number, rows)| applied_part(1, number, rows));
+            run_commits::<PagesOwned>(&Vec::from_iter(staged.chain(applied).map(|it| (0, it))))
+        };
+        assert_eq!(run([pages, header]), Ok(()));
+        assert!(run([header, pages]).is_err_and(|it| it.contains("unlocked")));
+        assert!(run([&pages[1..], header]).is_err());
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its
 //! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock. No
-//! server is a learner, or has data of a key set of which it is not a member.
+//! server is a learner, or has data of a key set of which it is not a member. No primary has a
+//! reservation or an upload.
 
 use tandem_protocol::message::LeaseState;
 use tandem_protocol::row::Expiration;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Configuration, Expiry, KeySet, ServerId};
+use tandem_replication::replica::Replica;
 
 use crate::oracle::GroundTruth;
 use crate::world::World;
@@ -24,6 +26,13 @@ pub fn obstacle(world: &World) -> Option<String> {
         let Some(now) = world.ttl_clock(configuration.primary.server) else {
             return Some(format!("the primary of {set} has no TTL clock"));
         };
+        let primary =
+            world.running(configuration.primary.server).and_then(|it| it.worker.replica(set));
+        if let Some(bytes @ 1..) = primary.map(Replica::large_transaction_bytes) {
+            return Some(format!(
+                "{set} still has {bytes} bytes of reservations, uploads or parts"
+            ));
+        }
         leftover(set, now, &world.truth).map(|it| format!("{set} still has {it} at {now:?}"))
     })
 }

@@ -15,7 +15,7 @@ use tandem_protocol::types::{Expiry, Key, KeySet, LossEpoch};
 use tandem_session::coordinator::TransactionOutcome;
 
 use super::Invariant;
-use crate::oracle::commits::Commit;
+use crate::oracle::commits::{Attempt, Commit};
 use crate::oracle::model::{CollectionModel, PageRows};
 use crate::oracle::semantics::are_same;
 use crate::oracle::semantics::batch::{Execution, condition_may, execute};
@@ -159,15 +159,19 @@ impl Transaction {
     /// Checks that `commit` and the intents that it lists make exactly the transaction's changes.
     fn take_effect(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let snapshot = self.snapshot(Some(commit), truth);
-        let execution = snapshot.execute(&self.batch);
+        let mut execution = snapshot.execute(&self.batch);
         let mut changes = commit.before.logical_changes(&commit.entry.data_rows());
         if let Some((nonce, intents)) = commit.entry.new_record() {
             for state in intents.iter().map(|it| truth.state(it.set)) {
-                let intent = state.intents.get(&nonce);
-                changes.extend(intent.into_iter().flat_map(|it| state.logical_changes(&it.rows)));
+                changes.extend(state.logical_changes(&state.prepared_rows(nonce)));
+            }
+            // A staged transaction returns no results (rule 61).
+            if truth.commits.attempts.get(&nonce).is_some_and(Attempt::is_staged) {
+                execution.results.clear();
             }
         }
-        let is_correct = self.conditions_hold(&snapshot)
+        let is_correct = execution.is_well_formed
+            && self.conditions_hold(&snapshot)
             && are_same(execution.changes.values(), &changes, &snapshot.state, false);
         match self.execution.replace(execution) {
             Some(_) => Err(format!("applies {self:?} a second time")),

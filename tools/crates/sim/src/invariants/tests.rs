@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
-use tandem_protocol::message::{Command, Reply, Request};
+use tandem_protocol::message::{Command, Outcome, Reply, Request};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::row::{Expiration, RowChange};
 use tandem_protocol::system::{IndexEntry, Intent, PageKey, ResidentKey, ResidentRow};
@@ -129,6 +129,17 @@ pub fn intent(nonce: u128, key: &'static str) -> RowChange {
     ResidentRow::Intent(Intent { id, timeout_ms: 1, shared: Vec::new(), rows }).put()
 }
 
+/// A part of a staged intent.
+pub fn part(nonce: u128, number: u32, rows: &[RowChange]) -> RowChange {
+    let (id, rows) = (transaction_id(nonce), rows.to_vec());
+    ResidentRow::IntentPart(Intent { id, timeout_ms: 1, shared: Vec::new(), rows }, number).put()
+}
+
+/// The entry that deletes a part, and makes these changes.
+pub fn applied_part(nonce: u128, number: u32, rows: &[RowChange]) -> Vec<RowChange> {
+    [rows, &[ResidentKey::IntentPart(TransactionNonce(nonce), number).delete()]].concat()
+}
+
 pub fn resolution(nonce: u128) -> RowChange {
     ResidentKey::Intent(TransactionNonce(nonce)).delete()
 }
@@ -143,13 +154,17 @@ pub fn record_deletion(nonce: u128) -> RowChange {
     ResidentKey::Record(TransactionNonce(nonce)).delete()
 }
 
-fn rows_entry(op: u64, rows: &[RowChange], origin: Option<Origin>) -> ReplicationLogEntry {
-    let change = EntryChange::Rows(Box::new(RowsChange { rows: rows.to_vec(), outcome: None }));
+fn change_of(rows: &[RowChange]) -> RowsChange {
+    RowsChange { rows: rows.to_vec(), outcome: None }
+}
+
+fn rows_entry(op: u64, change: RowsChange, origin: Option<Origin>) -> ReplicationLogEntry {
+    let change = EntryChange::Rows(Box::new(change));
     ReplicationLogEntry { origin, change, ..ReplicationLogEntry::no_op(Epoch(1), Op(op)) }
 }
 
 pub fn committed(rows: &[RowChange]) -> Committed {
-    Committed::of(&rows_entry(1, rows, None), None)
+    Committed::of(&rows_entry(1, change_of(rows), None), None)
 }
 
 /// The state after one entry with these rows.
@@ -186,22 +201,33 @@ impl<I: Invariant + Default> History<I> {
 
     /// Commits an entry that the primary wrote on its own.
     pub fn commit(&mut self, set: u16, rows: &[RowChange]) -> Result<(), String> {
-        self.append(KeySet(set), rows, None)
+        self.append(KeySet(set), change_of(rows), None)
+    }
+
+    /// Commits an entry with the outcome of a request.
+    pub fn commit_outcome(
+        &mut self,
+        set: u16,
+        rows: &[RowChange],
+        outcome: Outcome,
+    ) -> Result<(), String> {
+        self.append(KeySet(set), RowsChange { rows: rows.to_vec(), outcome: Some(outcome) }, None)
     }
 
     /// Commits the write of a client.
     pub fn write(&mut self, set: u16, rows: &[RowChange]) -> Result<(), String> {
-        self.append(KeySet(set), rows, Some(origin(1, self.now.0)))
+        self.append(KeySet(set), change_of(rows), Some(origin(1, self.now.0)))
     }
 
     fn append(
         &mut self,
         set: KeySet,
-        rows: &[RowChange],
+        change: RowsChange,
         origin: Option<Origin>,
     ) -> Result<(), String> {
         let op = 1 + self.truth.committed.get(&set).map_or(0, |it| it.len() as u64);
-        let (process, revision, entry) = (Process(1), revision(op), &rows_entry(op, rows, origin));
+        let (process, revision, entry) =
+            (Process(1), revision(op), &rows_entry(op, change, origin));
         self.fact(&Fact::Logged { set, id: entry.id(), clock: CLOCK })?;
         self.fact(&Fact::Applied { process, set, revision, entry, copying: false })
     }

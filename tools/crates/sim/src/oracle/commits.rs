@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{TransactionId, TransactionNonce};
 use tandem_protocol::row::RowChange;
+use tandem_protocol::system::ResidentKey;
 use tandem_protocol::types::{
     Expiry, Key, KeySet, LogEntryId, LossEpoch, Op, ReplicationLogEntry, Revision,
 };
@@ -15,10 +16,13 @@ use tandem_protocol::types::{
 use super::lineage::EVERY_OP;
 use super::state::{Committed, State, user_changes};
 use super::{Fact, GroundTruth};
+use crate::Process;
 
 /// An entry that commits now.
 #[derive(Clone, Debug)]
 pub struct Commit {
+    /// The first process that applies it.
+    pub process: Process,
     pub set: KeySet,
     pub revision: Revision,
     pub entry: Committed,
@@ -42,17 +46,31 @@ impl Commit {
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub id: TransactionId,
-    pub intents: BTreeMap<KeySet, PreparedIntent>,
+    /// One row in each participant, or its parts.
+    pub intents: BTreeMap<(KeySet, ResidentKey), PreparedIntent>,
     /// The revision that created the transaction record.
     pub record: Option<Revision>,
     pub is_record_deleted: bool,
 }
 
-/// An intent that has committed.
+impl Attempt {
+    pub fn intents_in(&self, set: KeySet) -> impl Iterator<Item = &PreparedIntent> {
+        self.intents.iter().filter(move |((of, _), _)| *of == set).map(|(_, intent)| intent)
+    }
+
+    #[must_use]
+    pub fn is_staged(&self) -> bool {
+        self.intents.keys().any(|(_, key)| matches!(key, ResidentKey::IntentPart(..)))
+    }
+}
+
+/// An intent, or a part of one, that has committed.
 #[derive(Clone, Debug)]
 pub struct PreparedIntent {
     pub revision: Revision,
     pub exclusive: Vec<Key>,
+    /// The first row that it changes, which distinguishes the parts of an intent.
+    pub first_row: Option<Key>,
     /// The revision that deleted the intent.
     pub resolved: Option<Revision>,
 }
@@ -74,18 +92,21 @@ impl Hash for Commits {
 
 impl Commits {
     fn track_attempts(&mut self, set: KeySet, revision: Revision, entry: &Committed) {
-        if let Some(intent) = entry.new_intent() {
+        if let Some((key, intent)) = entry.new_intent_row() {
             let (id, intents) = (intent.id, BTreeMap::new());
             let new = Attempt { id, intents, record: None, is_record_deleted: false };
             let exclusive = intent.exclusive().cloned().collect();
-            let prepared = PreparedIntent { revision, exclusive, resolved: None };
-            self.attempts.entry(id.nonce).or_insert(new).intents.entry(set).or_insert(prepared);
+            let first_row = intent.rows.first().map(|row| row.key.clone());
+            let prepared = PreparedIntent { revision, exclusive, first_row, resolved: None };
+            let attempt = self.attempts.entry(id.nonce).or_insert(new);
+            attempt.intents.entry((set, key)).or_insert(prepared);
         }
         if let Some(attempt) = entry.new_record().and_then(|it| self.attempts.get_mut(&it.0)) {
             attempt.record.get_or_insert(revision);
         }
-        for nonce in entry.deleted_intents() {
-            let intent = self.attempts.get_mut(&nonce).and_then(|it| it.intents.get_mut(&set));
+        for key in entry.deleted_intents() {
+            let attempt = key.intent_nonce().and_then(|nonce| self.attempts.get_mut(&nonce));
+            let intent = attempt.and_then(|it| it.intents.get_mut(&(set, key)));
             intent.into_iter().for_each(|it| it.resolved = it.resolved.or(Some(revision)));
         }
         for nonce in entry.deleted_records() {
@@ -99,7 +120,7 @@ impl GroundTruth {
     /// replica, or in an earlier loss epoch.
     #[must_use]
     pub fn first_commit(&self, fact: &Fact<'_>) -> Option<Commit> {
-        let Fact::Applied { set, revision, entry, .. } = *fact else { return None };
+        let Fact::Applied { process, set, revision, entry, .. } = *fact else { return None };
         let is_known = |loss_epoch| {
             let there = self.committed_at(set, Revision { loss_epoch, ..revision });
             there.is_some_and(|it| loss_epoch == revision.loss_epoch || it.id == entry.id())
@@ -110,7 +131,7 @@ impl GroundTruth {
         let (entry, before) = (self.describe(set, entry), self.state_before(set, revision));
         let mut after = State::clone(&before);
         after.apply(revision, &entry);
-        Some(Commit { set, revision, entry, before, after })
+        Some(Commit { process, set, revision, entry, before, after })
     }
 
     fn loss_epochs_with_commits(&self, set: KeySet) -> impl Iterator<Item = LossEpoch> {
@@ -180,6 +201,6 @@ impl GroundTruth {
     pub fn is_affected_by_loss(&self, attempt: &Attempt) -> bool {
         let mut intents = attempt.intents.iter();
         self.has_lost_since(attempt.id.record_set, attempt.id.start.loss_epoch)
-            || intents.any(|(&set, it)| self.has_lost_since(set, it.revision.loss_epoch))
+            || intents.any(|(&(set, _), it)| self.has_lost_since(set, it.revision.loss_epoch))
     }
 }

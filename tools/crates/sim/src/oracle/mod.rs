@@ -6,10 +6,12 @@
 pub mod commits;
 mod lineage;
 pub mod model;
+mod parts;
 pub mod primary_only;
 mod probes;
 pub mod semantics;
 pub mod state;
+pub mod uploads;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -316,14 +318,14 @@ pub fn write_id(origin: Origin) -> WriteId {
 }
 
 /// The position of the entry that `answer` acknowledges. Of the writes of format 2, only a failed
-/// prepare has no entry (rule 49).
+/// prepare or stage has no entry (rule 49).
 #[must_use]
 pub fn logged_at(request: &Request, answer: &Reply) -> Option<Position> {
     let is_logged = match (&request.command, answer) {
         (Command::Batch(it), Reply::Executed { outcome, .. })
-            if matches!(it.role, BatchRole::Prepare { .. }) =>
+            if matches!(it.role, BatchRole::Prepare { .. } | BatchRole::Stage { .. }) =>
         {
-            matches!(outcome, Outcome::Results(_))
+            matches!(outcome, Outcome::Results(_) | Outcome::Staged { .. })
         }
         (command, Reply::Executed { .. }) => command.is_write(),
         (_, answer) => matches!(answer, Reply::Written { .. }),

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{Action, Command, Reply, StepAction, Update};
+use tandem_protocol::message::{Action, Command, Reply, Step, StepAction, Update};
 use tandem_protocol::row::length_of;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::is_system;
@@ -150,7 +150,10 @@ impl World {
                     // A pop may enlarge a header, so collections are compared by their elements.
                     let kind = entry.change_of(key).map(|it| it.kind).unwrap_or_default();
                     let length = old.map(|it| length_of(kind, &it) as usize);
-                    if length.is_none() || !increments(running, entry, key) {
+                    let command = command_of(running, entry);
+                    if !command.is_some_and(|command| {
+                        length.is_some() && increments(command, key) || moves_to(command, key)
+                    }) {
                         found.push((running.number, set, entry.clone(), key.clone(), length));
                     }
                 }
@@ -183,7 +186,10 @@ impl World {
                 let (Some(tracked), true) = (settled, member) else { continue };
                 let loss_epoch = replica.position().loss_epoch;
                 let at = Revision { loss_epoch, op: tracked.applied };
-                if self.slow_pages.get(&set).is_some_and(|it| at < *it) {
+                // A new member may still apply entries that are older than its copy. They can bring
+                // back a deleted row until it applies the delete.
+                let is_behind_its_copy = replica.position().op < at.op;
+                if is_behind_its_copy || self.slow_pages.get(&set).is_some_and(|it| at < *it) {
                     continue;
                 }
                 let page = running.engine.range(set, &[], None, PageLimits::ALL);
@@ -195,13 +201,23 @@ impl World {
     }
 }
 
-/// Whether the transaction or the batch behind `entry` increments `key`. Like `incr`, it may add a
-/// digit at a full server.
-fn increments(running: &ServerProcess, entry: &ReplicationLogEntry, key: &Key) -> bool {
-    let is_increment = |it: &Update| matches!(it.action, Action::Increment(_));
+fn command_of<'a>(running: &'a ServerProcess, entry: &ReplicationLogEntry) -> Option<&'a Command> {
     let mut requests = running.unanswered.values().chain(running.abandoned.values());
-    match requests.find(|it| it.origin == entry.origin).map(|it| &it.command) {
-        Some(Command::Batch(command)) => command.batch.steps.iter().any(|step| {
+    requests.find(|it| it.origin == entry.origin).map(|it| &it.command)
+}
+
+/// A move adds no data, although its target grows.
+fn moves_to(command: &Command, key: &Key) -> bool {
+    let is_move = |step: &Step| step.action == StepAction::MoveIn && step.key == key;
+    matches!(command, Command::Batch(command) if command.batch.steps.iter().any(is_move))
+}
+
+/// Whether a transaction or a batch increments `key`. Like `incr`, it may add a digit at a full
+/// server.
+fn increments(command: &Command, key: &Key) -> bool {
+    let is_increment = |it: &Update| matches!(it.action, Action::Increment(_));
+    match command {
+        Command::Batch(command) => command.batch.steps.iter().any(|step| {
             let (StepAction::Update { update, .. } | StepAction::UpdateString { update, .. }) =
                 &step.action
             else {
@@ -209,9 +225,6 @@ fn increments(running: &ServerProcess, entry: &ReplicationLogEntry, key: &Key) -
             };
             is_increment(update) && step.key == key
         }),
-        Some(command) => {
-            command.updates().iter().any(|it| it.key == key && is_increment(&it.update))
-        }
-        None => false,
+        command => command.updates().iter().any(|it| it.key == key && is_increment(&it.update)),
     }
 }

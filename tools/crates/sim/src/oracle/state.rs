@@ -114,11 +114,18 @@ impl Committed {
         self.resident.iter().filter(|(_, row)| row.is_none()).map(|(key, _)| *key)
     }
 
-    /// The intent that this entry creates.
+    /// The intent, or the part of one, that this entry creates.
     #[must_use]
     pub fn new_intent(&self) -> Option<&Intent> {
+        self.new_intent_row().map(|(_, intent)| intent)
+    }
+
+    #[must_use]
+    pub fn new_intent_row(&self) -> Option<(ResidentKey, &Intent)> {
         self.new_rows().find_map(|row| match row {
-            ResidentRow::Intent(intent) => Some(intent),
+            ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _) => {
+                Some((row.key(), intent))
+            }
             _ => None,
         })
     }
@@ -132,11 +139,9 @@ impl Committed {
         })
     }
 
-    pub fn deleted_intents(&self) -> impl Iterator<Item = TransactionNonce> {
-        self.deleted_rows().filter_map(|key| match key {
-            ResidentKey::Intent(nonce) => Some(nonce),
-            _ => None,
-        })
+    /// The rows of intents, and of their parts, that this entry deletes.
+    pub fn deleted_intents(&self) -> impl Iterator<Item = ResidentKey> {
+        self.deleted_rows().filter(|key| key.intent_nonce().is_some())
     }
 
     pub fn deleted_records(&self) -> impl Iterator<Item = TransactionNonce> {
@@ -188,7 +193,8 @@ pub struct State {
     pub keys: BTreeMap<Key, StoredValue>,
     /// The keys of all index rows.
     pub index: BTreeSet<Key>,
-    pub intents: BTreeMap<TransactionNonce, Intent>,
+    /// Each part of a staged intent has its own locks and changes (rule 61).
+    pub intents: BTreeMap<ResidentKey, Intent>,
     pub records: BTreeMap<TransactionNonce, Vec<SetRevision>>,
     pub leases: BTreeMap<u64, LeaseRecord>,
     pub pages: Rc<PageRows>,
@@ -229,11 +235,14 @@ impl State {
     }
 
     fn put_resident(&mut self, row: ResidentRow) {
+        let key = row.key();
         match row {
             ResidentRow::Format(_) => self.is_format_2 = true,
             ResidentRow::AbortWatermark(revision) => self.abort_watermark = revision,
             ResidentRow::Dependencies(_) => {}
-            ResidentRow::Intent(intent) => drop(self.intents.insert(intent.id.nonce, intent)),
+            ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _) => {
+                self.intents.insert(key, intent);
+            }
             ResidentRow::Record { nonce, intents } => drop(self.records.insert(nonce, intents)),
             ResidentRow::Lease { nonce, record } => drop(self.leases.insert(nonce, record)),
             ResidentRow::HasPages => {}
@@ -246,7 +255,7 @@ impl State {
             ResidentKey::Format => self.is_format_2 = false,
             ResidentKey::AbortWatermark => self.abort_watermark = Revision::default(),
             ResidentKey::Dependencies => {}
-            ResidentKey::Intent(nonce) => drop(self.intents.remove(&nonce)),
+            ResidentKey::Intent(_) | ResidentKey::IntentPart(..) => drop(self.intents.remove(&key)),
             ResidentKey::Record(nonce) => drop(self.records.remove(&nonce)),
             ResidentKey::Lease(nonce) => drop(self.leases.remove(&nonce)),
             ResidentKey::HasPages => {}

@@ -4,6 +4,7 @@
 use tandem_protocol::time::Span;
 
 use super::driver::RandomDriver;
+use super::features::Features;
 use crate::world::World;
 
 /// How long the application may take to finish on a healed cluster.
@@ -12,7 +13,7 @@ const FINISH_POLL_INTERVAL: Span = Span::from_millis(50);
 
 /// Clients that run on sessions of the world, and report violations to it.
 pub trait Application {
-    /// Called after every event, once the cluster has format 2.
+    /// Called after every event, once the cluster has format 2 or later.
     fn on_event(&mut self, world: &mut World);
 
     /// Grants the work for this many failovers.
@@ -26,7 +27,7 @@ pub trait Application {
 }
 
 /// Creates the application of a seed.
-pub type ApplicationFactory = fn(u64) -> Box<dyn Application>;
+pub type ApplicationFactory = fn(u64, Features) -> Box<dyn Application>;
 
 impl RandomDriver<'_> {
     pub(super) fn await_application(&mut self) {

@@ -66,7 +66,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) raises: Option<Raises>,
     pub(super) editor: Option<SettingsEditor>,
     pub(super) replication: Option<ReplicationEditor>,
-    /// For a run that ends at format 2.
+    /// For a run that ends at format 2 or 3.
     pub(super) finalization: Option<Finalization>,
     pub(super) application: Option<Box<dyn Application>>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
@@ -103,7 +103,7 @@ impl RandomDriver<'_> {
         }
         let more = self.world.step();
         if let Some(application) = &mut self.application
-            && self.world.format == FormatVersion::V2
+            && self.world.format >= FormatVersion::V2
         {
             application.on_event(&mut self.world);
         }
@@ -226,8 +226,11 @@ impl RandomDriver<'_> {
                 }
                 "promoted" | "removed" => {
                     self.failovers += 1;
-                    let is_format_2 = self.world.format == FormatVersion::V2;
-                    self.world.counts.add(Count::FailoversAtFormat2, is_format_2.into());
+                    match self.world.format {
+                        FormatVersion::V1 => {}
+                        FormatVersion::V2 => self.world.counts.add(Count::FailoversAtFormat2, 1),
+                        FormatVersion::V3 => self.world.counts.add(Count::FailoversAtFormat3, 1),
+                    }
                 }
                 _ => {}
             }

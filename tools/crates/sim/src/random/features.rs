@@ -25,6 +25,9 @@ pub const FIRST_BACKPRESSURE_SEED: u64 = 580;
 /// Lower seeds never draw `Feature::Redis`, for the same reason.
 pub const FIRST_REDIS_SEED: u64 = 600;
 
+/// Lower seeds never draw `Feature::Format3`, for the same reason.
+pub const FIRST_FORMAT_3_SEED: u64 = 620;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -78,10 +81,13 @@ pub enum Feature {
     Backpressure,
     /// Redis clients use several sidecars. Only a run that is given an `Application` has them.
     Redis,
+    /// The cluster has format 3, or is raised to it. Clients and sidecars stage transactions in
+    /// tiny parts, reserve keys and move collections.
+    Format3,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 25] = [
+    pub const ALL: [Feature; 26] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -107,6 +113,7 @@ impl Feature {
         Feature::Counts,
         Feature::Backpressure,
         Feature::Redis,
+        Feature::Format3,
     ];
 
     /// The name on the command line and in trace files.
@@ -138,6 +145,7 @@ impl Feature {
             Feature::Counts => "counts",
             Feature::Backpressure => "backpressure",
             Feature::Redis => "redis",
+            Feature::Format3 => "format-3",
         }
     }
 }
@@ -182,6 +190,7 @@ impl Features {
             Feature::Counts => seed >= FIRST_COUNT_SEED,
             Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
             Feature::Redis => seed >= FIRST_REDIS_SEED,
+            Feature::Format3 => seed >= FIRST_FORMAT_3_SEED,
             _ => true,
         };
         Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
@@ -247,7 +256,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_REDIS_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_FORMAT_3_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

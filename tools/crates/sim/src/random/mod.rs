@@ -178,7 +178,7 @@ pub fn simulate_with(
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
         replication: has(Feature::Replication).then(|| ReplicationEditor::new(seed)),
         finalization,
-        application: redis.filter(|_| has(Feature::Redis)).map(|create| create(seed)),
+        application: redis.filter(|_| has(Feature::Redis)).map(|create| create(seed, features)),
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),
         observe,

@@ -153,6 +153,11 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         // Few elements then make a deep tree.
         collection_page_entries_max: 4,
         slice_work_max: one_of(rng, [1, 4, 20, 60]),
+        intent_part_rows_max: if features.has(Feature::Format3) {
+            one_of(rng, [1, 1, 3, usual.intent_part_rows_max])
+        } else {
+            usual.intent_part_rows_max
+        },
         ..usual
     }
 }

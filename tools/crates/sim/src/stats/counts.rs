@@ -67,8 +67,10 @@ counts! {
     SettingsVersions "settings_versions";
     /// Failovers after a server has learned that the cluster is at format 2.
     FailoversAtFormat2 "failovers_at_format_2";
-    /// Worlds that went from format 1 to format 2.
+    FailoversAtFormat3 "failovers_at_format_3";
+    /// Worlds that left format 1.
     Finalizations "finalizations";
+    RaisesToFormat3 "raises_to_format_3";
     /// Store reads that completed after later ones.
     SlowReads "slow_reads";
     ResyncPauses "resync_pauses";
@@ -121,6 +123,23 @@ counts! {
     /// Blocking pops that got an element.
     BlockingPops "blocking_pops";
     DeliveredMessages "delivered_messages";
+    /// Records of staged transactions that committed.
+    StagedTransactions "staged_transactions";
+    StagedParts "staged_parts";
+    UploadedPieces "uploaded_pieces";
+    /// Intents with parts that were discarded.
+    AbortedStagings "aborted_stagings";
+    /// Uploads and stages that found the primary's state different, as after a failover.
+    InterruptedStagings "interrupted_stagings";
+    OpeningsWithParts "openings_with_parts";
+    /// Primaries that opened between two parts of a resolution.
+    OpeningsWithPartlyAppliedIntents "openings_with_partly_applied_intents";
+    /// Reads that reserved their keys.
+    Reservations "reservations";
+    /// Batches that failed because an older transaction had reserved one of their keys.
+    YieldsToReservations "yields_to_reservations";
+    /// Entries that gave a key the pages of another key.
+    MovedCollections "moved_collections";
     /// Replies to Redis clients, including errors.
     RedisReplies "redis_replies";
     /// Replies of `TRYAGAIN` or `UNCERTAIN`.
@@ -129,6 +148,12 @@ counts! {
     RedisDisconnects "redis_disconnects";
     /// Transactions of a sidecar with commands of several connections.
     RedisSharedCommits "redis_shared_commits";
+    /// Staged transactions of a sidecar that reached their commit.
+    RedisStagedCommits "redis_staged_commits";
+    /// Reads of a sidecar that reserve their keys.
+    RedisReservations "redis_reservations";
+    /// Moves of collections in the batches of a sidecar.
+    RedisMoves "redis_moves";
     SidecarCrashes "sidecar_crashes";
     /// Sets of Redis keys whose final state was checked, because no data was lost.
     RedisRoundsChecked "redis_rounds_checked";

@@ -184,7 +184,7 @@ impl Coverage {
 }
 
 /// The milestones that a suite of runs must reach.
-pub const MILESTONES: [&str; 39] = [
+pub const MILESTONES: [&str; 41] = [
     "opened",
     "paused",
     "resigned",
@@ -224,6 +224,8 @@ pub const MILESTONES: [&str; 39] = [
     "watermark raised",
     "lease ended",
     "pages detached",
+    "part staged",
+    "part resolved",
 ];
 
 impl fmt::Display for Coverage {

@@ -1,15 +1,18 @@
 //! Counts the situations of transactions, TTLs and leases that a run reaches. Some are milestones,
 //! at which the driver may inject a fault.
 
-use tandem_protocol::message::{Command, LeaseAction, LeaseState, Outcome, Reply};
-use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::system::PageKey;
+use tandem_protocol::collections::CollectionId;
+use tandem_protocol::message::{
+    BatchRole, Command, LeaseAction, LeaseState, Outcome, Reply, ReservationUse,
+};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue};
+use tandem_protocol::system::{PageKey, ResidentKey};
 
 use super::counts::Count;
 use super::coverage::Milestone;
 use crate::Node;
-use crate::oracle::Fact;
-use crate::oracle::commits::Commit;
+use crate::oracle::commits::{Attempt, Commit};
+use crate::oracle::{Committed, Fact};
 use crate::world::World;
 
 impl World {
@@ -19,6 +22,7 @@ impl World {
             (Fact::Applied { process, .. }, Some(commit)) if commit.entry.is_format_2 => {
                 self.count_commit(commit);
                 self.count_collections(commit);
+                self.count_staging(commit);
                 if let Some(name) = milestone(commit).filter(|_| self.fault_state.is_some()) {
                     let server = Node::Server(self.truth.servers[&process]);
                     self.milestones.push(Milestone::at(name, &[server]));
@@ -29,6 +33,9 @@ impl World {
                 self.counts.add(Count::OpeningsWithIntents, (!state.intents.is_empty()).into());
                 self.counts.add(Count::OpeningsWithLeases, (!state.leases.is_empty()).into());
                 self.counts.add(Count::OpeningsWithGarbage, (!state.garbage.is_empty()).into());
+                self.counts.add(Count::OpeningsWithParts, state.intents.keys().any(is_part).into());
+                let is_partly_applied = state.remaining_parts().next().is_some();
+                self.counts.add(Count::OpeningsWithPartlyAppliedIntents, is_partly_applied.into());
             }
             (Fact::Received { set, command }, _) => {
                 let state = self.truth.state(set);
@@ -62,12 +69,36 @@ impl World {
         self.counts.add(Count::GarbageDeletions, deletes_garbage.into());
     }
 
+    fn count_staging(&mut self, commit: &Commit) {
+        let Commit { entry, before, after, .. } = commit;
+        let attempt =
+            entry.new_record().and_then(|(nonce, _)| self.truth.commits.attempts.get(&nonce));
+        let is_aborted = |key| match key {
+            ResidentKey::IntentPart(nonce, 0) => !self.truth.has_committed(nonce),
+            _ => false,
+        };
+        let id_of =
+            |row: &StoredValue| CollectionId::of(&row.value).filter(|_| row.kind.is_collection());
+        let is_moved = |row: &RowChange| {
+            let id = after.keys.get(&row.key).and_then(id_of);
+            id.is_some() && before.keys.iter().any(|(key, old)| *key != row.key && id_of(old) == id)
+        };
+        self.counts.add(Count::StagedTransactions, attempt.is_some_and(Attempt::is_staged).into());
+        self.counts.add(Count::StagedParts, adds_part(entry).into());
+        self.counts.add(Count::AbortedStagings, entry.deleted_intents().any(is_aborted).into());
+        self.counts.add(Count::MovedCollections, entry.changes.iter().any(is_moved).into());
+    }
+
     fn count_commit(&mut self, commit: &Commit) {
         let Commit { entry, before, after, .. } = commit;
         self.counts.add(Count::CrossShardCommits, entry.new_record().is_some().into());
         self.counts
             .add(Count::RecoveryAborts, (after.abort_watermark > before.abort_watermark).into());
-        let aborted = entry.deleted_intents().filter(|it| !self.truth.has_committed(*it)).count();
+        let is_aborted = |key: &ResidentKey| match *key {
+            ResidentKey::Intent(nonce) => !self.truth.has_committed(nonce),
+            _ => false,
+        };
+        let aborted = entry.deleted_intents().filter(is_aborted).count();
         self.counts.add(Count::DiscardedIntents, aborted as u64);
         for row in commit.own_changes().filter(|it| it.value.is_none()) {
             match before.keys.get(&row.key).map(|it| it.expiration) {
@@ -88,9 +119,19 @@ impl World {
     }
 }
 
+fn is_part(key: &ResidentKey) -> bool {
+    matches!(key, ResidentKey::IntentPart(..))
+}
+
+fn adds_part(entry: &Committed) -> bool {
+    entry.new_intent_row().is_some_and(|(key, _)| is_part(&key))
+}
+
 fn milestone(commit: &Commit) -> Option<&'static str> {
     let Commit { entry, before, after, .. } = commit;
     let steps = [
+        ("part staged", adds_part(entry)),
+        ("part resolved", entry.deleted_intents().any(|key| is_part(&key))),
         ("prepared", entry.new_intent().is_some()),
         ("committed", entry.new_record().is_some()),
         ("resolved", entry.deleted_intents().next().is_some()),
@@ -104,7 +145,20 @@ fn milestone(commit: &Commit) -> Option<&'static str> {
 fn count_of_reply(command: &Command, outcome: &Outcome) -> Option<Count> {
     match (command, outcome) {
         (Command::Batch(_), Outcome::LockConflict) => Some(Count::LockConflicts),
-        (Command::Batch(_), Outcome::Aborted) => Some(Count::CommitsAfterAbort),
+        (Command::Batch(it), Outcome::Aborted) => Some(match it.role {
+            BatchRole::Commit { .. } => Count::CommitsAfterAbort,
+            _ => Count::InterruptedStagings,
+        }),
+        (Command::Batch(_), Outcome::Pending) => Some(Count::UploadedPieces),
+        (Command::Batch(it), Outcome::Results(_)) => {
+            let reserves = matches!(it.batch.reservation(), Some((_, ReservationUse::Extend)));
+            reserves.then_some(Count::Reservations)
+        }
+        (Command::Batch(it), Outcome::ConditionFailed { index: 0 })
+            if it.batch.reservation().is_some() =>
+        {
+            Some(Count::YieldsToReservations)
+        }
         (Command::Batch(it), Outcome::ConditionFailed { .. }) if !it.is_write() => {
             it.batch.steps.is_empty().then_some(Count::FailedValidations)
         }

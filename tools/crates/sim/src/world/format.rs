@@ -19,20 +19,20 @@ const DELAY_MAX: Span = Span::from_millis(400);
 
 impl World {
     /// Like one request of `admin finalize-format`, which the metaserver may refuse.
-    pub(crate) fn finalize_format(&mut self) {
+    pub(crate) fn finalize_format(&mut self, format: FormatVersion) {
         if self.cluster_settings.is_some() {
-            self.ask_metaserver(ClusterRequest::FinalizeFormat);
-        } else if self.format == FormatVersion::V1 {
-            self.note_format(FormatVersion::V2);
+            self.ask_metaserver(ClusterRequest::RaiseFormat(format));
+        } else if self.format < format {
+            self.note_format(format);
             let servers: Vec<ServerId> = self.servers.keys().copied().collect();
             servers.into_iter().for_each(|server| self.send_format_later(server));
         }
     }
 
-    /// Whether the format is final. A rebuild without any stored settings can undo this.
-    pub(crate) fn is_finalized(&self) -> bool {
+    /// The format that is final. A rebuild without any stored settings can lower it.
+    pub(crate) fn final_format(&self) -> FormatVersion {
         let metaserver = self.meta.running.as_ref().filter(|_| self.cluster_settings.is_some());
-        metaserver.map_or(self.format, |it| it.machine.format()) == FormatVersion::V2
+        metaserver.map_or(self.format, |it| it.machine.format())
     }
 
     /// Tells a new process the format that its server has stored.
@@ -62,7 +62,10 @@ impl World {
     }
 
     fn note_format(&mut self, format: FormatVersion) {
-        self.counts.add(Count::Finalizations, u64::from(format > self.format));
+        if format > self.format {
+            self.counts.add(Count::Finalizations, (self.format == FormatVersion::V1).into());
+            self.counts.add(Count::RaisesToFormat3, (format == FormatVersion::V3).into());
+        }
         self.format = self.format.max(format);
     }
 }

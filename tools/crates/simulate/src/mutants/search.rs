@@ -7,8 +7,8 @@ use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
 use tandem_sim::SimulationOptions;
 use tandem_sim::random::features::{
-    FIRST_BACKPRESSURE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REDIS_SEED,
-    FIRST_REPLICATION_SEED,
+    FIRST_BACKPRESSURE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_FORMAT_3_SEED,
+    FIRST_REDIS_SEED, FIRST_REPLICATION_SEED,
 };
 use tandem_simulate::simulate;
 
@@ -47,6 +47,15 @@ const NEED_REDIS: &[Mutant] = &[
     Mutant::AttemptOutlivesClient,
     Mutant::PopNotPushedBack,
     Mutant::OversizedWriteSkipped,
+];
+
+/// The bugs of staged transactions and moves.
+const NEED_FORMAT_3: &[Mutant] = &[
+    Mutant::PartNumberUnchecked,
+    Mutant::LostUploadIgnored,
+    Mutant::PartsConfirmedEarly,
+    Mutant::KeyResolvedBeforePages,
+    Mutant::MovedPagesDetached,
 ];
 
 /// The limits of a search, and its first seed.
@@ -124,6 +133,7 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => FIRST_BACKPRESSURE_SEED,
+        _ if NEED_FORMAT_3.contains(&mutant) => FIRST_FORMAT_3_SEED,
         _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
         _ => 0,

@@ -1,7 +1,8 @@
 //! The Redis clients of one round. They share a queue, and each has two lists of its own.
 //!
 //! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
-//! block on the queue, and disconnect without its reply.
+//! block on the queue, and disconnect without its reply. For format 3, it also renames long lists,
+//! and contends with the clients of the other sidecar for two hot lists.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,6 +14,7 @@ use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
+use tandem_protocol::placement::key_set;
 use tandem_protocol::types::KeySet;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::rng::Rng;
@@ -32,6 +34,14 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// The kinds of commands in `Client::command`.
 const KINDS: usize = 12;
 
+/// In a world that gets format 3, the shares of `Client::large_command` and of
+/// `Client::contended_command`.
+const LARGE_PPM: u64 = 300_000;
+const CONTENDED_PPM: u64 = 400_000;
+
+/// With pages of four elements, a push of this many makes a tree of three levels.
+const ELEMENTS_MAX: u64 = 24;
+
 /// Some blocking commands start an outage, which lasts this long after their client has left.
 const STALL_PPM: u64 = 50_000;
 const STALL: Duration = Duration::from_millis(1_300);
@@ -44,9 +54,23 @@ const POP: &str = "return(redis.call('lpop',KEYS[1]))";
 const OVERSIZED: &str =
     "redis.call('rpush',KEYS[1],ARGV[1]);redis.pcall('setrange',KEYS[2],2e6,'x');return(0)";
 
+/// Pushes to a list while it has another name, and replaces a long list under that name.
+const PUSH_RENAMED: &str = "redis.call('rpush',KEYS[1],ARGV[1]);\
+    redis.call('rpush',KEYS[2],unpack(ARGV));\
+    redis.call('rename',KEYS[1],KEYS[2]);redis.call('rpush',KEYS[2],unpack(ARGV,2));\
+    return(redis.call('rename',KEYS[2],KEYS[1]))";
+
+const PUSH_UNDECLARED: &str =
+    "redis.call('rpush',KEYS[1],ARGV[2]);return(redis.call('rpush',ARGV[1],ARGV[3]))";
+
+/// Conflicts on keys that it only reads, of which the last may expire meanwhile.
+const READ_AND_PUSH: &str = "redis.call('lrange',KEYS[2],0,-1);redis.call('get',KEYS[3]);\
+    redis.call('publish',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[1],unpack(ARGV)))";
+
 pub struct Round {
     pub number: u64,
     pub key_sets: u16,
+    pub has_format_3: bool,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
     /// The sidecars get no replies from the cluster while this is above zero.
@@ -97,6 +121,13 @@ impl Round {
         let queue = self.key(&mut rng, "queue");
         let (is_serving, mut all_served) = mpsc::channel(1);
         let mut lists = vec![queue.clone()];
+        let hot = Vec::from_iter(
+            ["left", "right"]
+                .iter()
+                .filter(|_| self.has_format_3)
+                .map(|name| self.key(&mut rng, name)),
+        );
+        lists.extend_from_slice(&hot);
         let mut clients = Vec::new();
         // Commits are shared if several clients send the same kinds of commands to one sidecar.
         let common_seed = rng.next_u64();
@@ -106,11 +137,31 @@ impl Round {
                 self.ledger.borrow_mut().assign(&key.clone().into(), id);
                 key
             });
+            let [spare, temporary] = ["spare", "temporary"].map(|name| {
+                let key = self.key_near(&second, &format!("{id}/{name}"));
+                self.ledger.borrow_mut().assign(&key.clone().into(), id);
+                key
+            });
             lists.extend([first.clone(), second.clone()]);
+            if self.has_format_3 {
+                lists.extend([spare.clone(), temporary.clone()]);
+            }
             let is_typical = rng.chance(600_000);
             let rng = Rng::new(rng.next_u64());
             let queue = queue.clone();
-            let client = Client { round: &self, id, rng, queue, first, second, text, elements: 0 };
+            let client = Client {
+                round: &self,
+                id,
+                rng,
+                queue,
+                hot: &hot,
+                first,
+                second,
+                spare,
+                temporary,
+                text,
+                elements: 0,
+            };
             let seed = if is_typical { common_seed } else { !common_seed ^ id as u64 };
             clients.push(client.run(Rng::new(seed), is_serving.clone()));
         }
@@ -131,7 +182,15 @@ impl Round {
 
     /// A key of this round, in a random key set.
     fn key(&self, rng: &mut Rng, name: &str) -> String {
-        let set = KeySet(rng.below(self.key_sets.into()) as u16);
+        self.key_in(KeySet(rng.below(self.key_sets.into()) as u16), name)
+    }
+
+    /// A key in the key set of `other`, so that a rename between them is a move.
+    fn key_near(&self, other: &str, name: &str) -> String {
+        self.key_in(key_set(other.as_bytes(), self.key_sets), name)
+    }
+
+    fn key_in(&self, set: KeySet, name: &str) -> String {
         let key = key_in(set, self.key_sets, &format!("redis/{}/{name}", self.number));
         String::from_utf8(key.into()).expect("the names are text")
     }
@@ -161,9 +220,14 @@ struct Client<'a> {
     id: usize,
     rng: Rng,
     queue: String,
+    /// Two lists that all clients push to, in a world that gets format 3.
+    hot: &'a [String],
     /// Nobody pops from the client's own lists. Moves go to `second`.
     first: String,
     second: String,
+    /// Other names for `second`. `temporary` exists only within a transaction.
+    spare: String,
+    temporary: String,
     /// A key for strings.
     text: String,
     elements: u64,
@@ -200,6 +264,12 @@ impl Client<'_> {
     fn command(&mut self, shares: &[u64]) -> Command {
         use Target::{OwnList, Queue};
 
+        if self.round.has_format_3 && self.rng.chance(LARGE_PPM) {
+            return self.large_command();
+        }
+        if self.round.has_format_3 && self.rng.chance(CONTENDED_PPM) {
+            return self.contended_command();
+        }
         let [a, b] = [self.element(), self.element()];
         let push = |elements: &[&String], target| Effect::Push {
             elements: elements.iter().map(|&element| element.clone().into()).collect(),
@@ -227,6 +297,42 @@ impl Client<'_> {
                 _ => (format!("LLEN {first}"), Effect::Read),
             },
             _ => (format!("EVAL {OVERSIZED} 2 {first} {text} {a}"), Effect::Oversized(a.into())),
+        };
+        Command { text, effect }
+    }
+
+    /// A script on both hot lists. It names only the first, so that it reserves them one at a time,
+    /// and in either order.
+    fn contended_command(&mut self) -> Command {
+        let [a, b] = [self.element(), self.element()];
+        let index = self.rng.below(2) as usize;
+        let (one, other) = (&self.hot[index], &self.hot[1 - index]);
+        let text = format!("EVAL {PUSH_UNDECLARED} 1 {one} {other} {a} {b}");
+        Command {
+            text,
+            effect: Effect::Push { elements: vec![a.into(), b.into()], target: Target::OwnList },
+        }
+    }
+
+    /// A command on lists with several pages.
+    fn large_command(&mut self) -> Command {
+        let count = self.rng.between(2, ELEMENTS_MAX);
+        let elements = Vec::from_iter((0..count).map(|_| self.element()));
+        let all = elements.join(" ");
+        let elements = elements.into_iter().map(Bytes::from).collect();
+        let push = Effect::Push { elements, target: Target::OwnList };
+        let Client { queue, first, second, spare, temporary, text, rng, .. } = self;
+        let (text, effect) = match rng.below(7) {
+            0 => (format!("RPUSH {second} {all}"), push),
+            1 => (format!("RENAMENX {second} {spare}"), Effect::Write),
+            2 => (format!("RENAMENX {spare} {second}"), Effect::Write),
+            3 => {
+                let renamed = format!("RENAME {second} {temporary}\nRPUSH {temporary} {all}");
+                (format!("MULTI\n{renamed}\nRENAME {temporary} {second}\nEXEC"), push)
+            }
+            4 => (format!("EVAL {PUSH_RENAMED} 2 {second} {temporary} {all}"), push),
+            5 => (format!("EVAL {PUSH_RENAMED} 2 {first} {temporary} {all}"), push),
+            _ => (format!("EVAL {READ_AND_PUSH} 3 {first} {queue} {text} {all}"), push),
         };
         Command { text, effect }
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::message::Batch;
+use tandem_protocol::message::{Batch, BatchCommand, BatchRole, ReservationUse, StepAction};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
@@ -113,11 +113,25 @@ impl Ledger {
         }
     }
 
-    /// A sidecar starts a transaction.
+    /// A sidecar sends a batch without the coordinator of two-phase commit.
+    pub fn on_request(&mut self, BatchCommand { batch, role }: &BatchCommand) {
+        match role {
+            BatchRole::Upload { .. } | BatchRole::Stage { .. } => self.on_transaction(batch),
+            BatchRole::Commit { .. } => self.counts.add(Count::RedisStagedCommits, 1),
+            BatchRole::Standalone | BatchRole::Prepare { .. } => {
+                let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)));
+                self.counts.add(Count::RedisReservations, reserves.into());
+            }
+        }
+    }
+
+    /// A sidecar starts a transaction, or stages some of its steps.
     pub fn on_transaction(&mut self, batch: &Batch) {
         if batch.is_read_only() {
             return;
         }
+        let moves = batch.steps.iter().filter(|step| step.action == StepAction::MoveIn);
+        self.counts.add(Count::RedisMoves, moves.count() as u64);
         let owners =
             BTreeSet::from_iter(batch.keys().filter_map(|key| self.owners.get(key).copied()));
         let Some(record) = batch.keys().map(|key| self.key_set(key)).max() else { return };

@@ -23,6 +23,7 @@ use tandem_protocol::types::{KeySet, LossEpoch};
 use tandem_sim::World;
 use tandem_sim::invariants::Violation;
 use tandem_sim::random::application::Application;
+use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
 use tokio::runtime::{Builder, Runtime};
@@ -43,13 +44,19 @@ const FAILOVERS_PER_ROUND: u64 = 6;
 /// The probability that a sidecar crashes at a tick, in parts per million.
 const CRASH_PPM: u64 = 1_000;
 
-pub fn application(seed: u64) -> Box<dyn Application> {
+/// The choices for the number of conditions and steps above which a sidecar stages a transaction.
+const STAGED_ABOVE: [Option<usize>; 5] = [Some(1), Some(1), Some(2), Some(4), None];
+
+pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without I/O needs no resources");
     let clock = runtime.block_on(async { VirtualClockGuard::begin() });
     tandem_redis::seed_thread(seed);
+    let (mut rng, has_format_3) = (Rng::new(!seed), features.has(Feature::Format3));
+    tandem_client::force_staging(has_format_3.then(|| *rng.pick(&STAGED_ABOVE)?).flatten());
     let hosts = Hosts {
-        rng: Rng::new(!seed),
+        rng,
+        has_format_3,
         sidecars: Vec::new(),
         listeners: Rc::default(),
         clients: Tasks::new(),
@@ -72,6 +79,7 @@ struct RedisApplication {
 /// The sidecars and their clients.
 struct Hosts {
     rng: Rng,
+    has_format_3: bool,
     sidecars: Vec<Sidecar>,
     listeners: Rc<RefCell<Vec<Listener>>>,
     clients: Tasks,
@@ -155,6 +163,7 @@ impl Hosts {
         let round = Round {
             number: self.rounds,
             key_sets,
+            has_format_3: self.has_format_3,
             listeners,
             ledger: self.ledger.clone(),
             stalls: self.stalls.clone(),
@@ -212,10 +221,9 @@ impl Hosts {
 #[cfg(test)]
 mod tests {
     //! Goal: runs with sidecars are deterministic, pass, and reach each kind of situation.
-    //! Method: a few seeds with only this feature, each run twice.
+    //! Method: a few seeds with only this feature, at formats 2 and 3, each run twice.
 
     use tandem_sim::SimulationOptions;
-    use tandem_sim::random::features::{Feature, Features};
     use tandem_sim::stats::counts::Counts;
 
     use super::*;
@@ -230,7 +238,9 @@ mod tests {
             ..SimulationOptions::default()
         };
         let mut counts = Counts::default();
-        for seed in 1..=4 {
+        for seed in 1..=8 {
+            let format = if seed > 4 { Feature::Format3.into() } else { Features::NONE };
+            let options = SimulationOptions { with: options.with | format, ..options };
             let report = simulate(seed, options);
             assert!(report.violation.is_none(), "{report}");
             assert_eq!(report.hash, simulate(seed, options).hash, "seed {seed}");

@@ -1,19 +1,20 @@
 //! A production sidecar, whose sockets are pipes and whose cluster is a session of the world.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use tandem_client::{Limits, SimulatedEventLoop, SimulatedSession};
-use tandem_protocol::message::{Batch, Command};
+use tandem_protocol::message::{Batch, BatchRole, Command};
 use tandem_protocol::time::Span;
 use tandem_redis::{
     ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, RespServer, SharedSidecar,
     SidecarOptions,
 };
 use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
-use tandem_session::session::UnknownOutcomeReason;
+use tandem_session::session::{SessionCallOutcome, UnknownOutcomeReason};
 use tandem_sim::clients::transactions::HostFaults;
 use tandem_sim::oracle::OperationId;
 use tandem_sim::rng::Rng;
@@ -36,6 +37,8 @@ pub struct Sidecar {
     tasks: Tasks,
     event_loop: SimulatedEventLoop,
     listener: Listener,
+    /// The operations in flight that commit staged transactions.
+    staged_commits: BTreeSet<u64>,
 }
 
 impl Sidecar {
@@ -55,6 +58,8 @@ impl Sidecar {
             is_unordered: false,
             reply_bytes_max: 1 << 20,
             script_time_max: DEFAULT_SCRIPT_TIME,
+            script_bytes_max: 1 << 30,
+            transaction_bytes_max: 1 << 30,
             slowlog_threshold: None,
             clients_max: 1_000,
             threads: NonZeroUsize::MIN,
@@ -78,7 +83,7 @@ impl Sidecar {
             };
             join(server.run(inboxes.remove(0)), accept).await;
         });
-        Sidecar { session, tasks, event_loop, listener }
+        Sidecar { session, tasks, event_loop, listener, staged_commits: BTreeSet::new() }
     }
 
     pub fn listener(&self) -> Listener {
@@ -94,6 +99,12 @@ impl Sidecar {
         let Some(node) = world.clients.get_mut(&self.session) else { return false };
         let mut has_input = false;
         while let Some((operation, outcome)) = node.running.outcomes.pop_first() {
+            if self.staged_commits.remove(&operation.0)
+                && let SessionCallOutcome::Unknown(reason) = &outcome
+                && !matches!(reason, UnknownOutcomeReason::Deadline { .. })
+            {
+                ledger.borrow_mut().excuse_lost_pops();
+            }
             has_input |= self.event_loop.on_outcome(operation.0, outcome);
         }
         while let Some((operation, outcome)) = node.running.transaction_outcomes.pop_first() {
@@ -112,7 +123,8 @@ impl Sidecar {
     /// Runs some tasks, and starts their operations.
     pub fn run(&mut self, world: &mut World, ledger: &RefCell<Ledger>) {
         self.tasks.poll();
-        self.event_loop.run(&mut WorldSession { world, client: self.session, ledger });
+        let Sidecar { session: client, ref tasks, ref mut staged_commits, .. } = *self;
+        self.event_loop.run(&mut WorldSession { world, client, ledger, tasks, staged_commits });
     }
 
     /// Ends all tasks and coordinators. Requests that were sent may still be applied.
@@ -128,10 +140,18 @@ struct WorldSession<'a> {
     world: &'a mut World,
     client: ClientId,
     ledger: &'a RefCell<Ledger>,
+    tasks: &'a Tasks,
+    staged_commits: &'a mut BTreeSet<u64>,
 }
 
 impl SimulatedSession for WorldSession<'_> {
     fn submit(&mut self, command: Command, timeout: Span) -> u64 {
+        if let Command::Batch(command) = &command {
+            self.ledger.borrow_mut().on_request(command);
+            if matches!(command.role, BatchRole::Commit { .. }) {
+                self.staged_commits.insert(self.world.next_operation());
+            }
+        }
         self.world.submit(self.client, command, timeout).0
     }
 
@@ -142,5 +162,9 @@ impl SimulatedSession for WorldSession<'_> {
 
     fn abandon(&mut self, operation: u64) {
         self.world.abandon(self.client, OperationId(operation));
+    }
+
+    fn spawn(&mut self, task: BoxFuture<'static, ()>) {
+        self.tasks.spawn(task);
     }
 }

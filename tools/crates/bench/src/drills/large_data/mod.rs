@@ -7,6 +7,7 @@
 //! Each size has its own cluster. All clusters run throughout, so that the rounds of reads can
 //! alternate between them, but only one is busy at a time.
 
+pub mod backlog;
 mod cluster;
 mod data_set;
 mod peak_memory;

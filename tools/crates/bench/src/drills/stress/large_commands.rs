@@ -1,5 +1,5 @@
-//! Runs Redis commands with tens of thousands of elements, while other clients read another key of
-//! the same key set: one through the same sidecar, and one through a second sidecar.
+//! Runs large Redis commands, while other clients use another key of the same key set: one reads it
+//! through the same sidecar, and through a second sidecar one reads and one writes it.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -34,8 +34,9 @@ type Connection = RespConnection<UnixStream>;
 /// A log has one of these words if a server was suspected or has lost a lease.
 const ALARMS: [&str; 3] = ["suspected", "promoted", "paused"];
 
-/// Run Redis commands with up to 300,000 elements: no server is suspected, and GETs of another
-/// key in the same key set stay under 50 ms.
+/// Run Redis commands with up to a million elements or 64 MiB: no server is suspected, and GETs
+/// of another key in the same key set stay under 50 ms. For large transactions, that applies to the
+/// p99 of GETs and SETs.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The longest time that a GET may take, in milliseconds.
@@ -44,6 +45,12 @@ pub struct Options {
     /// Use the memory engine instead of the durable engine.
     #[arg(long)]
     in_memory: bool,
+    /// Multiplies the number of keys and elements of the large transactions.
+    #[arg(long, default_value_t = 1)]
+    scale: usize,
+    /// Run only the commands whose names contain this text.
+    #[arg(long, default_value = "")]
+    only: String,
 }
 
 /// A command to measure, and the small commands that prepare its key.
@@ -51,13 +58,20 @@ struct LargeCommand {
     name: String,
     setup: Vec<Vec<u8>>,
     request: Vec<u8>,
-    /// The command changes more than one log entry can hold.
-    may_be_refused: bool,
+    /// The command reads or changes more than one log entry can hold.
+    is_staged: bool,
+}
+
+/// The latencies of one client of the other key, in milliseconds.
+#[derive(Clone, Copy)]
+struct Latencies {
+    p99: f64,
+    longest: f64,
 }
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(540)
+        Duration::from_secs(540 * self.scale as u64)
     }
 }
 
@@ -66,68 +80,85 @@ impl Options {
 pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let durable = !options.in_memory;
     let plan = ClusterSpec { key_sets: KEY_SETS, durable, spawn: false, ..ClusterSpec::default() };
-    let testbed = bench.start(&plan)?;
+    let testbed = bench.start(&plan.with_paged_values("1MiB", "64MiB"))?;
     let start = |name| {
         Sidecar::start(&mut testbed.cluster.client(CLIENT), testbed.cluster.directory().join(name))
     };
     let sidecars = [start("redis-1.sock")?, start("redis-2.sock")?];
     let (mut client, mut report) = (sidecars[0].connect()?, Report::default());
-    let mut readers = [sidecars[0].connect()?, sidecars[1].connect()?];
+    let mut readers = [sidecars[0].connect()?, sidecars[1].connect()?, sidecars[1].connect()?];
     for reader in &mut readers {
         prepare(reader, &[encode(["SET", &key("other"), "value"])])?;
     }
-    println!("| Command | Reply | ms | Longest GET, same sidecar | Other sidecar | Alarms |");
-    println!("|---|---|---|---|---|---|");
-    for LargeCommand { name, setup, request, may_be_refused } in commands() {
+    println!(
+        "| Command | Reply | ms | GET, same sidecar: p99, longest | Other sidecar | SET | Alarms |"
+    );
+    println!("|---|---|---|---|---|---|---|");
+    let all = commands().into_iter().chain(large_transactions(options.scale));
+    for LargeCommand { name, setup, request, is_staged } in
+        all.filter(|it| it.name.contains(&options.only))
+    {
         prepare(&mut client, &setup)?;
         let before = (epochs(&testbed.until_healthy()?), alarms(&testbed)?);
-        let (reply, took, [same, other]) = measure(&mut client, &request, &mut readers)?;
+        let (reply, took, [same, other, set]) = measure(&mut client, &request, &mut readers)?;
         let has_failed_over = epochs(&testbed.until_healthy()?) != before.0;
-        let (alarms, [took, same, other]) =
-            (alarms(&testbed)? - before.1, [took, same, other].map(ms));
-        println!("| {name} | {reply:.24} | {took:.0} | {same:.1} | {other:.1} | {alarms} |");
-        let is_expected = !reply.starts_with('-') || may_be_refused && reply.starts_with("-ERR");
-        report.check(is_expected, format!("{name}: {reply}"));
+        let (alarms, took) = (alarms(&testbed)? - before.1, ms(took));
+        let cells =
+            [same, other, set].map(|it| format!("{:.1}, {:.1}", it.p99, it.longest)).join(" | ");
+        println!("| {name} | {reply:.24} | {took:.0} | {cells} | {alarms} |");
+        report.check(!reply.starts_with('-'), format!("{name}: {reply}"));
         report.check(alarms == 0 && !has_failed_over, format!("{name}: a server was suspected"));
-        let longest = same.max(other);
-        report
-            .check(longest < options.get_ms_max as f64, format!("{name}: a GET took {longest} ms"));
+        let (what, latency) = match is_staged {
+            true => ("the p99 is", same.p99.max(other.p99).max(set.p99)),
+            false => ("a GET took", same.longest.max(other.longest)),
+        };
+        report.check(latency < options.get_ms_max as f64, format!("{name}: {what} {latency} ms"));
         let figures = json!({
-            "reply_ms": took, "get_ms_max": same, "other_sidecar_get_ms_max": other,
-            "alarms": alarms,
+            "reply_ms": took, "get_ms_max": same.longest, "other_sidecar_get_ms_max": other.longest,
+            "get_ms_p99": same.p99.max(other.p99), "set_ms_p99": set.p99, "alarms": alarms,
         });
         report.metric(&name, figures);
     }
     Ok(report)
 }
 
-/// Returns the first line of the reply, its latency, and the longest `GET` of each reader.
+/// Returns the first line of the reply, its latency, and the latencies of the other clients.
 fn measure(
     client: &mut Connection,
     request: &[u8],
-    readers: &mut [Connection; 2],
-) -> Result<(String, Span, [Span; 2])> {
+    others: &mut [Connection; 3],
+) -> Result<(String, Span, [Latencies; 3])> {
     let is_done = AtomicBool::new(false);
-    let read = |reader: &mut Connection| -> Result<Span> {
-        let (get, mut longest) = (encode(["GET", &key("other")]), Span::ZERO);
-        while !is_done.load(Ordering::Relaxed) {
+    let repeat = |connection: &mut Connection, request: Vec<u8>| -> Result<Latencies> {
+        let mut spans = Vec::new();
+        while spans.is_empty() || !is_done.load(Ordering::Relaxed) {
             let begun = clock::now();
-            let reply = call(reader, &get)?;
-            longest = longest.max(clock::now().since(begun));
-            ensure!(reply == "$5", "a GET has failed: {reply}");
+            let reply = call(connection, &request)?;
+            spans.push(clock::now().since(begun));
+            ensure!(!reply.starts_with('-'), "a command on the other key has failed: {reply}");
             std::thread::sleep(GET_INTERVAL);
         }
-        Ok(longest)
+        spans.sort_unstable();
+        Ok(Latencies {
+            p99: ms(spans[spans.len() * 99 / 100]),
+            longest: ms(spans[spans.len() - 1]),
+        })
     };
+    let get = || encode(["GET", &key("other")]);
+    let mut requests = [get(), get(), encode(["SET", &key("written"), "value"])].into_iter();
     std::thread::scope(|scope| {
-        let threads = readers.each_mut().map(|reader| scope.spawn(move || read(reader)));
+        let threads = others.each_mut().map(|connection| {
+            let request = requests.next().unwrap_or_default();
+            scope.spawn(move || repeat(connection, request))
+        });
         let begun = clock::now();
         let reply = call(client, request);
         let took = clock::now().since(begun);
         std::thread::sleep(AFTERMATH);
         is_done.store(true, Ordering::Relaxed);
-        let [same, other] = threads.map(|it| it.join().map_err(|_| anyhow!("a reader panicked")));
-        Ok((reply?, took, [same??, other??]))
+        let [same, other, set] =
+            threads.map(|it| it.join().map_err(|_| anyhow!("a reader panicked")));
+        Ok((reply?, took, [same??, other??, set??]))
     })
 }
 
@@ -180,7 +211,7 @@ fn command(
 ) -> LargeCommand {
     let elements = Vec::from_iter((0..count).map(element));
     let request = encode(words.iter().copied().chain(elements.iter().flat_map(|it| it.split(' '))));
-    LargeCommand { name: name.to_owned(), setup: Vec::new(), request, may_be_refused: false }
+    LargeCommand { name: name.to_owned(), setup: Vec::new(), request, is_staged: false }
 }
 
 fn commands() -> Vec<LargeCommand> {
@@ -208,7 +239,43 @@ fn commands() -> Vec<LargeCommand> {
         command("HMGET 50000", &["HMGET", &hash], 50_000, |it| format!("f{it}")),
         command("SADD 100000", &["SADD", &set], 100_000, |it| format!("u{it}")),
         short("SUNIONSTORE 100000", &["SUNIONSTORE", &key("union"), &set]),
-        LargeCommand { may_be_refused: true, ..zadd(100_000) },
-        LargeCommand { may_be_refused: true, ..integers },
+        LargeCommand { is_staged: true, ..zadd(100_000) },
+        LargeCommand { is_staged: true, ..integers },
+    ]
+}
+
+fn large_transactions(scale: usize) -> Vec<LargeCommand> {
+    let staged = |name: &str, setup, words: &[&str]| LargeCommand {
+        name: name.to_owned(),
+        setup,
+        request: encode(words.iter().copied()),
+        is_staged: true,
+    };
+    let (list, string, value) = (key("list"), key("string"), "v".repeat(64 << 20));
+    let push = |name: &str, count| {
+        command("", &["RPUSH", name], count, |it| format!("element{it}")).request
+    };
+    let elsewhere = key_in(KeySet(1), KEY_SETS, "list");
+    let keys = 100_000 * scale;
+    let fill = (0..keys / 1_000).map(|round| {
+        command("", &["MSET"], 1_000, |it| format!("job:{} value", 1_000 * round + it)).request
+    });
+    let delete = "for i = 0, ARGV[1] - 1 do redis.call('del', 'job:' .. i) end return 0";
+    vec![
+        staged(
+            &format!("RENAME {}, across key sets", 1_000_000 * scale),
+            vec![push(&elsewhere, 1_000); 1_000 * scale],
+            &["RENAME", &elsewhere, &list],
+        ),
+        staged(
+            &format!("EVAL that deletes {keys} keys"),
+            fill.collect(),
+            &["EVAL", delete, "0", &keys.to_string()],
+        ),
+        staged("SET 64 MiB", Vec::new(), &["SET", &string, &value]),
+        staged("GET 64 MiB", Vec::new(), &["GET", &string]),
+        staged("SETBIT in 64 MiB", Vec::new(), &["SETBIT", &string, "100000000", "1"]),
+        staged("LPUSH 64 MiB", Vec::new(), &["LPUSH", &key("jobs"), &value]),
+        staged("RPOP 64 MiB", Vec::new(), &["RPOP", &key("jobs")]),
     ]
 }

@@ -13,8 +13,12 @@ use super::sequence::new_id;
 use super::workload::{
     CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
 };
+use crate::load::VALUE_BYTES_MAX;
 
 const KEYS: usize = 4;
+
+/// How often one value has so many leading zeros that it is stored in pages.
+const PAGED_ONE_IN: u64 = 12;
 
 pub struct Batches {
     generations: Generations,
@@ -62,7 +66,11 @@ impl Workload for Batches {
         let (generation, id) = (self.generations.next(), new_id());
         let mut keys = self.keys(generation);
         keys.rotate_left(client.rng.below(KEYS as u64) as usize);
-        let pairs = keys.each_ref().map(|key| format!("{key} {id}")).join(" ");
+        let mut pairs = keys.each_ref().map(|key| format!("{key} {id}"));
+        if client.rng.below(PAGED_ONE_IN) == 0 {
+            pairs[0] = format!("{} {}{id}", keys[0], "0".repeat(VALUE_BYTES_MAX));
+        }
+        let pairs = pairs.join(" ");
         let mget = request(&format!("MGET {}", keys.join(" ")));
         let sent = clock::now();
         client.own.send(&[request(&format!("MSET {pairs}")), mget.clone()])?;

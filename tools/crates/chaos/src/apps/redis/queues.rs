@@ -20,8 +20,8 @@ use crate::apps::lists::DIRECTORY;
 /// Jobs are padded, so that a short queue has several pages.
 const JOB_BYTES: usize = 200;
 
-/// The first job of every fourth generation has the largest size of an element.
-const LARGE_JOB_BYTES: usize = 1 << 20;
+/// The first job of every fourth generation does not fit in a row.
+const LARGE_JOB_BYTES: usize = crate::load::VALUE_BYTES_MAX + 1_000;
 
 /// The most jobs of one `LPUSH` or `RPOP`.
 const JOBS_MAX: u64 = 12;

@@ -111,6 +111,10 @@ impl Processes {
                 command
             }
         };
+        if node == Node::Application(1) {
+            // Its transactions are staged, as if they were large (rule 61).
+            command.env("TANDEM_STAGED_OPERATIONS", "2");
+        }
         self.running.insert((node, program), self.context.spawn(node, &mut command)?);
         Ok(())
     }

@@ -12,8 +12,8 @@ mod stream;
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::collections::{
-    self, CollectionId, CollectionLimits, ExecutionContext, Operation, OperationReply, PageNumber,
-    PageSource, ValueKind,
+    self, CollectionId, CollectionLimits, ExecutionContext, MemoryCollection, Operation,
+    OperationReply, PageNumber, PageSource, ValueKind,
 };
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
@@ -54,7 +54,10 @@ impl CollectionModel {
             ValueKind::Hash => CollectionModel::Hash(BTreeMap::new()),
             ValueKind::SortedSet => CollectionModel::SortedSet(BTreeMap::new()),
             ValueKind::Stream => CollectionModel::Stream(None),
-            ValueKind::String | ValueKind::Set => unreachable!("the model has no {kind}"),
+            ValueKind::String
+            | ValueKind::Set
+            | ValueKind::PagedString
+            | ValueKind::MessagePart => unreachable!("the model has no {kind}"),
         }
     }
 
@@ -74,8 +77,24 @@ impl CollectionModel {
             ValueKind::Hash => CollectionModel::Hash(hash::read(read)?),
             ValueKind::SortedSet => CollectionModel::SortedSet(sorted_set::read(read)?),
             ValueKind::Stream => CollectionModel::Stream(Some(stream::read(read)?)),
-            ValueKind::String | ValueKind::Set => return None,
+            ValueKind::String
+            | ValueKind::Set
+            | ValueKind::PagedString
+            | ValueKind::MessagePart => return None,
         })
+    }
+
+    /// If `operation` is the first chunk of a copy: its reply, and the collection that it creates.
+    #[must_use]
+    pub fn of_copy(
+        operation: &Operation,
+    ) -> Option<(OperationReply, (ValueKind, CollectionModel))> {
+        let Operation::Raw(_) = operation else { return None };
+        let mut copy = MemoryCollection::with_page_entries(4);
+        let reply = copy.execute(operation).ok()?;
+        let (kind, header) = copy.header?;
+        let model = CollectionModel::read(kind, &header, |key| copy.pages.get(&key.page).cloned())?;
+        Some((reply, (kind, model)))
     }
 
     /// A value that identifies the elements, or `None` if the key does not exist.

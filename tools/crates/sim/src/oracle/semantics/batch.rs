@@ -9,7 +9,8 @@ use tandem_protocol::message::{
     StepResult,
 };
 use tandem_protocol::row::RowChange;
-use tandem_protocol::types::{Expiry, Key, Value};
+use tandem_protocol::system::ResidentKey;
+use tandem_protocol::types::{Expiry, Key, Value, Written};
 
 use super::step::ModelRow;
 use super::{current_value, visible_value};
@@ -24,6 +25,8 @@ pub struct Execution {
     pub changes: BTreeMap<Key, RowChange>,
     /// For the keys of merged transactions: the row that each transaction has changed it to.
     versions: BTreeMap<Key, BTreeMap<u32, RowChange>>,
+    /// False if the batch moves a key that is no collection, and must be refused.
+    pub is_well_formed: bool,
 }
 
 /// Whether `condition` can have this result in `state`.
@@ -36,6 +39,8 @@ pub fn condition_may(condition: &Condition, holds: bool, state: &State) -> bool 
         Requirement::Key(only) => only.holds(found.map(current_value)) == holds,
         // A turn is not part of the state.
         Requirement::Uncontended(only) => !holds || only.holds(found.map(current_value)),
+        // `wound-wait` checks the failures.
+        Requirement::Reserved(..) => true,
         // The lease may have reached its deadline. `leases` checks the revocation.
         Requirement::Lease { nonce, .. } => {
             !holds || state.holds(*nonce) && state.leases[nonce].key == condition.key
@@ -54,11 +59,20 @@ pub fn execute(
 ) -> Execution {
     let (mut rows, mut results) = (BTreeMap::new(), Vec::new());
     let (mut transactions, mut versions) = (BTreeMap::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    let (mut moved, mut is_well_formed) = (None, true);
     for step @ Step { key, action } in &batch.steps {
         let row = rows.entry(key).or_insert_with(|| ModelRow::new(key, state, collection(key)));
         let changes_before = row.changes;
         results.push(match action {
             StepAction::Pages(numbers) => pages(key, numbers, state),
+            StepAction::MoveOut => {
+                moved = row.move_out();
+                StepResult::Written(Written::Deleted)
+            }
+            StepAction::MoveIn => {
+                is_well_formed &= moved.take().map(|moved| row.move_in(moved)).is_some();
+                StepResult::Written(Written::Stored)
+            }
             action => row.step(action, now),
         });
         if let StepAction::Merged(numbers) = action {
@@ -71,7 +85,7 @@ pub fn execute(
         }
     }
     let changes = rows.into_iter().filter_map(|(key, row)| Some((key.clone(), row.into_change()?)));
-    Execution { results, changes: changes.collect(), versions }
+    Execution { results, changes: changes.collect(), versions, is_well_formed }
 }
 
 /// The pages of an unchanged collection. Any page outside of it is expected to be empty.
@@ -119,7 +133,9 @@ impl Execution {
             }
             _ => comparable(expected) == comparable(actual),
         };
-        self.results.len() == results.len() && self.results.iter().zip(results).all(fits)
+        self.is_well_formed
+            && self.results.len() == results.len()
+            && self.results.iter().zip(results).all(fits)
     }
 }
 
@@ -163,6 +179,7 @@ pub(super) fn fits(
             let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
             let has_changes = match (role, entry) {
                 (_, None) => !command.is_write(),
+                (BatchRole::Upload { .. } | BatchRole::Stage { .. }, _) => false,
                 (BatchRole::Prepare { id, .. }, Some(entry)) => {
                     entry.new_intent().is_some_and(|intent| {
                         let is_locked = |key| {
@@ -209,7 +226,13 @@ pub(super) fn fits(
             let condition = batch.conditions.get(*index as usize);
             has_no_effect && condition.is_some_and(|it| condition_may(it, false, state))
         }
-        (Outcome::LockConflict, BatchRole::Prepare { .. })
+        // `stages-correct` checks the parts, which are in several entries.
+        (Outcome::Staged { parts }, BatchRole::Stage { id, first_part, .. }) => {
+            let last_part = entry.and_then(Committed::new_intent_row).map(|(key, _)| key);
+            parts > first_part && last_part == Some(ResidentKey::IntentPart(id.nonce, parts - 1))
+        }
+        (Outcome::Pending, BatchRole::Upload { .. })
+        | (Outcome::LockConflict, BatchRole::Prepare { .. })
         | (Outcome::Aborted, BatchRole::Commit { .. }) => has_no_effect,
         _ => false,
     }

@@ -102,6 +102,10 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
         (Command::Lease(command), Reply::Executed { position, outcome: Outcome::Lease(info) }) => {
             lease::fits(command, info.as_deref(), entry.map(|it| (position.revision(), it)), state)
         }
+        // `atomic` checks the revision.
+        (Command::KeepAlive { .. }, Reply::Executed { outcome, .. }) => {
+            matches!(outcome, Outcome::Pending | Outcome::Applied { .. })
+        }
         (Command::FindLease { lease }, Reply::Executed { outcome: Outcome::Lease(info), .. }) => {
             lease::describes(info.as_deref(), lease.nonce, state)
         }
@@ -240,6 +244,7 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
         | Command::HoldCommits { .. }
+        | Command::KeepAlive { .. }
         | Command::ReleaseOutcomes(_)
         | Command::QueryTransaction { .. }
         | Command::DeleteLeaseKeys { .. } => return None,
@@ -368,10 +373,11 @@ fn are_first_rows(state: &State, rows: &[ChangeEvent], more: bool) -> bool {
     let mut counted = 0;
     let are_current = rows.iter().all(|row| {
         let Some(value) = &row.value else { return false };
-        let resident = ResidentKey::decode(&row.key).and_then(|it| ResidentRow::decode(it, value));
+        let key = ResidentKey::decode(&row.key);
+        let resident = key.and_then(|it| ResidentRow::decode(it, value));
         let is_current = match resident {
-            Some(ResidentRow::Intent(it)) => {
-                state.intents.get(&it.id.nonce).is_some_and(|stored| {
+            Some(ResidentRow::Intent(it) | ResidentRow::IntentPart(it, _)) => {
+                key.and_then(|key| state.intents.get(&key)).is_some_and(|stored| {
                     let rows = stored.rows.iter().filter(|it| !is_notification(&it.key));
                     it == Intent { rows: rows.cloned().collect(), ..stored.clone() }
                 })

@@ -2,7 +2,7 @@
 
 use tandem_protocol::collections::EncodedOperation;
 use tandem_protocol::message::{
-    CurrentValue, KeyMetadata, StepAction, StepResult, Update, UpdateOutcome,
+    Action, CurrentValue, KeyMetadata, Only, StepAction, StepResult, Update, UpdateOutcome,
 };
 use tandem_protocol::row::{Expiration, RowChange, ValueKind};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value, Written};
@@ -71,11 +71,30 @@ impl ModelRow {
                 _,
             ) => self.update(update, operand, now),
             (StepAction::Collection(operation), _) => self.run(operation, metadata),
+            (StepAction::MoveOut | StepAction::MoveIn, _) => unreachable!("a move has two keys"),
             (StepAction::Publish { .. } | StepAction::Describe(_) | StepAction::Merged(_), _) => {
+                StepResult::Unchanged
+            }
+            (StepAction::Extend(operand), _) => {
+                self.update(&Update { only: Only::Present, action: Action::Append }, operand, now);
                 StepResult::Unchanged
             }
             (StepAction::Pages(_), _) => unreachable!("a model has no pages"),
         }
+    }
+
+    /// Deletes the key, and returns its collection. `None` if it has none.
+    pub fn move_out(&mut self) -> Option<(ValueKind, CollectionModel)> {
+        let moved = (self.row.kind, self.model.clone().filter(|_| self.row.value.is_some())?);
+        self.change(RowChange::delete(self.row.key.clone()));
+        Some(moved)
+    }
+
+    /// Replaces the key by a collection without an expiration.
+    pub fn move_in(&mut self, (kind, model): (ValueKind, CollectionModel)) {
+        let value = model.to_value();
+        self.model = Some(model);
+        self.change(RowChange { value, kind, ..RowChange::delete(self.row.key.clone()) });
     }
 
     fn metadata(&self, now: Expiry) -> KeyMetadata {
@@ -118,6 +137,11 @@ impl ModelRow {
     /// A collection keeps its expiration until it is empty, which deletes it.
     fn run(&mut self, operation: &EncodedOperation, metadata: KeyMetadata) -> StepResult {
         let operation = operation.decode().expect("the workload's operations are valid");
+        if let Some((reply, copy)) = CollectionModel::of_copy(&operation) {
+            assert!(self.row.value.is_none(), "the workload's collections are copied in one chunk");
+            self.move_in(copy);
+            return StepResult::Collection(reply.encode(), None);
+        }
         let kind = operation.kind().expect("the workload's operations have a type");
         if self.row.value.is_some() && self.row.kind != kind {
             return StepResult::WrongKind(metadata);

@@ -17,6 +17,7 @@ mod moves;
 mod outcomes;
 mod pipelines;
 mod replication;
+mod reservations;
 mod revisions;
 mod settings;
 mod transactions;
@@ -524,6 +525,12 @@ pub const ALL: &[Case] = &[
         against: Mutant::HoldNotValidated,
         check: "cuts-ordered",
         run: histories::delayed_archiver_without_holds,
+    },
+    Case {
+        name: "older-transaction-arrives-later",
+        against: Mutant::ReservationNotTaken,
+        check: "wound-wait",
+        run: reservations::older_transaction_arrives_later,
     },
 ];
 

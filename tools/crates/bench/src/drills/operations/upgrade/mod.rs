@@ -25,6 +25,7 @@ use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
 use tandem_local::{ADMIN, CLIENT, Load, RestartResult, Role, Testbed, bar, restart};
 use tandem_os::clock;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
@@ -87,7 +88,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let mut report = Report::default();
     drill.finalize(&new, &mut report)?;
     let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
-    drill.restart("format 2", Role::Server(ServerId(1)))?;
+    drill.restart("restart", Role::Server(ServerId(1)))?;
     report.metric("cross_shard_transactions", cross_shard.finish()?);
 
     let mut testbed = drill.finish(&mut report)?;
@@ -189,20 +190,21 @@ impl UpgradeDrill {
         self.check_clients().with_context(|| format!("after the {phase} of {name}"))
     }
 
-    /// Finalizes the format, and waits until the holders have outlived their TTL at format 2.
+    /// Finalizes the format, and waits until the holders have outlived their TTL after that.
     fn finalize(&mut self, new: &Path, report: &mut Report) -> Result<()> {
         cross_shard::check_refused(&self.session)?;
         holders::put_canary(&self.session, "canary-of-format-1")?;
         let _ = self.load.take_slowest();
         let begun = clock::now();
         let reply = cli(&self.testbed, new, ADMIN).finalize_format()?;
-        ensure!(reply["format"] == 2 && reply["changed"] == true, "finalize-format: {reply}");
+        let is_latest = reply["format"] == FormatVersion::LATEST.number();
+        ensure!(is_latest && reply["changed"] == true, "finalize-format: {reply}");
         report.metric("finalize_ms", ms(clock::now().since(begun)));
         self.testbed.until_progress(&self.load, PROGRESS)?;
         report.metric("finalize_longest_wait_ms", ms(self.load.take_slowest().latency));
-        holders::put_canary(&self.session, "canary-of-format-2")?;
+        holders::put_canary(&self.session, "canary-of-latest-format")?;
         holders::until_expired(&self.session, "canary-of-format-1")?;
-        holders::until_expired(&self.session, "canary-of-format-2")?;
+        holders::until_expired(&self.session, "canary-of-latest-format")?;
         self.check_clients().context("after the finalization")
     }
 

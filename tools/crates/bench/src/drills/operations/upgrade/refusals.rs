@@ -51,7 +51,7 @@ fn check_empty_server(testbed: &mut Testbed) -> Result<()> {
     start(testbed, role)?;
     let line = wait::until("the metaserver's refusal", HEALTH_TIMEOUT, || {
         let log = log(testbed, role).map_err(|error| error.to_string())?;
-        let refusal = log.lines().find(|it| it.contains("the cluster is at format 2"));
+        let refusal = log.lines().find(|it| it.contains("the cluster is at format "));
         refusal.map(str::to_owned).ok_or_else(|| log.lines().last().unwrap_or("").to_owned())
     })?;
     println!("  older, empty server: {line}");

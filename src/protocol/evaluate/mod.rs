@@ -4,14 +4,19 @@
 //! a step has the same result in both. They differ only in how they store a key, in their resource
 //! limits, and in how they obtain the pages of a collection.
 
+mod paged;
+
 use std::borrow::Cow;
 
-use crate::collections::{CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, Stop};
-use crate::message::{
-    Action, CurrentValue, KeyMetadata, Only, Refusal, StepAction, StepResult, Ttl, Update,
-    UpdateOutcome,
+use crate::collections::string::StringOperation;
+use crate::collections::{
+    CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, OperationReply, Stop,
 };
-use crate::row::ValueKind;
+use crate::message::{
+    Action, CurrentValue, KeyMetadata, Only, Refusal, Rejection, StepAction, StepResult, Ttl,
+    Update, UpdateOutcome,
+};
+use crate::row::{ValueKind, length_of};
 use crate::types::{Change, Expiry, Revision, Value, Written};
 
 /// The state of an existing key, including the changes of earlier steps.
@@ -78,7 +83,12 @@ pub type FinishedOperation = (Execution<'static>, Executed);
 #[derive(Clone, Copy, Debug)]
 pub struct StepEvaluator {
     pub now: Expiry,
+    /// The limit on a plain string.
     pub value_bytes_max: usize,
+    /// An edit beyond that limit makes a paged string (rule 63).
+    pub pages_long_strings: bool,
+    /// A `Get` of a paged string reads all pages. Otherwise it is `TooLong`.
+    pub reads_paged_strings: bool,
 }
 
 impl StepEvaluator {
@@ -92,13 +102,30 @@ impl StepEvaluator {
         action: &StepAction,
         execute: impl FnOnce(&K, &EncodedOperation) -> Result<FinishedOperation, StepError>,
     ) -> Result<StepResult, StepError> {
+        if let Some(edit) = self.paged_edit(key, action) {
+            return paged::run(key, edit, execute);
+        }
         if let Some(result) = wrong_kind(key, || action.needs_string()) {
             return Ok(result);
         }
         Ok(match action {
+            StepAction::Get if is_paged(key) && !self.reads_paged_strings => StepResult::TooLong,
+            StepAction::Get if is_paged(key) => {
+                paged::run(key, StringOperation::Read { start: 0, end: u64::MAX }, execute)?
+            }
             StepAction::Get | StepAction::Fetch => key.view().map_or(StepResult::Absent, |view| {
-                StepResult::Found(view.value.clone(), key.metadata(view))
+                StepResult::Found(
+                    view.value.clone(),
+                    KeyMetadata { kind: view.kind, ..key.metadata(view) },
+                )
             }),
+            StepAction::Extend(operand) => {
+                let append = Update { only: Only::Present, action: Action::Append };
+                match self.apply(key, &append, operand) {
+                    UpdateOutcome::TooLong => StepResult::TooLong,
+                    _ => StepResult::Unchanged,
+                }
+            }
             StepAction::Stat => {
                 key.view().map_or(StepResult::Absent, |view| StepResult::Stat(key.metadata(view)))
             }
@@ -106,7 +133,13 @@ impl StepEvaluator {
             | StepAction::UpdateString { update, operand } => self.update(key, update, operand)?,
             StepAction::Collection(operation) => {
                 let finished = execute(key, operation);
-                finish_operation(key, operation, finished)?
+                match finish_operation(key, operation, finished)? {
+                    Ok(reply) => StepResult::Collection(
+                        reply.encode(),
+                        key.view().and_then(|view| view.revision),
+                    ),
+                    Err(failure) => failure,
+                }
             }
             StepAction::Describe(events) => {
                 key.describe(events);
@@ -115,6 +148,8 @@ impl StepEvaluator {
             StepAction::PutWithLease { .. }
             | StepAction::Pages(_)
             | StepAction::Publish { .. }
+            | StepAction::MoveOut
+            | StepAction::MoveIn
             | StepAction::Merged(_) => unreachable!("only a primary evaluates {action:?}"),
         })
     }
@@ -129,7 +164,10 @@ impl StepEvaluator {
         if let Some(result) = wrong_kind(key, || update.needs_string()) {
             return Ok(result);
         }
-        let old_length = key.view().map(|view| view.length);
+        let old_length = key.view().map(|view| match view.kind {
+            ValueKind::PagedString => length_of(view.kind, view.value) as usize,
+            _ => view.length,
+        });
         Ok(match self.apply(key, update, operand) {
             UpdateOutcome::Changed(_, written) => {
                 key.finish_update(&update.action, old_length)?;
@@ -142,7 +180,8 @@ impl StepEvaluator {
         })
     }
 
-    /// Applies an update to a key of a suitable type, without noting its events.
+    /// Applies an update to a key of a suitable type, without noting its events. One that needs the
+    /// pages of a string is `TooLong`.
     pub fn apply(
         self,
         key: &mut impl WorkingKey,
@@ -150,6 +189,14 @@ impl StepEvaluator {
         operand: &Value,
     ) -> UpdateOutcome {
         let Update { only, action } = update;
+        if update.needs_string() && is_paged(key) {
+            return match action {
+                _ if only.value().is_some() => UpdateOutcome::TooLong,
+                _ if !holds(only, key) => UpdateOutcome::Unmet,
+                Action::Increment(_) => UpdateOutcome::Rejected(Rejection::NotANumber),
+                _ => UpdateOutcome::TooLong,
+            };
+        }
         if !holds(only, key) {
             return UpdateOutcome::Unmet;
         }
@@ -191,9 +238,13 @@ pub fn holds(only: &Only, key: &impl WorkingKey) -> bool {
     }
 }
 
+fn is_paged(key: &impl WorkingKey) -> bool {
+    key.view().is_some_and(|view| view.kind == ValueKind::PagedString)
+}
+
 /// The result of a step on a collection, if the step `needs_string`.
 fn wrong_kind(key: &impl WorkingKey, needs_string: impl FnOnce() -> bool) -> Option<StepResult> {
-    let view = key.view().filter(|view| view.kind.is_collection() && needs_string())?;
+    let view = key.view().filter(|view| view.kind.visible().is_collection() && needs_string())?;
     Some(StepResult::WrongKind(key.metadata(view)))
 }
 
@@ -207,18 +258,19 @@ pub fn start_operation(
     Execution::start(operation, stored).map_err(StepError::Stopped)
 }
 
+/// Applies the changes of an operation. Without a reply, it returns the step's result.
 fn finish_operation(
     key: &mut impl WorkingKey,
     operation: &EncodedOperation,
     finished: Result<FinishedOperation, StepError>,
-) -> Result<StepResult, StepError> {
+) -> Result<Result<OperationReply, StepResult>, StepError> {
     let (execution, executed) = match finished {
         Ok(finished) => finished,
         Err(StepError::Stopped(Stop::WrongKind(_))) if let Some(view) = key.view() => {
-            return Ok(StepResult::WrongKind(key.metadata(view)));
+            return Ok(Err(StepResult::WrongKind(key.metadata(view))));
         }
-        Err(StepError::Stopped(Stop::ElementTooLarge)) => return Ok(StepResult::TooLong),
-        Err(StepError::Stopped(Stop::Corrupt)) => return Ok(StepResult::Corrupt),
+        Err(StepError::Stopped(Stop::ElementTooLarge)) => return Ok(Err(StepResult::TooLong)),
+        Err(StepError::Stopped(Stop::Corrupt)) => return Ok(Err(StepResult::Corrupt)),
         Err(error) => return Err(error),
     };
     if let Some(change) = executed.change {
@@ -226,5 +278,5 @@ fn finish_operation(
         let events = execution.operation().events().chain(change.further_event).chain(deleted);
         key.change_collection(operation, change, events)?;
     }
-    Ok(StepResult::Collection(executed.reply.encode(), key.view().and_then(|view| view.revision)))
+    Ok(Ok(executed.reply))
 }

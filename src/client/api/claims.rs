@@ -1,0 +1,86 @@
+//! The key sets in which a transaction holds something that times out: a reservation (rule 62), or
+//! the parts of an intent (rule 61).
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tandem_protocol::limits::RESERVATION_TIMEOUT;
+use tandem_protocol::message::{Command, Decision, Resolution, ResolveCommand, TransactionNonce};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
+
+use super::handle::Session;
+
+/// Three heartbeats in a row may be late.
+const HEARTBEAT_INTERVAL: Span = Span::from_millis(RESERVATION_TIMEOUT.as_millis() / 4);
+
+/// Dropping this releases the claims that were not forgotten.
+pub(crate) struct Claims {
+    session: Session,
+    pub(crate) nonce: TransactionNonce,
+    sets: Mutex<BTreeSet<KeySet>>,
+}
+
+impl Claims {
+    pub(crate) fn new(session: &Session) -> Arc<Claims> {
+        // The nonce authorizes a resolution, so it must not reveal the next one.
+        let draw = || {
+            let mut hasher = DefaultHasher::new();
+            session.unique_id().hash(&mut hasher);
+            u128::from(hasher.finish())
+        };
+        let nonce = TransactionNonce(draw() << 64 | draw());
+        Arc::new(Claims { session: session.clone(), nonce, sets: Mutex::default() })
+    }
+
+    fn sets(&self) -> MutexGuard<'_, BTreeSet<KeySet>> {
+        self.sets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call this before the request that makes the claim is sent.
+    pub(crate) fn add(&self, set: KeySet) {
+        self.sets().insert(set);
+    }
+
+    /// The claim in `set` has ended, or must not be aborted.
+    pub(crate) fn forget(&self, set: KeySet) {
+        self.sets().remove(&set);
+    }
+
+    /// Keeps the claims from timing out until they are dropped.
+    pub(crate) fn keep_alive(self: &Arc<Claims>) {
+        self.session.spawn(send_heartbeats(self.session.clone(), Arc::downgrade(self)));
+    }
+
+    pub(crate) fn resolution(&self, set: KeySet, decision: Decision) -> Command {
+        let resolutions = vec![Resolution { nonce: self.nonce, decision }];
+        Command::Resolve(Box::new(ResolveCommand { set, resolutions }))
+    }
+
+    /// Sends a command to each key set, and waits for none: a timeout makes up for a loss.
+    fn broadcast(&self, command: impl Fn(KeySet) -> Command) {
+        let commands = Vec::from_iter(self.sets().iter().copied().map(command));
+        if commands.is_empty() {
+            return;
+        }
+        let session = self.session.clone().with_timeout(RESERVATION_TIMEOUT.into());
+        let calls =
+            futures_util::future::join_all(commands.into_iter().map(|it| session.submit(it)));
+        self.session.spawn(async move { drop(calls.await) });
+    }
+}
+
+impl Drop for Claims {
+    fn drop(&mut self) {
+        self.broadcast(|set| self.resolution(set, Decision::Abort));
+    }
+}
+
+async fn send_heartbeats(session: Session, claims: Weak<Claims>) {
+    while session.sleep_until(tandem_os::clock::now() + HEARTBEAT_INTERVAL).await
+        && let Some(claims) = claims.upgrade()
+    {
+        claims.broadcast(|set| Command::KeepAlive { set, nonce: claims.nonce });
+    }
+}

@@ -1,0 +1,103 @@
+//! The reservation that keeps writers off the keys of a transaction's retries (rule 62).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use tandem_os::clock;
+use tandem_protocol::message::{
+    Batch, BatchCommand, BatchRole, Command, Condition, Reply, Requirement, Reservation,
+    ReservationUse,
+};
+use tandem_protocol::placement::Partitioner;
+
+use crate::api::answers::ErrorContext;
+use crate::api::claims::Claims;
+use crate::api::error::{ErrorKind, Result};
+use crate::api::handle::Session;
+
+/// Dropping the last clone releases the keys.
+#[derive(Clone)]
+pub(super) struct KeyReservation {
+    reservation: Reservation,
+    partitioner: Partitioner,
+    pub(super) claims: Arc<Claims>,
+    is_denied: Arc<AtomicBool>,
+}
+
+impl KeyReservation {
+    pub(super) async fn new(session: &Session) -> Result<KeyReservation> {
+        let (partitioner, claims) = (session.spread().await?, Claims::new(session));
+        // The transactions of one client are as old as their order, so that they wound no other.
+        let newest = &session.mailbox().newest_reservation_us;
+        newest.fetch_max(1_000 * clock::wall_ahead_ms() + clock::now().0 / 1_000, Relaxed);
+        let since_us = newest.fetch_add(1, Relaxed);
+        Ok(KeyReservation {
+            reservation: Reservation { since_us, nonce: claims.nonce },
+            partitioner,
+            claims,
+            is_denied: Arc::default(),
+        })
+    }
+
+    /// False once the client has read a key that it may not reserve.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.is_denied.load(Relaxed)
+    }
+
+    /// Marks the batch of each key set as the transaction's last. A commit without writes keeps its
+    /// keys, because it may check them twice (rule 41).
+    pub(super) fn end_with(&self, commit: &mut Batch) {
+        if commit.steps.is_empty() {
+            return;
+        }
+        let keys = commit.conditions.iter().map(|condition| &condition.key);
+        let written = commit.steps.iter().filter(|step| step.writes_key()).map(|step| &step.key);
+        let by_set: BTreeMap<_, _> =
+            written.chain(keys).map(|key| (self.partitioner.key_set(key), key)).collect();
+        let requires = Requirement::Reserved(self.reservation, ReservationUse::End);
+        let marks = Vec::from_iter(
+            by_set
+                .into_values()
+                .map(|key| Condition { key: key.clone(), requires: requires.clone() }),
+        );
+        commit.conditions.splice(..0, marks);
+    }
+
+    /// A batch that `end_with` has marked has committed, so its key sets need no release.
+    pub(super) fn on_committed(&self, commit: &Batch) {
+        let marks = commit
+            .conditions
+            .iter()
+            .take_while(|it| matches!(it.requires, Requirement::Reserved(..)));
+        marks.for_each(|mark| self.claims.forget(self.partitioner.key_set(&mark.key)));
+    }
+}
+
+/// Sends a read-only batch on one key set, and reserves its keys if the client may write them.
+/// The index of a failed condition may count the reservation.
+pub(super) async fn read(
+    session: &Session,
+    reservation: Option<&KeyReservation>,
+    mut batch: Batch,
+) -> Result<Reply> {
+    let subject = ErrorContext::of_batch(&batch);
+    let send = async |batch| {
+        let command = Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }));
+        subject.answer(session.submit(command).await)
+    };
+    let first_key = batch.keys().next().cloned();
+    if let Some((own, key)) = reservation.zip(first_key) {
+        own.claims.add(own.partitioner.key_set(&key));
+        let requires = Requirement::Reserved(own.reservation, ReservationUse::Extend);
+        batch.conditions.insert(0, Condition { key, requires });
+        match send(batch.clone()).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                own.is_denied.store(true, Relaxed);
+                batch.conditions.remove(0);
+            }
+            reply => return reply,
+        }
+    }
+    send(batch).await
+}

@@ -1,0 +1,160 @@
+//! Splits an operation that names many elements, so that each request has a bounded size.
+
+use bytes::Bytes;
+
+use crate::hash::HashOperation;
+use crate::list::ListOperation;
+use crate::operation::Operation;
+use crate::raw::{RawChunk, RawOperation};
+use crate::set::SetOperation;
+use crate::sorted_set::SortedSetOperation;
+use crate::stream::StreamOperation;
+use crate::string::{StringEdit, StringOperation};
+
+/// What an element counts in addition to its bytes.
+const ELEMENT_OVERHEAD_BYTES: usize = 16;
+
+impl Operation {
+    /// Operations that together make the same change, each with about `bytes_max` bytes of
+    /// elements, or with one element. Their replies differ from this operation's.
+    #[must_use]
+    pub fn split(self, bytes_max: usize) -> Vec<Operation> {
+        use Operation::{Hash, List, Raw, Set, SortedSet, Stream};
+        let pieces = Pieces { bytes_max };
+        match self {
+            List(ListOperation::Push { end, elements, only_if_exists }) => {
+                pieces.of(elements, Bytes::len, |elements| {
+                    List(ListOperation::Push { end, elements, only_if_exists })
+                })
+            }
+            Hash(HashOperation::Set(pairs)) => pieces.of(
+                pairs,
+                |(field, value)| field.len() + value.len(),
+                |pairs| Hash(HashOperation::Set(pairs)),
+            ),
+            Hash(HashOperation::Remove(fields) | HashOperation::Take(fields)) => {
+                pieces.of(fields, Bytes::len, |fields| Hash(HashOperation::Remove(fields)))
+            }
+            Set(SetOperation::Add(members)) => {
+                pieces.of(members, Bytes::len, |members| Set(SetOperation::Add(members)))
+            }
+            Set(SetOperation::Remove(members)) => {
+                pieces.of(members, Bytes::len, |members| Set(SetOperation::Remove(members)))
+            }
+            SortedSet(SortedSetOperation::Add { members, condition }) => pieces.of(
+                members,
+                |scored| scored.member.len(),
+                |members| SortedSet(SortedSetOperation::Add { members, condition }),
+            ),
+            SortedSet(SortedSetOperation::Remove(members)) => {
+                pieces.of(members, Bytes::len, |members| {
+                    SortedSet(SortedSetOperation::Remove(members))
+                })
+            }
+            Stream(StreamOperation::Delete(ids)) => {
+                pieces.of(ids, |_| 0, |ids| Stream(StreamOperation::Delete(ids)))
+            }
+            Stream(StreamOperation::Acknowledge { group, ids }) => pieces.of(
+                ids,
+                |_| 0,
+                |ids| Stream(StreamOperation::Acknowledge { group: group.clone(), ids }),
+            ),
+            Raw(RawOperation::Append(RawChunk { kind, metadata, entries })) => pieces.of(
+                entries,
+                |(_, entry)| entry.key.len() + entry.value.len(),
+                |entries| {
+                    Raw(RawOperation::Append(RawChunk {
+                        kind,
+                        metadata: metadata.clone(),
+                        entries,
+                    }))
+                },
+            ),
+            Operation::String(StringOperation::Edit(StringEdit::Append(bytes))) => {
+                pieces.of_string(&bytes, |_, chunk| StringEdit::Append(chunk))
+            }
+            Operation::String(StringOperation::Edit(StringEdit::Overwrite { offset, bytes })) => {
+                pieces.of_string(&bytes, |start, bytes| StringEdit::Overwrite {
+                    offset: offset + start,
+                    bytes,
+                })
+            }
+            other => vec![other],
+        }
+    }
+}
+
+struct Pieces {
+    bytes_max: usize,
+}
+
+impl Pieces {
+    fn of_string(&self, bytes: &Bytes, edit: impl Fn(u64, Bytes) -> StringEdit) -> Vec<Operation> {
+        let chunks = (0..).step_by(self.bytes_max).zip(bytes.chunks(self.bytes_max));
+        let edits = chunks.map(|(start, chunk)| edit(start, bytes.slice_ref(chunk)));
+        edits.map(|edit| Operation::String(StringOperation::Edit(edit))).collect()
+    }
+
+    fn of<T>(
+        &self,
+        elements: Vec<T>,
+        size: impl Fn(&T) -> usize,
+        operation: impl Fn(Vec<T>) -> Operation,
+    ) -> Vec<Operation> {
+        let (mut operations, mut piece, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for element in elements {
+            let element_bytes = ELEMENT_OVERHEAD_BYTES + size(&element);
+            if bytes + element_bytes > self.bytes_max && !piece.is_empty() {
+                operations.push(operation(std::mem::take(&mut piece)));
+                bytes = 0;
+            }
+            bytes += element_bytes;
+            piece.push(element);
+        }
+        operations.push(operation(piece));
+        operations
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the pieces of an operation leave the same elements as the operation.
+    //! Method: both on collections in memory, compared by their raw entries.
+
+    use super::*;
+    use crate::MemoryCollection;
+    use crate::list::ListEnd;
+    use crate::raw::RawCursor;
+    use crate::sorted_set::{ScoreCondition, ScoredMember};
+
+    #[test]
+    fn pieces_make_the_same_change() {
+        let elements = || (0..700).map(|number| Bytes::from(format!("e{}", number % 600)));
+        let scored = elements()
+            .zip(0..)
+            .map(|(member, score)| ScoredMember { member, score: f64::from(score) });
+        for operation in [
+            Operation::List(ListOperation::push(ListEnd::Left, elements().collect())),
+            Operation::Set(SetOperation::Add(elements().collect())),
+            Operation::Hash(HashOperation::Set(elements().zip(elements().rev()).collect())),
+            Operation::SortedSet(SortedSetOperation::Add {
+                members: scored.collect(),
+                condition: ScoreCondition::default(),
+            }),
+        ] {
+            let entries = |operations: &[Operation]| {
+                let mut collection = MemoryCollection::default();
+                operations.iter().for_each(|it| drop(collection.execute(it).expect("it is valid")));
+                let read = RawOperation::Read { from: RawCursor::default(), bytes_max: u32::MAX };
+                collection.execute(&Operation::Raw(read)).expect("it is valid")
+            };
+            let pieces = operation.clone().split(1_000);
+            assert!(pieces.len() > 10 && pieces.iter().all(|it| it.encode().bytes() <= 1_000));
+            assert!(
+                entries(&pieces) == entries(std::slice::from_ref(&operation)),
+                "{:?}",
+                operation.kind()
+            );
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Commands on all keys inside a script or a `MULTI` (rule 58).
+//!
+//! A listing is the scan that the command makes outside a transaction, corrected by the
+//! transaction's own writes. It is no snapshot, and the commit does not validate it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tandem_client::{Transaction, WrittenKey};
+use tandem_protocol::collections::glob;
+use tandem_protocol::database::Database;
+
+use super::executor::{CommandResult, Executor};
+use super::keyspace::{self, name_of};
+use super::reads::{RevisionAtPosition, submit_all};
+use crate::commands::key_command::KeyOp;
+use crate::commands::parsed::KeyspaceCommand;
+use crate::commands::transactional::check_transaction_size;
+use crate::random::random_number;
+use crate::resp::reply::RespReply;
+
+/// The reads that `Listing::changes` has in flight.
+const PARALLEL_READS: usize = 256;
+
+/// For each database, names from a listing that `RANDOMKEY` has not drawn yet.
+pub type UndrawnNames = BTreeMap<Database, Vec<Bytes>>;
+
+pub async fn run(
+    executor: &Executor,
+    transaction: &mut Transaction,
+    undrawn: &mut UndrawnNames,
+    database: Database,
+    command: &KeyspaceCommand,
+) -> CommandResult {
+    if let Err(error) = executor.check_may_run(command) {
+        return Ok(error);
+    }
+    let listing = Listing { executor, transaction, database };
+    Ok(match command {
+        KeyspaceCommand::Matching(pattern) => RespReply::bulks(listing.matching(pattern).await?),
+        KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
+            let (next, mut names) =
+                keyspace::scan(executor, database, *cursor, pattern, *count, *kind).await?;
+            let is_listed = |written: &WrittenKey| {
+                written.kind.is_some_and(|it| kind.is_none_or(|kind| kind == it))
+            };
+            names.retain(|name| listing.written(name).as_ref().is_none_or(is_listed));
+            if next == 0 {
+                let changes = listing.changes(pattern).await?.into_iter();
+                // The stored key may have another type.
+                let created = changes.filter(|(written, is_stored)| {
+                    (!is_stored || kind.is_some()) && is_listed(written)
+                });
+                let listed = BTreeSet::from_iter(names.iter().cloned());
+                names.extend(
+                    created
+                        .map(|(written, _)| name_of(written.key))
+                        .filter(|name| !listed.contains(name)),
+                );
+            }
+            keyspace::scan_reply(next, names)
+        }
+        KeyspaceCommand::Count => {
+            let changes = listing.changes(b"*").await?.into_iter();
+            let growth: i64 = changes
+                .map(|(written, is_stored)| {
+                    i64::from(written.kind.is_some()) - i64::from(is_stored)
+                })
+                .sum();
+            RespReply::Integer(
+                (keyspace::count(&executor.session, database).await? + growth).max(0),
+            )
+        }
+        KeyspaceCommand::Random => listing
+            .random(undrawn.entry(database).or_default())
+            .await?
+            .map_or(RespReply::Null, RespReply::Bulk),
+        KeyspaceCommand::DeleteDatabase => delete(executor, transaction, &[database]).await?,
+        KeyspaceCommand::DeleteAll => delete(executor, transaction, &Database::ALL).await?,
+    })
+}
+
+async fn delete(
+    executor: &Executor,
+    transaction: &mut Transaction,
+    databases: &[Database],
+) -> CommandResult {
+    for &database in databases {
+        for name in (Listing { executor, transaction, database }).matching(b"*").await? {
+            transaction.delete_blind(database.key(&name));
+        }
+        check_transaction_size(transaction, executor.cluster.options.transaction_bytes_max)?;
+    }
+    Ok(RespReply::OK)
+}
+
+struct Listing<'a> {
+    executor: &'a Executor,
+    transaction: &'a Transaction,
+    database: Database,
+}
+
+impl<'a> Listing<'a> {
+    fn written(&self, name: &Bytes) -> Option<WrittenKey<'a>> {
+        self.transaction.written_key(&self.database.key(name))
+    }
+
+    /// The transaction's written keys whose names match.
+    fn written_matching(&self, pattern: &[u8]) -> Vec<WrittenKey<'a>> {
+        let prefix = [self.database.prefix(), &glob::prefix(pattern)].concat();
+        let matches = |written: &WrittenKey| {
+            let (database, name) = Database::split(written.key);
+            database == self.database && glob::matches(pattern, name)
+        };
+        self.transaction.written_keys(prefix).filter(matches).collect()
+    }
+
+    /// Like `written_matching`, with whether the cluster has each key.
+    async fn changes(&self, pattern: &[u8]) -> Result<Vec<(WrittenKey<'a>, bool)>, RespReply> {
+        let mut changes = Vec::new();
+        for written in self.written_matching(pattern).chunks(PARALLEL_READS) {
+            let unread =
+                written.iter().filter(|it| it.existed.is_none()).map(|it| (it.key, &KeyOp::Stat));
+            let mut answers = submit_all(&self.executor.session, unread).await.into_iter();
+            for &key in written {
+                let is_stored = match key.existed {
+                    Some(existed) => existed,
+                    None => {
+                        RevisionAtPosition::of(&answers.next().expect("each read has an answer"))?
+                            .revision
+                            .is_some()
+                    }
+                };
+                changes.push((key, is_stored));
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn matching(&self, pattern: &[u8]) -> Result<BTreeSet<Bytes>, RespReply> {
+        let mut names =
+            BTreeSet::from_iter(keyspace::matching(self.executor, self.database, pattern).await?);
+        for written in self.written_matching(pattern) {
+            match written.kind {
+                Some(_) => names.insert(name_of(written.key)),
+                None => names.remove(&name_of(written.key)),
+            };
+        }
+        Ok(names)
+    }
+
+    /// Lists all keys once it draws one that the transaction has deleted, and then draws from that
+    /// listing. So a loop that deletes random keys takes linear time.
+    async fn random(&self, undrawn: &mut Vec<Bytes>) -> Result<Option<Bytes>, RespReply> {
+        let exists = |name: &Bytes| self.written(name).is_none_or(|written| written.kind.is_some());
+        let draw = |names: &mut Vec<Bytes>| {
+            let index = (random_number() as usize).checked_rem(names.len())?;
+            Some(names.swap_remove(index))
+        };
+        if let Some(name) = std::iter::from_fn(|| draw(undrawn)).find(exists) {
+            return Ok(Some(name));
+        }
+        if let Some(name) =
+            keyspace::random(&self.executor.session, self.database).await?.filter(exists)
+        {
+            return Ok(Some(name));
+        }
+        undrawn.extend(self.matching(b"*").await?);
+        Ok(draw(undrawn))
+    }
+}

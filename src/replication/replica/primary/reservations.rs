@@ -1,0 +1,257 @@
+//! Reservations: the retry of an optimistic transaction keeps writers off its keys (rule 62).
+//!
+//! Transactions are ordered by age, as in wound-wait. A younger one waits for the keys of an older
+//! one, and an older one takes the keys of a younger one, so the oldest always commits. This is
+//! only scheduling: a commit still validates its reads, and a failover forgets all reservations.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::limits::RESERVATION_TIMEOUT;
+use tandem_protocol::message::{
+    BatchRole, Condition, Requirement, Reservation, ReservationUse, TransactionNonce,
+};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Expiry, Key};
+
+use super::requests::{ParkedRequests, QueuedRequest, ReservationConflict};
+use crate::replica::ReplicaContext;
+
+/// How long a transaction that may hold intents waits for a reservation, whose holder may be
+/// waiting for those intents.
+const TWO_PHASE_WAIT_MAX: Span = Span::from_millis(100);
+
+/// The keys of ended reservations that one input removes from the table.
+const SWEPT_KEYS_MAX: usize = 4_096;
+
+/// The memory of a reserved key, apart from its bytes.
+const KEY_OVERHEAD_BYTES: usize = 128;
+
+/// Names one period for which a transaction has reserved keys.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct HolderId(u64);
+
+/// The reservations in one key set, and the requests that wait for their end.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Reservations {
+    /// An entry counts only while its holder is in `holders`.
+    keys: BTreeMap<Key, ReservedKey>,
+    holders: BTreeMap<HolderId, Holder>,
+    by_nonce: BTreeMap<TransactionNonce, HolderId>,
+    next_id: HolderId,
+    /// The ended reservations whose keys are still to be removed from `keys`.
+    unswept: Vec<(HolderId, Vec<Key>)>,
+    bytes: usize,
+    /// The requests that must be admitted again.
+    woken: Vec<QueuedRequest>,
+    /// An ended reservation has deferred the expiry of a key.
+    has_overdue_expiry: bool,
+    pub waiters: ParkedRequests<HolderId>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+struct ReservedKey {
+    holder: HolderId,
+    /// The TTL clock when the key was reserved.
+    since: Expiry,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct Holder {
+    reservation: Reservation,
+    until: Time,
+    /// Includes the keys that older transactions have taken since.
+    keys: Vec<Key>,
+    has_deferred_expiry: bool,
+}
+
+impl Reservations {
+    /// Whether `admit` and `sweep` have nothing to do for a request without a reservation.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.holders.is_empty() && self.unswept.is_empty() && self.woken.is_empty()
+    }
+
+    #[inline]
+    pub fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn holder_of(&self, key: &Key) -> Option<(HolderId, Reservation)> {
+        let id = self.keys.get(key)?.holder;
+        Some((id, self.holders.get(&id)?.reservation))
+    }
+
+    /// Returns a write, or a read that reserves keys, unless it must wait for a reservation.
+    pub fn admit(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+    ) -> Option<QueuedRequest> {
+        let own = queued.batch().and_then(|command| command.batch.reservation());
+        let takes_precedence = |other: Reservation| {
+            own.is_none_or(|(own, _)| {
+                other < own || other != own && planted(Mutant::ReservationNotTaken)
+            })
+        };
+        let mut obstacle = None;
+        any_claimed_key(&queued, |key| {
+            obstacle = self.holder_of(key).filter(|&(_, other)| takes_precedence(other));
+            obstacle.is_some()
+        });
+        queued.yields = match (own, obstacle) {
+            (Some((own, ReservationUse::Extend)), None) => {
+                self.reserve(ctx, own, &queued);
+                None
+            }
+            (_, None) => None,
+            (Some((_, ReservationUse::Keep | ReservationUse::End)), Some(_)) => {
+                Some(ReservationConflict::Condition(0))
+            }
+            (None, Some(_)) if let Some(conflict) = self.conflict_of(ctx, &queued) => {
+                Some(conflict)
+            }
+            (_, Some((holder, _))) => {
+                self.waiters.push(ctx, holder, queued);
+                return None;
+            }
+        };
+        Some(queued)
+    }
+
+    /// How a write without a reservation fails, unless it may wait for one.
+    fn conflict_of(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        queued: &QueuedRequest,
+    ) -> Option<ReservationConflict> {
+        let is_contended = |condition: &Condition| {
+            matches!(condition.requires, Requirement::Uncontended(_))
+                && self.holder_of(&condition.key).is_some()
+        };
+        match queued.batch()?.batch.conditions.iter().position(is_contended) {
+            Some(index) => Some(ReservationConflict::Condition(index as u32)),
+            None => (!queued.may_wait() || has_waited_too_long(ctx, queued))
+                .then_some(ReservationConflict::Lock),
+        }
+    }
+
+    /// Without memory for the keys, the transaction only stays optimistic.
+    fn reserve(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        reservation: Reservation,
+        queued: &QueuedRequest,
+    ) {
+        let is_new = !self.by_nonce.contains_key(&reservation.nonce);
+        if ctx.memory.large_transactions >= ctx.limits.large_transactions_bytes_max as usize
+            || is_new && self.holders.len() >= ctx.limits.queue_requests_max
+        {
+            return;
+        }
+        let id = *self.by_nonce.entry(reservation.nonce).or_insert(self.next_id);
+        self.next_id.0 += u64::from(is_new);
+        let holder = self.holders.entry(id).or_insert_with(|| Holder {
+            reservation,
+            until: ctx.now,
+            keys: Vec::new(),
+            has_deferred_expiry: false,
+        });
+        holder.until = ctx.now + RESERVATION_TIMEOUT;
+        for key in queued.batch().into_iter().flat_map(|command| command.batch.keys()) {
+            if self.keys.get(key).is_none_or(|reserved| reserved.holder != id) {
+                // The key may be a slice of a large network buffer.
+                let key = Key::copy_from_slice(key);
+                self.bytes += KEY_OVERHEAD_BYTES + key.len();
+                self.keys.insert(key.clone(), ReservedKey { holder: id, since: ctx.ttl_time() });
+                holder.keys.push(key);
+            }
+        }
+    }
+
+    /// The reservation that keeps a key alive beyond its deadline, because time stands still for
+    /// its transaction. Otherwise a transaction on many keys with TTLs might never commit.
+    pub fn defer_expiry(
+        &mut self,
+        key: &Key,
+        deadline: Option<Expiry>,
+    ) -> Option<(HolderId, Reservation)> {
+        let reserved = self.keys.get(key).filter(|reserved| Some(reserved.since) < deadline)?;
+        let holder = self.holders.get_mut(&reserved.holder)?;
+        holder.has_deferred_expiry = true;
+        Some((reserved.holder, holder.reservation))
+    }
+
+    pub fn keep_alive(&mut self, now: Time, nonce: TransactionNonce) {
+        if let Some(holder) = self.by_nonce.get(&nonce).and_then(|id| self.holders.get_mut(id)) {
+            holder.until = now + RESERVATION_TIMEOUT;
+        }
+    }
+
+    /// Ends a transaction's reservation, if it has one.
+    pub fn end(&mut self, nonce: TransactionNonce) {
+        let Some(id) = self.by_nonce.remove(&nonce) else { return };
+        let holder = self.holders.remove(&id).expect("both tables have the same holders");
+        self.has_overdue_expiry |= holder.has_deferred_expiry;
+        self.unswept.push((id, holder.keys));
+        self.woken.extend(self.waiters.take(&id));
+    }
+
+    /// Ends the reservations of silent clients, and the waits that could be deadlocks.
+    pub fn expire(&mut self, ctx: &ReplicaContext<'_>) {
+        let expired = self.holders.values().filter(|holder| holder.until <= ctx.now);
+        for nonce in Vec::from_iter(expired.map(|holder| holder.reservation.nonce)) {
+            self.end(nonce);
+        }
+        let overdue = self.waiters.extract(|_, queued| has_waited_too_long(ctx, queued));
+        self.woken.extend(overdue.into_iter().map(|(_, queued)| queued));
+    }
+
+    /// The requests to admit again: first the plain ones, so that reservations cannot starve them,
+    /// and then the transactions by age.
+    pub fn take_woken(&mut self) -> Vec<QueuedRequest> {
+        let mut woken = std::mem::take(&mut self.woken);
+        woken.sort_by_key(|queued| Some(queued.batch()?.batch.reservation()?.0));
+        woken
+    }
+
+    /// Removes some keys of ended reservations. Returns true if expired keys were left to delete.
+    pub fn sweep(&mut self) -> bool {
+        let mut budget = SWEPT_KEYS_MAX;
+        while let Some((id, keys)) = self.unswept.last_mut().filter(|_| budget > 0) {
+            let swept = keys.len().min(budget);
+            budget -= swept;
+            for key in keys.drain(keys.len() - swept..) {
+                self.bytes -= KEY_OVERHEAD_BYTES + key.len();
+                if self.keys.get(&key).is_some_and(|reserved| reserved.holder == *id) {
+                    self.keys.remove(&key);
+                }
+            }
+            self.unswept.pop_if(|(_, keys)| keys.is_empty());
+        }
+        std::mem::take(&mut self.has_overdue_expiry)
+    }
+}
+
+/// Whether `predicate` holds for a key that the request writes or reserves.
+fn any_claimed_key(queued: &QueuedRequest, mut predicate: impl FnMut(&Key) -> bool) -> bool {
+    match queued.batch().map(|command| &command.batch) {
+        Some(batch) if !matches!(batch.reservation(), Some((_, ReservationUse::Extend))) => {
+            let written = batch.steps.iter().filter(|step| step.writes_key()).map(|step| &step.key);
+            written
+                .chain(queued.upload.iter().flat_map(|upload| upload.written_keys()))
+                .any(predicate)
+        }
+        _ => queued.request.command.any_key(&mut predicate),
+    }
+}
+
+fn has_waited_too_long(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {
+    let arrival = queued.deadline - ctx.timing.queue;
+    queued.batch().is_some_and(|command| command.role != BatchRole::Standalone)
+        && ctx.now.since(arrival) >= TWO_PHASE_WAIT_MAX
+}

@@ -1,0 +1,242 @@
+//! Scripts that run for long, or list keys (rules 58 and 62).
+//!
+//! Goal: such a script delays no other client, can be killed, and commits under any contention.
+//! Method: real processes. The contention comes from a second sidecar.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
+use tandem_local::{ADMIN, CLIENT};
+
+use super::{Redis, Sidecar, assert_error, ok, small_cluster, small_spec, started, text};
+
+const OPTIONS: &[&str] =
+    &["--timeout", "60s", "--resp-script-time", "1h", "--resp-threads", "1", "--resp-flush"];
+
+const ENDLESS: &str = "redis.call('set', KEYS[1], 'lost') while true do end";
+
+fn texts(all: &[&str]) -> OwnedFrame {
+    Array(all.iter().map(|it| text(it)).collect())
+}
+
+#[test]
+fn an_endless_script_delays_nobody_and_can_be_killed() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (mut busy, mut other) = (sidecar.connect(), sidecar.connect());
+    busy.send(&["EVAL", ENDLESS, "1", "key"]);
+    for count in 1..=20 {
+        assert_eq!(other.ask(&["EVAL", "return redis.call('incr', 'n')", "0"]), Integer(count));
+    }
+    other.until_ok("SCRIPT KILL");
+    assert_error(&busy.receive(), "ERR Script killed by user");
+    assert_error(&other.ask(&["SCRIPT", "KILL"]), "NOTBUSY");
+
+    // It fails a whole MULTI, but not the scripts that only share its commit.
+    assert_eq!(busy.pipeline(&["MULTI", "SET key queued"]).len(), 2);
+    busy.ask(&["EVAL", ENDLESS, "1", "key"]);
+    busy.send(&["EXEC"]);
+    other.until_ok("SCRIPT KILL");
+    assert_error(&busy.receive(), "ERR Script killed by user");
+    assert_eq!(busy.ask(&["GET", "key"]), Null);
+    let increment = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "key"];
+    for command in [&increment, &["EVAL", ENDLESS, "1", "key"], &increment] {
+        busy.send(command);
+    }
+    other.until_ok("SCRIPT KILL");
+    assert_eq!(busy.receive(), Integer(1));
+    assert_error(&busy.receive(), "ERR Script killed by user");
+    assert_eq!(busy.receive(), Integer(2));
+}
+
+#[test]
+fn a_listing_includes_the_writes_of_its_transaction() {
+    let cluster = small_cluster(3);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    for database in ["1", "0"] {
+        let mut redis = sidecar.connect();
+        assert_eq!(redis.ask(&["SELECT", database]), ok());
+        assert_eq!(redis.ask(&["MSET", "a1", "", "a2", "", "a3", "", "b", ""]), ok());
+        let script = "redis.call('del', 'a1') redis.call('set', 'a2', 1) \
+                      redis.call('rpush', 'a4', 1) \
+                      local cursor, scanned = '0', {} repeat \
+                        local page = redis.call('scan', cursor, 'match', 'a*', 'count', 1) \
+                        cursor = page[1] \
+                        for _, key in ipairs(page[2]) do table.insert(scanned, key) end \
+                      until cursor == '0' table.sort(scanned) \
+                      return {redis.call('keys', 'a*'), scanned, redis.call('dbsize'), \
+                              redis.call('info', 'server'):match('redis_mode:(%a+)')}";
+        let listed = texts(&["a2", "a3", "a4"]);
+        assert_eq!(
+            redis.ask(&["EVAL", script, "0"]),
+            Array(vec![listed.clone(), listed, Integer(4), text("standalone")])
+        );
+        let replies = redis.pipeline(&[
+            "MULTI",
+            "FLUSHDB",
+            "SET c 1",
+            "KEYS *",
+            "RANDOMKEY",
+            "DBSIZE",
+            "EXEC",
+        ]);
+        assert_eq!(replies[6], Array(vec![ok(), ok(), texts(&["c"]), text("c"), Integer(1)]));
+        assert_eq!(redis.ask(&["KEYS", "*"]), texts(&["c"]));
+    }
+}
+
+/// Runs `test` while the clients of another sidecar repeat `commands`.
+fn under_contention(commands: &[&[&str]], test: impl FnOnce(&mut Redis)) {
+    let cluster = small_cluster(4);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let rival = Sidecar::start_named(&cluster, "rival", OPTIONS);
+    let is_over = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for command in commands {
+            let mut redis = rival.connect();
+            redis.ask(command);
+            scope.spawn(move || {
+                while !is_over.load(Relaxed) {
+                    let reply = redis.ask(command);
+                    assert!(!matches!(reply, OwnedFrame::Error(_)), "{command:?}: {reply:?}");
+                }
+            });
+        }
+        let result =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| test(&mut sidecar.connect())));
+        is_over.store(true, Relaxed);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+}
+
+#[test]
+fn a_slow_script_commits_although_its_keys_keep_changing() {
+    let rivals: [&[&str]; 4] = [
+        &["INCR", "a"],
+        &["MSET", "b", "1", "c", "1", "d", "1"],
+        &["EVAL", "return redis.call('incr', 'a') + redis.call('incr', 'e')", "0"],
+        &["RPUSH", "list", "element"],
+    ];
+    under_contention(&rivals, |redis| {
+        // It outlasts the timeout of a reservation, and only reads the contended keys.
+        let slow = "local before = redis.call('mget', 'a', 'b', 'c', 'd', 'e') \
+                    local length = #redis.call('lrange', 'list', 0, -1) \
+                    local started = os.clock() while os.clock() - started < 1.2 do end \
+                    return redis.call('incr', KEYS[1])";
+        assert_eq!(redis.ask(&["EVAL", slow, "1", "own"]), Integer(1));
+        // Without a write, an absent key in another key set is validated in two phases.
+        let reading = "redis.call('mget', 'a', 'b', 'x', 'y', 'z') \
+                       local started = os.clock() while os.clock() - started < 0.1 do end";
+        assert_eq!(redis.ask(&["EVAL", reading, "0"]), Null);
+        for count in 2..30 {
+            let quick = "redis.call('mget', 'a', 'b', 'e') return redis.call('incr', KEYS[1])";
+            assert_eq!(redis.ask(&["EVAL", quick, "1", "own"]), Integer(count));
+        }
+    });
+}
+
+#[test]
+fn a_script_commits_although_its_keys_keep_expiring() {
+    let cluster = small_cluster(2);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let mut redis = sidecar.connect();
+    // One key expires every 50 ms, for longer than the test may run.
+    let fill = "for i = 1, 4000 do redis.call('set', 'entry' .. i, 1, 'px', 50 * i) end";
+    assert_eq!(redis.ask(&["EVAL", fill, "0"]), Null);
+    let invalidate = "local keys = redis.call('keys', 'entry*') \
+                      local deleted = redis.call('del', unpack(keys)) \
+                      local started = os.clock() \
+                      while os.clock() - started < 0.2 do end return deleted";
+    let deleted = redis.ask(&["EVAL", invalidate, "0"]);
+    assert!(matches!(deleted, Integer(1..)), "{deleted:?}");
+    assert_eq!(redis.ask(&["KEYS", "*"]), Array(Vec::new()));
+}
+
+#[test]
+fn undeclared_keys_are_read_as_they_are() {
+    let cluster = small_cluster(2);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let mut redis = sidecar.connect();
+    let mut run = |script: &str| redis.ask(&["EVAL", script, "0"]);
+    assert_eq!(run("for i = 1, 300 do redis.call('set', 'k' .. i, 'k' .. i + 1) end"), Null);
+    // Each key names the next, so every guess is wrong.
+    let chain =
+        "local key, n = 'k1', 0 while key do key, n = redis.call('get', key), n + 1 end return n";
+    assert_eq!(run(chain), Integer(301));
+    // A wrong guess leads to an error, to an endless loop, to endless guesses, or to a write.
+    for wrong in [
+        "error('no')",
+        "while true do end",
+        "for i = 1, 1e9 do redis.call('get', 'x' .. i) end",
+        "redis.call('set', 'x', 1)",
+    ] {
+        let script = format!(
+            "if not redis.call('get', 'k1') then {wrong} end return redis.call('exists', 'x')"
+        );
+        assert_eq!(run(&script), Integer(0), "{wrong}");
+    }
+}
+
+#[test]
+fn a_script_may_delete_more_than_it_could_read() {
+    let cluster = small_cluster(1);
+    let sidecar =
+        Sidecar::start(&cluster, &["--timeout", "60s", "--resp-transaction-size", "80MiB"]);
+    let mut redis = sidecar.connect();
+    let value = "v".repeat(30_000);
+    let fill = "for i = ARGV[1], ARGV[1] + 999 do redis.call('set', 'k' .. i, ARGV[2]) end";
+    for first in ["1", "1001", "2001"] {
+        assert_eq!(redis.ask(&["EVAL", fill, "0", first, &value]), Null);
+    }
+    let delete = "local n = 0 for i = 1, 3000 do \
+                  if i % 100 == 0 then n = n + #redis.call('get', 'k' .. i) end \
+                  n = n + redis.call('del', 'k' .. i) end return n";
+    assert_eq!(redis.ask(&["EVAL", delete, "0"]), Integer(30 * 30_000 + 3_000));
+}
+
+#[test]
+fn a_script_may_draw_and_delete_every_key_and_change_types() {
+    let cluster = small_cluster(2);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let mut redis = sidecar.connect();
+    let mut run = |script: &str| redis.ask(&["EVAL", script, "0"]);
+    assert_eq!(run("for i = 1, 500 do redis.call('set', 'k' .. i, 1) end"), Null);
+    let retype = "redis.call('del', 'k1') redis.call('rpush', 'k1', 1) \
+                  return redis.call('scan', 0, 'count', 1000, 'type', 'list')[2]";
+    assert_eq!(run(retype), texts(&["k1"]));
+    let drain = "local n, key = 0, redis.call('randomkey') \
+                 while key do n, key = n + redis.call('del', key), redis.call('randomkey') end \
+                 return n";
+    assert_eq!(run(drain), Integer(500));
+}
+
+#[test]
+fn a_rename_does_not_hide_the_size_of_a_transaction() {
+    let cluster = small_cluster(1);
+    let sidecar =
+        Sidecar::start(&cluster, &["--timeout", "60s", "--resp-transaction-size", "1MiB"]);
+    let script = "for i = 1, 100 do redis.call('rpush', 'a', ARGV[1]) \
+                  redis.call('rename', 'a', 'b') redis.call('del', 'b') end";
+    let reply = sidecar.connect().ask(&["EVAL", script, "0", &"x".repeat(100_000)]);
+    assert_error(&reply, "ERR the transaction was not applied: its reads or its writes exceed");
+}
+
+#[test]
+fn a_client_that_may_only_read_does_not_starve() {
+    let mut spec = small_spec(4);
+    spec.settings.push(format!("[access]\n{CLIENT} = {{ read = [\"\"] }}"));
+    let cluster = started(&spec);
+    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let mut rival = cluster.client(ADMIN);
+    let rival = Sidecar::spawn(rival.args(OPTIONS), cluster.directory().join("rival.sock"));
+    let (mut reader, mut writer) = (sidecar.connect(), rival.connect());
+    let slow = "redis.call('mget', 'a', 'b', 'c', 'd') \
+                local started = os.clock() while os.clock() - started < 0.1 do end";
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(move || reader.ask(&["EVAL_RO", slow, "0"]));
+        while !reading.is_finished() {
+            assert!(matches!(writer.ask(&["INCR", "a"]), Integer(_)));
+        }
+        assert_eq!(reading.join().expect("it does not panic"), Null);
+    });
+}

@@ -1,0 +1,119 @@
+//! Goal: reservations order transactions by age, delay writes and expiry, and end (rule 62).
+//! Method: virtual time, and transactions that are named by their age.
+
+use tandem_protocol::limits::RESERVATION_TIMEOUT;
+use tandem_protocol::message::{Condition, Only, Requirement, Reservation, ReservationUse};
+use tandem_protocol::types::Value;
+
+use super::*;
+
+const OLDEST: u64 = 1;
+const OLDER: u64 = 2;
+const YOUNGER: u64 = 3;
+
+fn nonce(since_us: u64) -> TransactionNonce {
+    TransactionNonce(u128::MAX - u128::from(since_us))
+}
+
+fn reserved(since_us: u64, usage: ReservationUse, step: Step) -> Command {
+    let requires = Requirement::Reserved(Reservation { since_us, nonce: nonce(since_us) }, usage);
+    standalone(Batch {
+        conditions: vec![Condition { key: step.key.clone(), requires }],
+        steps: vec![step],
+    })
+}
+
+fn read(since_us: u64, key: &Key) -> Command {
+    reserved(since_us, ReservationUse::Extend, Step::get(key.clone()))
+}
+
+fn write(since_us: u64, key: &Key, value: &'static str) -> Command {
+    reserved(since_us, ReservationUse::End, put(key, value))
+}
+
+fn value_of(reply: Option<Reply>) -> Option<Value> {
+    outcome(reply.expect("the read is answered")).values().next().cloned()
+}
+
+#[test]
+fn an_older_transaction_takes_the_key_of_a_younger_one() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(YOUNGER, &a));
+    let older = node.send(read(OLDER, &a));
+    assert!(node.reply(older).is_some());
+    assert_eq!(
+        outcome(node.call(write(YOUNGER, &a, "younger"))),
+        Outcome::ConditionFailed { index: 0 }
+    );
+    node.call(write(OLDER, &a, "older"));
+    assert_eq!(node.stored(&a), Some("older".into()));
+}
+
+#[test]
+fn waiting_writes_go_first_and_then_the_transactions_by_age() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(OLDEST, &a));
+    let (younger, older) = (node.send(read(YOUNGER, &a)), node.send(read(OLDER, &a)));
+    let plain = node.send(Command::Put { key: a.clone(), value: "plain".into() });
+    assert!(matches!(node.call(Command::Get { key: a.clone() }), Reply::Absent { .. }));
+    assert_eq!([younger, older, plain].map(|sent| node.reply(sent)), [None, None, None]);
+
+    node.call(write(OLDEST, &a, "oldest"));
+    assert!(node.reply(plain).is_some());
+    assert_eq!((value_of(node.reply(older)), node.reply(younger)), (Some("plain".into()), None));
+    node.call(write(OLDER, &a, "older"));
+    assert_eq!(value_of(node.reply(younger)), Some("older".into()));
+    node.call(resolve(nonce(YOUNGER), Decision::Abort));
+    assert_eq!(held_bytes(&node), 0);
+}
+
+#[test]
+fn a_first_attempt_conflicts_at_once_and_a_prepare_waits_briefly() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(OLDER, &a));
+    let start = node.now;
+    let conditions =
+        vec![Condition { key: a.clone(), requires: Requirement::Uncontended(Only::Absent) }];
+    let first = node.call(standalone(Batch { conditions, steps: vec![put(&a, "x")] }));
+    assert_eq!((outcome(first), node.now), (Outcome::ConditionFailed { index: 0 }, start));
+
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: true, timeout_ms: 0 };
+    assert_eq!(outcome(node.call(in_role(batch([put(&a, "x")]), role))), Outcome::LockConflict);
+    let waited_ms = node.now.since(start).as_millis();
+    assert!((100..250).contains(&waited_ms), "{waited_ms} ms");
+}
+
+#[test]
+fn a_reserved_key_expires_when_its_reservation_ends() {
+    let (mut node, a, b) = (node(), key(0, 0), key(0, 1));
+    for key in [&a, &b] {
+        node.call(Command::PutWithTtl { key: key.clone(), value: "v".into(), ttl_ms: 50 });
+        node.call(read(OLDER, key));
+    }
+    node.run_for(200);
+    assert_eq!(value_of(Some(node.call(read(OLDER, &a)))), Some("v".into()));
+    let other = node.send(Command::Get { key: a });
+    assert_eq!((node.reply(other), node.stored(&b)), (None, Some("v".into())));
+
+    node.call(resolve(nonce(OLDER), Decision::Abort));
+    assert!(matches!(node.reply(other), Some(Reply::Absent { .. })));
+    assert!(node.run_until(|node| node.stored(&b).is_none()) < Span::from_millis(200));
+}
+
+#[test]
+fn a_reservation_lasts_as_long_as_its_heartbeats() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(OLDER, &a));
+    for _ in 0..10 {
+        node.run_for(500);
+        node.call(keep_alive(nonce(OLDER)));
+    }
+    node.run_for(900);
+    node.send(Command::Put { key: a.clone(), value: "x".into() });
+    let lasted = Span::from_millis(900) + node.run_until(|node| node.stored(&a).is_some());
+    assert!(
+        (RESERVATION_TIMEOUT..RESERVATION_TIMEOUT.scaled(5, 4)).contains(&lasted),
+        "{lasted:?}"
+    );
+    assert_eq!(held_bytes(&node), 0);
+}

@@ -1,0 +1,126 @@
+//! Goal: a staged transaction is invisible until its commit, admits its requests only in order, and
+//! leaves nothing behind (rule 61).
+//! Method: the test plays the coordinator, with parts of two rows.
+
+use std::ops::Range;
+
+use tandem_protocol::limits::INTENT_TIMEOUT_MAX;
+use tandem_protocol::message::Action;
+
+use super::*;
+use crate::format_2::update;
+
+fn appends(keys: Range<usize>) -> Batch {
+    batch(keys.map(|index| update(&key(0, index), Action::Append, "x")))
+}
+
+fn upload(id: TransactionId, piece: u32, batch: Batch) -> Command {
+    in_role(batch, BatchRole::Upload { nonce: id.nonce, first_part: 0, piece })
+}
+
+fn last_part(node: &Node) -> SetRevision {
+    SetRevision { set: SET, revision: node.revision(0) }
+}
+
+fn stored_keys(node: &Node) -> usize {
+    (0..8).filter(|&index| node.stored(&key(0, index)) == Some("x".into())).count()
+}
+
+#[test]
+fn all_segments_are_applied_after_the_commit_even_without_the_coordinator() {
+    let mut node = node();
+    let id = node.begin();
+    for _ in 0..2 {
+        assert_eq!(outcome(node.call(upload(id, 0, appends(0..3)))), Outcome::Pending);
+    }
+    assert_eq!(outcome(node.call(stage(id, 0, 1, appends(3..5)))), Outcome::Staged { parts: 3 });
+    assert_eq!(outcome(node.call(stage(id, 3, 0, appends(5..8)))), Outcome::Staged { parts: 5 });
+    let read = node.send(Command::Get { key: key(0, 7) });
+    assert_eq!((node.reply(read), stored_keys(&node)), (None, 0));
+
+    assert_eq!(outcome(node.call(commit(id, last_part(&node)))), Outcome::Results(Vec::new()));
+    node.run_until(|node| held_bytes(node) == 0);
+    assert_eq!(stored_keys(&node), 8);
+    node.run_until(|node| node.worker.transaction_stats(node.now).records == 0);
+}
+
+#[test]
+fn a_request_out_of_order_aborts() {
+    let mut node = node();
+    let id = node.begin();
+    for request in [
+        upload(id, 1, appends(0..1)),
+        stage(id, 0, 1, appends(1..2)),
+        stage(id, 1, 0, appends(1..2)),
+    ] {
+        assert_eq!(outcome(node.call(request)), Outcome::Aborted);
+    }
+    assert_eq!(node.worker.transaction_stats(node.now).intents, 0);
+}
+
+#[test]
+fn a_key_set_admits_one_transaction_at_a_time() {
+    let mut node = node();
+    let (first, second) = (node.begin(), node.begin());
+    node.call(stage(first, 0, 0, appends(0..3)));
+    assert_eq!(node.call(stage(second, 0, 0, appends(4..5))), Reply::Refused(Refusal::Busy));
+    node.call(resolve(first.nonce, Decision::Abort));
+    node.run_until(|node| held_bytes(node) == 0);
+    assert_eq!(
+        outcome(node.call(stage(second, 0, 0, appends(4..5)))),
+        Outcome::Staged { parts: 1 }
+    );
+    assert_eq!(stored_keys(&node), 0);
+}
+
+#[test]
+fn a_later_segment_goes_before_a_write_that_waits_for_an_earlier_one() {
+    let mut node = node();
+    let id = node.begin();
+    node.call(stage(id, 0, 0, appends(0..1)));
+    let write = node.send(standalone(appends(0..2)));
+    let second = node.send(stage(id, 1, 0, appends(1..2)));
+    assert_eq!(node.reply(second).map(outcome), Some(Outcome::Staged { parts: 2 }));
+    assert_eq!(node.reply(write), None);
+}
+
+#[test]
+fn parts_last_as_long_as_their_heartbeats() {
+    let mut node = node();
+    let id = node.begin();
+    node.call(stage(id, 0, 0, appends(0..5)));
+    let intent = last_part(&node);
+    for _ in 0..10 {
+        node.run_for(1_000);
+        node.call(keep_alive(id.nonce));
+    }
+    assert!(node.run_until(|node| held_bytes(node) == 0) >= INTENT_TIMEOUT_MAX);
+    assert_eq!((outcome(node.call(commit(id, intent))), stored_keys(&node)), (Outcome::Aborted, 0));
+}
+
+/// A key set that was recovered from a stale replica may have only the first parts.
+#[test]
+fn an_intent_that_ends_before_its_last_part_is_discarded() {
+    let mut node = node();
+    let id = node.begin();
+    node.call(stage(id, 0, 0, appends(0..5)));
+    let mut intent = last_part(&node);
+    intent.revision.op = intent.revision.op.next();
+    node.call(commit(id, intent));
+    node.run_until(|node| held_bytes(node) == 0);
+    assert_eq!(stored_keys(&node), 0);
+}
+
+#[test]
+fn format_2_refuses_each_request_as_unsupported() {
+    let mut node = Node::new();
+    let id = TransactionId { record_set: SET, ..node.begin() };
+    for request in [
+        keep_alive(id.nonce),
+        upload(id, 0, appends(0..1)),
+        stage(id, 0, 0, appends(0..1)),
+        commit(id, last_part(&node)),
+    ] {
+        assert_eq!(node.call(request), Reply::Refused(Refusal::Unsupported));
+    }
+}
