@@ -386,6 +386,12 @@ mutants! {
         "a large transaction unlocks a collection before its pages are applied";
     MovedPagesDetached "moved-pages-detached"
         "a renamed collection's pages become garbage";
+    ConversionDropsContent "conversion-drops-content"
+        "a string that outgrows its row loses its earlier content";
+    ExtensionDropped "extension-dropped"
+        "an upload drops the steps that continue a long value";
+    WaitingPrepareKept "waiting-prepare-kept"
+        "an abort does not cancel a prepare that still waits for its keys";
     ReservationNotTaken "reservation-not-taken"
         "an older transaction waits for the reservation of a younger one";
 }

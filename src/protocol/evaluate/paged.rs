@@ -5,6 +5,7 @@ use super::{FinishedOperation, StepError, StepEvaluator, WorkingKey, finish_oper
 use crate::collections::string::{StringEdit, StringOperation, StringReply};
 use crate::collections::{EncodedOperation, Operation, OperationReply};
 use crate::message::{Action, StepAction, StepResult};
+use crate::mutants::{Mutant, planted};
 use crate::row::ValueKind;
 use crate::types::{Value, Written};
 
@@ -41,6 +42,7 @@ impl StepEvaluator {
             view => view.map_or(Value::new(), |view| view.value.clone()),
         };
         let length = edit.edited_length(content.len(), operand)?;
+        let content = if planted(Mutant::ConversionDropsContent) { Value::new() } else { content };
         (self.pages_long_strings && length > self.value_bytes_max)
             .then(|| StringOperation::Convert(content, to_edit()))
     }

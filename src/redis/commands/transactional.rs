@@ -26,7 +26,7 @@ use crate::resp::reply::RespReply;
 const GUESSING_RUNS: u32 = 3;
 
 /// The guesses are checked when they outnumber the keys that were read by this factor.
-const GUESSES_PER_KNOWN_KEY: usize = 32;
+const GUESSES_PER_KNOWN_KEY: usize = 256;
 const GUESSES_MIN: usize = 4_096;
 
 /// They are also checked after this many steps without a new guess, which may be an endless loop.

@@ -17,7 +17,7 @@ pub(crate) mod retry;
 mod single_set;
 pub(crate) mod steps;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use tandem_protocol::merged::mark_merged;
@@ -54,7 +54,7 @@ pub struct Transaction {
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
     /// Keys that were read in advance. They join the transaction when it uses them.
-    read_ahead: BTreeMap<Key, KeyRead>,
+    read_ahead: HashMap<Key, KeyRead>,
     /// Keys whose reads are guesses.
     guesses: Vec<Key>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
@@ -177,7 +177,7 @@ impl Session {
             session: self.clone(),
             keys: BTreeMap::new(),
             guards: BTreeMap::new(),
-            read_ahead: BTreeMap::new(),
+            read_ahead: HashMap::new(),
             guesses: Vec::new(),
             lost_lock: None,
             stale: None,

@@ -121,7 +121,7 @@ impl Primary {
         let nonces = aborts.map(|it| it.nonce);
         let unprepared: BTreeSet<_> =
             nonces.filter(|&nonce| self.tables.transactions.intent_id(nonce).is_none()).collect();
-        if unprepared.is_empty() {
+        if unprepared.is_empty() || planted(Mutant::WaitingPrepareKept) {
             return;
         }
         let handles = self.requests.extract(|queued| {

@@ -192,7 +192,10 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::LostUploadIgnored
         | Mutant::KeyResolvedBeforePages
         | Mutant::MovedPagesDetached
+        | Mutant::ConversionDropsContent
+        | Mutant::ExtensionDropped
         | Mutant::ReservationNotTaken => Out("no world here has uploads, pages or reservations"),
+        Mutant::WaitingPrepareKept => Out("it only delays other transactions"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),
         Mutant::AbandonedCopyKept | Mutant::ProposedCopyDropped | Mutant::ExcludedServerKept => {
             Out("no target changes here")

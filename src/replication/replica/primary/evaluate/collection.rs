@@ -7,6 +7,7 @@ use tandem_protocol::collections::{
     PageNumber, PageSource, Stop, WorkSlice,
 };
 use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
+use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{Refusal, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{FormatVersion, ValueKind};
@@ -50,7 +51,14 @@ impl Evaluator<'_> {
             Some(execution) => *execution,
             None => {
                 slice.spend(HEADER_WORK);
-                start_operation(key, operation)?
+                let execution = start_operation(key, operation)?;
+                // Decoding has copied a long element, and running it may do so again.
+                if operation.bytes() > LARGE_BYTES {
+                    slice.spend(slice.size);
+                    progress.execution = Some(Box::new(execution));
+                    return Err(StepError::Paused);
+                }
+                execution
             }
         };
         let is_paged = execution.operation().kind().is_some_and(ValueKind::needs_format_3);

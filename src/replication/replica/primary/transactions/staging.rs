@@ -20,6 +20,10 @@ use crate::replica::primary::requests::QueuedRequest;
 use crate::replica::primary::task::{KeyAccess, step_access};
 use crate::replica::state::ReplicaState;
 
+/// A joined payload grows by this factor, so one of 64 MiB is last copied at about 16 MiB. Copying
+/// all of it would block the worker for 45 ms. Unused capacity takes no physical memory.
+const GROWTH_FACTOR: usize = 8;
+
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Staging {
     /// The transaction, and when it times out.
@@ -82,10 +86,14 @@ impl Upload {
         match last.payload() {
             Some(payload) if is_joined => {
                 let mut joined = Vec::from(std::mem::take(payload));
+                if joined.capacity() - joined.len() < bytes.len() {
+                    joined.reserve(joined.len().min(bytes_max as usize) * (GROWTH_FACTOR - 1));
+                }
                 joined.extend_from_slice(bytes);
                 *payload = joined.into();
             }
             None if !is_extension => return Err(Refusal::Malformed),
+            Some(_) | None if planted(Mutant::ExtensionDropped) => {}
             Some(_) | None => self.steps.push(extension),
         }
         Ok(())

@@ -297,6 +297,7 @@ impl State {
             if let Some(header) = row.value.as_mut().filter(|_| row.kind.is_collection()) {
                 let model = CollectionModel::read(row.kind, header, page);
                 *header = model.and_then(|it| it.to_value()).unwrap_or("corrupt".into());
+                row.kind = row.kind.visible();
             }
             row
         };

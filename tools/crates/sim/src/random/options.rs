@@ -4,7 +4,7 @@
 //! Every seed draws its own probabilities (swarm testing), so that runs differ in kind and not only
 //! in detail. One run has no message loss and many kills; the next has pauses and slow disks.
 
-use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::limits::{INLINE_BYTES_MIN, ServerLimits};
 use tandem_protocol::message::{KeyRules, OnPending};
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::{DRIFT_PPM, Timing};
@@ -120,7 +120,10 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
     let has_primary_only_writes =
         features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
     let history = usual.watch_history_bytes_max;
+    let pages_values = features.has(Feature::Format3) && features.has(Feature::Redis);
     ServerLimits {
+        value_bytes_max: if pages_values { INLINE_BYTES_MIN } else { usual.value_bytes_max },
+        paged_bytes_max: if pages_values { usual.value_bytes_max } else { 0 },
         primary_only_ops_max: if has_primary_only_writes || rng.chance(200_000) {
             early_ops_max
         } else {

@@ -154,6 +154,10 @@ counts! {
     RedisReservations "redis_reservations";
     /// Moves of collections in the batches of a sidecar.
     RedisMoves "redis_moves";
+    /// Writes of paged strings.
+    PagedStrings "paged_strings";
+    /// Acknowledged pushes of elements that need extents.
+    LongElements "long_elements";
     SidecarCrashes "sidecar_crashes";
     /// Sets of Redis keys whose final state was checked, because no data was lost.
     RedisRoundsChecked "redis_rounds_checked";

@@ -5,7 +5,7 @@ use tandem_protocol::collections::CollectionId;
 use tandem_protocol::message::{
     BatchRole, Command, LeaseAction, LeaseState, Outcome, Reply, ReservationUse,
 };
-use tandem_protocol::row::{Expiration, RowChange, StoredValue};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::{PageKey, ResidentKey};
 
 use super::counts::Count;
@@ -62,6 +62,8 @@ impl World {
         let prepares_pages = prepared.filter_map(|it| PageKey::decode(&it.key)).next().is_some();
         let deletes_garbage =
             before.garbage.iter().any(|(name, it)| after.garbage.get(name) != Some(it));
+        let paged = headers.clone().filter(|it| it.kind == ValueKind::PagedString);
+        self.counts.add(Count::PagedStrings, paged.count() as u64);
         self.counts.add(Count::CollectionWrites, headers.count() as u64);
         self.counts.add(Count::OverwrittenCollections, strings.filter(has_pages).count() as u64);
         self.counts.add(Count::ExpiredCollections, expired.filter(has_pages).count() as u64);

@@ -49,13 +49,15 @@ const NEED_REDIS: &[Mutant] = &[
     Mutant::OversizedWriteSkipped,
 ];
 
-/// The bugs of staged transactions and moves.
+/// The bugs of staged transactions, moves and paged values.
 const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::PartNumberUnchecked,
     Mutant::LostUploadIgnored,
     Mutant::PartsConfirmedEarly,
     Mutant::KeyResolvedBeforePages,
     Mutant::MovedPagesDetached,
+    Mutant::ConversionDropsContent,
+    Mutant::ExtensionDropped,
 ];
 
 /// The limits of a search, and its first seed.

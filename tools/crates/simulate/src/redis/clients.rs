@@ -2,7 +2,8 @@
 //!
 //! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
 //! block on the queue, and disconnect without its reply. For format 3, it also renames long lists,
-//! and contends with the clients of the other sidecar for two hot lists.
+//! contends with the clients of the other sidecar for two hot lists, and writes values that need
+//! pages.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -14,6 +15,7 @@ use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
+use tandem_protocol::limits::INLINE_BYTES_MIN;
 use tandem_protocol::placement::key_set;
 use tandem_protocol::types::KeySet;
 use tandem_sim::clients::workload::key_in;
@@ -38,6 +40,9 @@ const KINDS: usize = 12;
 /// `Client::contended_command`.
 const LARGE_PPM: u64 = 300_000;
 const CONTENDED_PPM: u64 = 400_000;
+
+/// The share of `Client::paged_command`, in such a world.
+const PAGED_PPM: u64 = 150_000;
 
 /// With pages of four elements, a push of this many makes a tree of three levels.
 const ELEMENTS_MAX: u64 = 24;
@@ -66,6 +71,15 @@ const PUSH_UNDECLARED: &str =
 /// Conflicts on keys that it only reads, of which the last may expire meanwhile.
 const READ_AND_PUSH: &str = "redis.call('lrange',KEYS[2],0,-1);redis.call('get',KEYS[3]);\
     redis.call('publish',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[1],unpack(ARGV)))";
+
+/// Appends by writing the whole string.
+const REWRITE: &str = "return(redis.call('set',KEYS[1],(redis.call('get',KEYS[1])or'')..ARGV[1]))";
+
+const APPEND_AND_PUSH: &str =
+    "redis.call('append',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[2],ARGV[2]))";
+
+/// Ends each element in a string.
+const TERMINATOR: u8 = b',';
 
 pub struct Round {
     pub number: u64,
@@ -128,7 +142,7 @@ impl Round {
                 .map(|name| self.key(&mut rng, name)),
         );
         lists.extend_from_slice(&hot);
-        let mut clients = Vec::new();
+        let (mut clients, mut journals) = (Vec::new(), Vec::new());
         // Commits are shared if several clients send the same kinds of commands to one sidecar.
         let common_seed = rng.next_u64();
         for id in 0..CLIENTS {
@@ -143,8 +157,11 @@ impl Round {
                 key
             });
             lists.extend([first.clone(), second.clone()]);
+            let journal = self.key_near(&text, &format!("{id}/journal"));
+            self.ledger.borrow_mut().assign(&journal.clone().into(), id);
             if self.has_format_3 {
                 lists.extend([spare.clone(), temporary.clone()]);
+                journals.push(journal.clone());
             }
             let is_typical = rng.chance(600_000);
             let rng = Rng::new(rng.next_u64());
@@ -160,6 +177,7 @@ impl Round {
                 spare,
                 temporary,
                 text,
+                journal,
                 elements: 0,
             };
             let seed = if is_typical { common_seed } else { !common_seed ^ id as u64 };
@@ -171,7 +189,9 @@ impl Round {
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
 
-        let reads = Vec::from_iter(lists.iter().map(|list| format!("LRANGE {list} 0 -1")));
+        let mut reads = Vec::from_iter(lists.iter().map(|list| format!("LRANGE {list} 0 -1")));
+        reads.extend(journals.iter().map(|journal| format!("GET {journal}")));
+        lists.append(&mut journals);
         let snapshot = self.insist(&mut rng, &format!("MULTI\n{}\nEXEC", reads.join("\n"))).await;
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
@@ -230,6 +250,8 @@ struct Client<'a> {
     temporary: String,
     /// A key for strings.
     text: String,
+    /// A string to which the client appends elements.
+    journal: String,
     elements: u64,
 }
 
@@ -269,6 +291,9 @@ impl Client<'_> {
         }
         if self.round.has_format_3 && self.rng.chance(CONTENDED_PPM) {
             return self.contended_command();
+        }
+        if self.round.has_format_3 && self.rng.chance(PAGED_PPM) {
+            return self.paged_command();
         }
         let [a, b] = [self.element(), self.element()];
         let push = |elements: &[&String], target| Effect::Push {
@@ -312,6 +337,30 @@ impl Client<'_> {
             text,
             effect: Effect::Push { elements: vec![a.into(), b.into()], target: Target::OwnList },
         }
+    }
+
+    /// A command with an element of up to four rows.
+    fn paged_command(&mut self) -> Command {
+        let padding = "x".repeat(self.rng.below(4 * u64::from(INLINE_BYTES_MIN)) as usize);
+        let [a, b] = [(); 2].map(|()| self.element() + &padding);
+        let Client { queue, second, journal, rng, .. } = self;
+        let end = char::from(TERMINATOR);
+        let (text, count, target) = match rng.below(6) {
+            0 => (format!("RPUSH {queue} {a}"), 1, Target::Queue),
+            1 => (format!("RPUSH {second} {a} {b}"), 2, Target::OwnList),
+            2 => (format!("APPEND {journal} {a}{end}{b}{end}"), 2, Target::OwnList),
+            3 => (format!("EVAL {REWRITE} 1 {journal} {a}{end}"), 1, Target::OwnList),
+            4 => {
+                let both = format!("APPEND {journal} {a}{end}\nRPUSH {second} {b}");
+                (format!("MULTI\n{both}\nEXEC"), 2, Target::OwnList)
+            }
+            _ => {
+                let arguments = format!("{journal} {second} {a}{end} {b}");
+                (format!("EVAL {APPEND_AND_PUSH} 2 {arguments}"), 2, Target::OwnList)
+            }
+        };
+        let elements = [a, b].into_iter().take(count).map(Bytes::from).collect();
+        Command { text, effect: Effect::Push { elements, target } }
     }
 
     /// A command on lists with several pages.
@@ -410,6 +459,10 @@ fn record(ledger: &mut Ledger, effect: Effect, reply: Option<Frame>) {
                 }
                 _ => None,
             };
+            let is_long = elements[0].len() > 2 * INLINE_BYTES_MIN as usize;
+            ledger
+                .counts
+                .add(Count::LongElements, (is_long && outcome == WriteOutcome::Applied).into());
             ledger.pushes.push(Push { elements, is_first_queued, outcome, length });
         }
         (Effect::Oversized(element), reply) => {
@@ -440,7 +493,10 @@ fn is_unavailable(reply: Option<&Frame>) -> bool {
 
 fn elements_of(reply: &Frame) -> Vec<Bytes> {
     match reply {
-        Frame::BulkString(element) => vec![element.clone()],
+        Frame::BulkString(text) => {
+            let elements = text.strip_suffix(&[TERMINATOR]).unwrap_or(text);
+            elements.split(|&byte| byte == TERMINATOR).map(|it| text.slice_ref(it)).collect()
+        }
         Frame::Array(replies) => replies.iter().flat_map(elements_of).collect(),
         _ => Vec::new(),
     }

@@ -51,6 +51,7 @@ impl Sidecar {
             Limits { key_bytes_max: sizes.key_bytes_max, value_bytes_max: sizes.value_bytes_max };
         let (client, event_loop) =
             SimulatedEventLoop::new(view, limits, u128::from(rng.next_u64()) << 64);
+        client.set_paged_bytes_max(sizes.paged_bytes_max);
         let options = SidecarOptions {
             password: None,
             may_flush: false,

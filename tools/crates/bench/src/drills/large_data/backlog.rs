@@ -44,7 +44,10 @@ impl Options {
     fn job(&self, number: usize) -> Vec<u8> {
         let word =
             |index: usize| BuildHasherDefault::<DefaultHasher>::new().hash_one((number, index));
-        (0..).flat_map(|index| word(index).to_le_bytes()).take(self.job_bytes as usize).collect()
+        let words = (0..self.job_bytes.div_ceil(8) as usize).map(|it| word(it).to_le_bytes());
+        let mut job = Vec::from_iter(words).into_flattened();
+        job.truncate(self.job_bytes as usize);
+        job
     }
 }
 

@@ -11,6 +11,7 @@ mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tandem_protocol::collections::string::{StringOperation, StringReply};
 use tandem_protocol::collections::{
     self, CollectionId, CollectionLimits, ExecutionContext, MemoryCollection, Operation,
     OperationReply, PageNumber, PageSource, ValueKind,
@@ -32,6 +33,8 @@ pub enum CollectionModel {
     SortedSet(BTreeMap<Value, i64>),
     /// `None` until the stream is created.
     Stream(Option<stream::StreamModel>),
+    /// The content of a paged string, which steps treat as any other string (rule 63).
+    String(Value),
 }
 
 struct StoredPages<F>(F);
@@ -77,10 +80,13 @@ impl CollectionModel {
             ValueKind::Hash => CollectionModel::Hash(hash::read(read)?),
             ValueKind::SortedSet => CollectionModel::SortedSet(sorted_set::read(read)?),
             ValueKind::Stream => CollectionModel::Stream(Some(stream::read(read)?)),
-            ValueKind::String
-            | ValueKind::Set
-            | ValueKind::PagedString
-            | ValueKind::MessagePart => return None,
+            ValueKind::PagedString => {
+                match read(Operation::String(StringOperation::Read { start: 0, end: u64::MAX }))? {
+                    OperationReply::String(StringReply::Content(it)) => CollectionModel::String(it),
+                    _ => return None,
+                }
+            }
+            ValueKind::String | ValueKind::Set | ValueKind::MessagePart => return None,
         })
     }
 
@@ -100,6 +106,9 @@ impl CollectionModel {
     /// A value that identifies the elements, or `None` if the key does not exist.
     #[must_use]
     pub fn to_value(&self) -> Option<Value> {
+        if let CollectionModel::String(content) = self {
+            return Some(content.clone());
+        }
         let exists = self.elements() > 0 || matches!(self, CollectionModel::Stream(Some(_)));
         exists.then(|| format!("{self:?}").into())
     }
@@ -110,6 +119,7 @@ impl CollectionModel {
         match self {
             CollectionModel::List(it) => it.len(),
             CollectionModel::Hash(it) => it.len(),
+            CollectionModel::String(it) => it.len(),
             CollectionModel::SortedSet(it) => it.len(),
             CollectionModel::Stream(it) => it.as_ref().map_or(0, stream::StreamModel::len),
         }

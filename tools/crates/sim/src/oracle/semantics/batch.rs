@@ -173,8 +173,13 @@ pub(super) fn fits(
     match (outcome, role) {
         (Outcome::Results(results), _) => {
             let now = entry.and_then(|it| it.clock);
-            let execution =
+            let mut execution =
                 execute(batch, state, now.unwrap_or(Expiry(0)), |key| state.collection(key));
+            // A read ends before a paged string, and the coordinator sends the rest again.
+            let next = execution.results.get(results.len());
+            if !command.is_write() && next == Some(&StepResult::TooLong) {
+                execution.results.truncate(results.len());
+            }
             let expected = execution.changes.values();
             let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
             let has_changes = match (role, entry) {

@@ -1,6 +1,7 @@
 //! The sequential specification of the steps of a batch on one key (rules 48 and 53).
 
-use tandem_protocol::collections::EncodedOperation;
+use tandem_protocol::collections::string::{StringEdit, StringOperation, StringReply};
+use tandem_protocol::collections::{EncodedOperation, Operation, OperationReply};
 use tandem_protocol::message::{
     Action, CurrentValue, KeyMetadata, Only, StepAction, StepResult, Update, UpdateOutcome,
 };
@@ -18,6 +19,8 @@ const UNASSIGNED: Op = Op(u64::MAX);
 pub(super) struct ModelRow {
     row: RowChange,
     model: Option<CollectionModel>,
+    /// Whether the key is an unchanged paged string, which a primary does not return.
+    is_paged: bool,
     /// `None` if the key is absent or changed.
     revision: Option<Revision>,
     /// The number of steps that have changed the key.
@@ -31,9 +34,10 @@ impl ModelRow {
             key: key.clone(),
             value: model.as_ref().map_or(Some(it.value.clone()), CollectionModel::to_value),
             expiration: it.expiration,
-            kind: it.kind,
+            kind: it.kind.visible(),
         });
-        ModelRow { row, model, revision: stored.map(|it| it.revision), changes: 0 }
+        let is_paged = stored.is_some_and(|it| it.kind == ValueKind::PagedString);
+        ModelRow { row, model, is_paged, revision: stored.map(|it| it.revision), changes: 0 }
     }
 
     pub fn into_change(self) -> Option<RowChange> {
@@ -56,6 +60,10 @@ impl ModelRow {
                 StepResult::WrongKind(metadata)
             }
             (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
+            (StepAction::Get, _) if self.is_paged => StepResult::TooLong,
+            (StepAction::Fetch, Some(value)) if self.is_paged => {
+                StepResult::Found(value, KeyMetadata { kind: ValueKind::PagedString, ..metadata })
+            }
             (StepAction::Get | StepAction::Fetch, Some(value)) => {
                 StepResult::Found(value, metadata)
             }
@@ -112,6 +120,7 @@ impl ModelRow {
 
     fn change(&mut self, row: RowChange) {
         self.model.take_if(|_| row.kind == ValueKind::String);
+        self.is_paged = false;
         (self.row, self.revision, self.changes) = (row, None, self.changes + 1);
     }
 
@@ -134,9 +143,28 @@ impl ModelRow {
         }
     }
 
+    /// The only edit of a paged string that the workload makes.
+    fn append(&mut self, operation: StringOperation, metadata: KeyMetadata) -> StepResult {
+        if self.row.kind.is_collection() {
+            return StepResult::WrongKind(metadata);
+        }
+        let (start, end) = match operation {
+            StringOperation::Edit(StringEdit::Append(end)) => (self.row.value.clone(), end),
+            StringOperation::Convert(start, StringEdit::Append(end)) => (Some(start), end),
+            other => unreachable!("the workload does not use {other:?}"),
+        };
+        let value = Value::from([start.unwrap_or_default(), end].concat());
+        let reply = OperationReply::String(StringReply::Edited(value.len() as u64));
+        self.change(RowChange { value: Some(value), ..self.row.clone() });
+        StepResult::Collection(reply.encode(), None)
+    }
+
     /// A collection keeps its expiration until it is empty, which deletes it.
     fn run(&mut self, operation: &EncodedOperation, metadata: KeyMetadata) -> StepResult {
         let operation = operation.decode().expect("the workload's operations are valid");
+        if let Operation::String(operation) = operation {
+            return self.append(operation, metadata);
+        }
         if let Some((reply, copy)) = CollectionModel::of_copy(&operation) {
             assert!(self.row.value.is_none(), "the workload's collections are copied in one chunk");
             self.move_in(copy);

@@ -532,6 +532,12 @@ pub const ALL: &[Case] = &[
         check: "wound-wait",
         run: reservations::older_transaction_arrives_later,
     },
+    Case {
+        name: "abort-overtakes-a-prepare",
+        against: Mutant::WaitingPrepareKept,
+        check: "quiescent",
+        run: transactions::abort_overtakes_a_prepare,
+    },
 ];
 
 /// Fails with `message` unless `holds`.

@@ -184,6 +184,23 @@ pub fn waiter_during_a_handover() -> Result<(), String> {
     ensure(script.primary(0) != primary, "a handover waits for a lock")
 }
 
+/// A coordinator gives up while its prepare waits for a lock.
+pub fn abort_overtakes_a_prepare() -> Result<(), String> {
+    let mut script = Script::new()?;
+    let (holder, waiter, write) = (attempt(1, 1), attempt(2, 1), put(key(0, "a"), Ttl::Endless));
+    script.prepare(holder, INTENT_TIMEOUT_MAX, write.clone())?;
+    let timeout_ms = INTENT_TIMEOUT_MAX.as_millis() as u32;
+    let role = BatchRole::Prepare { id: waiter, may_wait: true, timeout_ms };
+    script.begin(batch(Vec::new(), vec![write], role));
+    script.world.run(Span::from_millis(10));
+    for id in [waiter, holder] {
+        script.call(resolve(KeySet(0), id, Decision::Abort))?;
+    }
+    script.world.run(INTENT_TIMEOUT_MIN);
+    let is_unlocked = script.world.truth.state(KeySet(0)).intents.is_empty();
+    ensure(is_unlocked, "an aborted transaction locks its key")
+}
+
 /// A commit waits for a lock for longer than its intent's timeout.
 pub fn commit_waits_past_its_timeout() -> Result<(), String> {
     let mut script = Script::new()?;
