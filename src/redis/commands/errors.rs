@@ -25,8 +25,8 @@ pub fn error_reply(error: &Error) -> RespReply {
                 "{message}: the limit is {bytes_max} bytes (value_bytes_max)"
             ));
         }
-        ErrorKind::KeyTooLarge
-        | ErrorKind::EmptyKey
+        ErrorKind::KeyTooLarge => Failure::Other(format!("ERR {error}; see key_bytes_max")),
+        ErrorKind::EmptyKey
         | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest

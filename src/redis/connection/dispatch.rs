@@ -19,8 +19,11 @@ impl RespConnection {
             RespRequest::Command(args) => args,
             RespRequest::TooLong => {
                 let bytes_max = self.server.cluster.value_bytes_max();
-                let message = "ERR string exceeds maximum allowed size: the limit is";
-                return self.reject(RespReply::error(format!("{message} {bytes_max} bytes"))).await;
+                let error = RespReply::error(format!(
+                    "ERR string exceeds maximum allowed size: the limit is {bytes_max} bytes \
+                     (value_bytes_max)"
+                ));
+                return self.reject(error).await;
             }
         };
         // A web page can make a browser post to this port, with commands in the request's body.

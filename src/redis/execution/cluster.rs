@@ -282,7 +282,9 @@ impl ClusterAccess {
 /// A reply with so many bytes of values cannot be buffered.
 pub fn check_reply_size(bytes_max: usize, bytes: usize) -> Result<(), RespReply> {
     if bytes > bytes_max {
-        return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
+        return Err(RespReply::error(format!(
+            "ERR not applied: the reply exceeds --resp-reply-buffer ({bytes_max} bytes)"
+        )));
     }
     Ok(())
 }

@@ -181,5 +181,7 @@ fn the_empty_key_works_and_a_key_that_is_too_long_is_missing() {
             Integer(0)
         );
         assert_error(&redis.ask(&["SET", &long, "1"]), "ERR the key is too large; the limit is");
+        let in_script = redis.ask(&["EVAL", "redis.call('set', ARGV[1], 1)", "0", &long]);
+        assert!(format!("{in_script:?}").contains("key_bytes_max"), "{in_script:?}");
     }
 }

@@ -104,7 +104,7 @@ fn a_reserved_key_expires_when_its_reservation_ends() {
 fn a_reservation_lasts_as_long_as_its_heartbeats() {
     let (mut node, a) = (node(), key(0, 0));
     node.call(read(OLDER, &a));
-    for _ in 0..10 {
+    for _ in 0..3 {
         node.run_for(500);
         node.call(keep_alive(nonce(OLDER)));
     }
@@ -116,4 +116,21 @@ fn a_reservation_lasts_as_long_as_its_heartbeats() {
         "{lasted:?}"
     );
     assert_eq!(held_bytes(&node), 0);
+}
+
+#[test]
+fn a_long_reservation_refuses_plain_writes_before_they_time_out() {
+    let (mut node, a) = (node(), key(0, 0));
+    let put = || Command::Put { key: a.clone(), value: "x".into() };
+    node.call(read(OLDER, &a));
+    let (waiting, younger) = (node.send(put()), node.send(read(YOUNGER, &a)));
+    for _ in 0..7 {
+        assert_eq!(node.reply(waiting), None);
+        node.run_for(450);
+        node.call(keep_alive(nonce(OLDER)));
+    }
+    let (busy, later) = (Some(Reply::Refused(Refusal::Busy)), node.send(put()));
+    assert_eq!([waiting, later, younger].map(|sent| node.reply(sent)), [busy.clone(), busy, None]);
+    node.call(write(OLDER, &a, "older"));
+    assert_eq!(value_of(node.reply(younger)), Some("older".into()));
 }

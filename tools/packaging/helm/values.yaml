@@ -19,7 +19,9 @@ cluster:
   hash_tags: true  # cannot be changed later
   replicas: 2  # replicas per key set, or all; to change it later, see the manual
 
-limits: {}  # the [limits] section, such as {value_bytes_max: 64MiB, inline_bytes_max: 1MiB}
+# The [limits] section. If it is empty, a new release accepts keys of 63 KiB and values of 64 MiB, and
+# a release that has had no such section keeps 1 KiB and 1 MiB.
+limits: {}
 
 # Changes to the next four values restart no server.
 clients: [app]

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::limits::RESERVATION_TIMEOUT;
 use tandem_protocol::message::{
-    BatchRole, Condition, Requirement, Reservation, ReservationUse, TransactionNonce,
+    BatchCommand, BatchRole, Condition, Refusal, Requirement, Reservation, ReservationUse,
+    TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
@@ -20,6 +21,10 @@ use crate::replica::ReplicaContext;
 /// How long a transaction that may hold intents waits for a reservation, whose holder may be
 /// waiting for those intents.
 const TWO_PHASE_WAIT_MAX: Span = Span::from_millis(100);
+
+/// Plain writes wait for a reservation until it is this old, and are then refused as busy. A client
+/// with the default timeout of 5 s therefore learns that its write had no effect.
+const WRITES_WAIT_FOR: Span = Span::from_millis(3_000);
 
 /// The keys of ended reservations that one input removes from the table.
 const SWEPT_KEYS_MAX: usize = 4_096;
@@ -60,9 +65,21 @@ struct ReservedKey {
 struct Holder {
     reservation: Reservation,
     until: Time,
+    refuses_writes_from: Time,
     /// Includes the keys that older transactions have taken since.
     keys: Vec<Key>,
     has_deferred_expiry: bool,
+}
+
+impl Holder {
+    fn refuses(&self, now: Time, queued: &QueuedRequest) -> bool {
+        let is_plain = |command: &BatchCommand| {
+            command.role == BatchRole::Standalone && command.batch.reservation().is_none()
+        };
+        self.refuses_writes_from <= now
+            && queued.request.command.is_write()
+            && queued.batch().is_none_or(is_plain)
+    }
 }
 
 impl Reservations {
@@ -86,7 +103,8 @@ impl Reservations {
         Some((id, self.holders.get(&id)?.reservation))
     }
 
-    /// Returns a write, or a read that reserves keys, unless it must wait for a reservation.
+    /// Returns a write, or a read that reserves keys, unless it must wait for a reservation or is
+    /// refused.
     pub fn admit(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
@@ -114,6 +132,10 @@ impl Reservations {
             }
             (None, Some(_)) if let Some(conflict) = self.conflict_of(ctx, &queued) => {
                 Some(conflict)
+            }
+            (None, Some((holder, _))) if self.holders[&holder].refuses(ctx.now, &queued) => {
+                ctx.refuse(queued.handle, Refusal::Busy);
+                return None;
             }
             (_, Some((holder, _))) => {
                 self.waiters.push(ctx, holder, queued);
@@ -158,6 +180,7 @@ impl Reservations {
         let holder = self.holders.entry(id).or_insert_with(|| Holder {
             reservation,
             until: ctx.now,
+            refuses_writes_from: ctx.now + WRITES_WAIT_FOR,
             keys: Vec::new(),
             has_deferred_expiry: false,
         });
@@ -201,13 +224,16 @@ impl Reservations {
         self.woken.extend(self.waiters.take(&id));
     }
 
-    /// Ends the reservations of silent clients, and the waits that could be deadlocks.
+    /// Ends the reservations of silent clients, and the waits that could be deadlocks or timeouts.
     pub fn expire(&mut self, ctx: &ReplicaContext<'_>) {
         let expired = self.holders.values().filter(|holder| holder.until <= ctx.now);
         for nonce in Vec::from_iter(expired.map(|holder| holder.reservation.nonce)) {
             self.end(nonce);
         }
-        let overdue = self.waiters.extract(|_, queued| has_waited_too_long(ctx, queued));
+        let overdue = self.waiters.extract(|id, queued| {
+            has_waited_too_long(ctx, queued)
+                || self.holders.get(id).is_some_and(|holder| holder.refuses(ctx.now, queued))
+        });
         self.woken.extend(overdue.into_iter().map(|(_, queued)| queued));
     }
 

@@ -13,7 +13,13 @@
 [cluster]
 name = {{ include "tandem.clusterName" . | toJson }}
 {{- include "tandem.tomlKeys" (omit .Values.cluster "name") }}
-{{- with .Values.limits }}
+{{- $limits := .Values.limits }}
+{{- /* A release that was installed without a [limits] section keeps the built-in limits. */}}
+{{- $live := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-config" (include "tandem.fullname" .)) }}
+{{- if and (not $limits) (contains "[limits]" (dig "data" "cluster.toml" "[limits]" $live)) }}
+{{- $limits = dict "key_bytes_max" "63KiB" "value_bytes_max" "64MiB" "inline_bytes_max" "1MiB" }}
+{{- end }}
+{{- with $limits }}
 
 [limits]
 {{- include "tandem.tomlKeys" . }}
