@@ -64,6 +64,17 @@ def play(scenario: str, run: Run, store: stores.Store, kills: list[int] | None) 
     return False, f"FAILED {report}\n    {failure}\n    logs: {run.app.log.parent}"
 
 
+def flush(ports: list[int], patience: float) -> None:
+    """First waits for the commands of the previous scenario, which outlast their killed clients."""
+    deadline = time.monotonic() + patience
+    while not all(b"connected_clients:1\r\n" in stores.ask(b"INFO clients", port) for port in ports):
+        if time.monotonic() > deadline:
+            raise RuntimeError("clients of the previous scenario are still connected")
+        time.sleep(0.1)
+    if (reply := stores.ask(b"FLUSHALL", ports[0])) != b"+OK\r\n":
+        raise RuntimeError(f"FLUSHALL failed: {reply!r}")
+
+
 def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
     """Returns the options, and the size for each chosen library and scenario."""
     parser = argparse.ArgumentParser(prog="tools/interop aged-apps", description=__doc__)
@@ -130,8 +141,7 @@ def main() -> int:
         ports = [store.port()]
         ports += [store.add_sidecar() for _ in range(1, options.sidecars)] if store.add_sidecar else []
         for (name, scenario), database in ((pair, it) for pair in sizes for it in databases(options, pair)):
-            if (reply := stores.ask(b"FLUSHALL", store.port())) != b"+OK\r\n":
-                raise RuntimeError(f"FLUSHALL failed: {reply!r}")
+            flush(ports, options.patience)
             folder = packages / "logs" / f"{options.against}-{name}-{scenario}-{database}"
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)

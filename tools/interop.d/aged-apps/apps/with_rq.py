@@ -9,6 +9,8 @@ from redis import Redis
 
 connection = Redis.from_url(jobs.URL)
 queue = Queue(connection=connection)
+# One script empties the queue, which can take longer than redis-py's default timeout of 5 s.
+patient_queue = Queue(connection=Redis.from_url(jobs.URL, socket_timeout=300))
 options = {
     "result_ttl": LAPSE if "history" in SETTINGS else None,
     "retry": Retry(max=1) if "recovers" in SETTINGS else None,
@@ -67,7 +69,7 @@ else:
         add=add,
         flow=flow,
         counts=counts,
-        empty=queue.empty,
+        empty=patient_queue.empty,
         pause=lambda: suspension.suspend(connection),
         resume=lambda: suspension.resume(connection),
         results=lambda: sum(it.return_value(refresh=True) == PAYLOAD for it in added),
