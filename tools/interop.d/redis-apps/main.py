@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import hosts
 import stores
 from applications import APPLICATIONS, FAILOVER_APPLICATIONS, install
 from installer import Unavailable
@@ -33,7 +34,7 @@ class Outcome:
         verdict = "passed" if self.has_passed() else "FAILED"
         if self.jobs:
             verdict += f": {self.jobs} jobs, {self.jobs / max(self.seconds, 0.05):.0f} per second, "
-            verdict += f"{self.kills} servers killed, {self.lost} not run, {self.duplicated} duplicated, "
+            verdict += f"{self.kills} faults, {self.lost} not run, {self.duplicated} duplicated, "
             verdict += f"{len(self.errors)} errors"
         return "\n    ".join([verdict, *(it[:300] for it in self.errors[:3])])
 
@@ -96,6 +97,10 @@ def run(
     ran_in_total = Counter(done.read_text().split())
     outcome.lost = (expected - ran_in_total).total()
     outcome.duplicated = (ran_in_total - expected).total()
+    outcome.errors += store.errors
+    store.errors.clear()
+    if options.hosts and outcome.kills < len(hosts.FAULTS):
+        outcome.errors.append("the jobs ended before each kind of fault had occurred")
     outcome.errors += [it for it in log.read_text().splitlines() if stores.STORE_ERROR.search(it)]
     return outcome
 
@@ -108,11 +113,13 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--databases", type=int, nargs="+", default=[0, 1])
     parser.add_argument("--against", choices=["tandem", "valkey", "sentinel"], default="tandem")
     parser.add_argument("--kill", action="store_true")
+    parser.add_argument("--hosts", action="store_true", help="like --kill, but whole hosts fail")
     parser.add_argument("--sidecars", type=int, choices=range(1, 4), default=1, help="each has a worker")
     parser.add_argument("--job-bytes", type=int, default=0, help="pads Celery's and Sidekiq's jobs")
     parser.add_argument("--consumers", type=int, help="of all of Celery's or Sidekiq's workers")
     parser.add_argument("names", nargs="*", metavar="APPLICATION")
     options = parser.parse_args()
+    options.kill |= options.hosts
     known = FAILOVER_APPLICATIONS if options.against == "sentinel" else list(APPLICATIONS)
     options.names = options.names or (FAILOVER_APPLICATIONS if options.kill else known)
     options.jobs = options.jobs or (10_000 if options.kill else 100)
@@ -122,6 +129,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("Valkey has no failover without Sentinel: use --against sentinel")
     if options.sidecars > 1 and options.against != "tandem":
         parser.error("only Tandem has sidecars")
+    if options.hosts and (options.sidecars > 1 or options.against != "tandem"):
+        parser.error("--hosts runs Tandem with one sidecar")
     is_scalable = all(APPLICATIONS[it].concurrency_option for it in options.names)
     if (options.job_bytes or options.consumers) and not is_scalable:
         parser.error("--job-bytes and --consumers apply only to celery and sidekiq")
@@ -137,9 +146,12 @@ def main() -> int:
     except Unavailable as error:
         print(f"skipped: {error}")
         return 3
+    if options.hosts:
+        hosts.enter_private_network()
     start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
+    start_tandem = hosts.three_hosts if options.hosts else stores.tandem
     failures = 0
-    with start() if start else stores.tandem(options.build) as store:
+    with start() if start else start_tandem(options.build) as store:
         other_ports = [store.add_sidecar() for _ in range(1, options.sidecars)]
         for name, database in ((a, b) for a in options.names for b in options.databases):
             outcome = run(name, database, options, store, other_ports)

@@ -44,6 +44,8 @@ class Store:
     add_sidecar: Callable[[], int] | None = None
     # The directory with the logs of Tandem's processes. It is deleted with the cluster.
     folder: Path | None = None
+    # The failed checks of `kill`.
+    errors: list[str] = field(default_factory=list)
 
 
 def stop_on_sigterm() -> None:

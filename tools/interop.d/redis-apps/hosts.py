@@ -1,0 +1,153 @@
+"""Three hosts with a server and a metaserver each, of which one at a time fails.
+
+Each host is a network namespace on a bridge, inside a private network namespace that also has the
+applications and their sidecar. All settings are the defaults.
+"""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from launcher import ENVIRONMENT, Cluster, background, until
+from resp import Connection
+from stores import PORT, Store
+
+HOSTS = (1, 2, 3)
+FAULTS = ("killed", "frozen", "cut off")
+# A client that starts after the fault must have written and read all keys within this time.
+RECOVERY_SECONDS = 3
+# Enough keys to reach all key sets.
+PROBE_KEYS = [b"probe:%d" % number for number in range(1000)]
+IS_ISOLATED = "TANDEM_INTEROP_ISOLATED"
+
+
+def enter_private_network() -> None:
+    """Restarts this program in a network namespace of its own, unless it already has one."""
+    if IS_ISOLATED not in os.environ:
+        command = ["unshare", "--map-root-user", "--net", sys.executable, "-B", *sys.argv]
+        os.execvpe(command[0], command, os.environ | {IS_ISOLATED: "1"})
+
+
+def configuration() -> str:
+    text = '[cluster]\nname = "hosts"\n[certs]\ndir = "certs"\n[[client]]\nname = "app"\n'
+    text += '[[admin]]\nname = "ops"\n'
+    for host in HOSTS:
+        text += '[meta]\nstore = "majority"\n' if host == 1 else f"[[standby]]\nid = {host}\n"
+        text += f'listen = "10.0.0.{host}:4700"\nclient_listen = "10.0.0.{host}:4701"\n'
+        text += f'state = "host-{host}/meta"\n'
+    for host in HOSTS:
+        text += f'[[server]]\nid = {host}\nworkers = ["10.0.0.{host}:4710"]\nspawn = false\n'
+        text += f'state = "host-{host}/server"\n'
+    return text
+
+
+def ip(arguments: str, *prefix: str) -> None:
+    subprocess.run([*prefix, "ip", *arguments.split()], check=True)
+
+
+class Host(ExitStack):
+    """A network namespace. The host's processes end when the stack is closed."""
+
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        super().__init__()
+        self.cluster, self.number = cluster, number
+        self.processes: list[subprocess.Popen[bytes]] = []
+        holder = cluster.spawn(f"network-{number}", ["unshare", "--net", "sleep", "infinity"])
+        namespace = f"/proc/{holder.pid}/ns/net"
+        until("a namespace", 30, lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
+        self.enter = ["nsenter", f"--net={namespace}"]
+        ip(f"link add port{number} type veth peer name eth0 netns {holder.pid}")
+        ip(f"link set port{number} master switch up")
+        for step in ("link set lo up", "link set eth0 up", f"address add 10.0.0.{number}/24 dev eth0"):
+            ip(step, *self.enter)
+
+    def start(self) -> None:
+        folder = self.cluster.folder
+        self.processes = []
+        for role in ("meta", "server"):
+            command = [*self.enter, self.cluster.binary, "--role", role, "--id", str(self.number)]
+            command += ["--host-name", f"host-{self.number}"]
+            log = folder / f"{role}-{self.number}.log"
+            self.processes.append(self.enter_context(background(command, log, folder, ENVIRONMENT)))
+
+    def signal(self, number: int) -> None:
+        for process in self.processes:
+            process.send_signal(number)
+
+    @contextmanager
+    def failed(self, fault: str) -> Iterator[None]:
+        """A killed host is silent, and is replaced by a host with empty disks."""
+        if fault != "frozen":
+            ip(f"link set port{self.number} nomaster")
+        if fault != "cut off":
+            self.signal(signal.SIGSTOP if fault == "frozen" else signal.SIGKILL)
+        yield
+        ip(f"link set port{self.number} master switch")
+        if fault == "frozen":
+            self.signal(signal.SIGCONT)
+        elif fault == "killed":
+            self.close()
+            shutil.rmtree(self.cluster.folder / f"host-{self.number}")
+            self.start()
+
+
+def use_all_keys(cluster: Cluster, value: bytes) -> list[str]:
+    """Starts a new sidecar, writes and reads a key of each key set, and returns the errors."""
+    with Cluster(Path(cluster.binary), cluster.folder) as client:
+        client.start_sidecar(PORT + 1, name="new-sidecar")
+        with closing(Connection(PORT + 1)) as connection:
+            writes = [word for key in PROBE_KEYS for word in (key, value)]
+            connection.send([[b"MSET", *writes], [b"MGET", *PROBE_KEYS]])
+            replies = [connection.read(), connection.read()]
+    expected = [("+", b"OK"), ("*", [("$", value)] * len(PROBE_KEYS))]
+    return [] if replies == expected else [f"a new client got {replies}"]
+
+
+@contextmanager
+def three_hosts(build: Path) -> Iterator[Store]:
+    for step in ("link set lo up", "link add switch up type bridge", "address add 10.0.0.9/24 dev switch"):
+        ip(step)
+    errors: list[str] = []
+    with Cluster(build / "tandem") as cluster:
+        (cluster.folder / "cluster.toml").write_text(configuration())
+        cluster.run("init", program=str(build / "tandem-certs"))
+        hosts = {number: cluster.enter_context(Host(cluster, number)) for number in HOSTS}
+
+        def status() -> dict[str, object]:
+            result: dict[str, object] = json.loads(cluster.run("--timeout", "60s", "status", "-o", "json"))
+            return result
+
+        def is_redundant() -> bool:
+            tolerated = status()["tolerated_failures"]
+            return isinstance(tolerated, dict) and tolerated["hosts"] == 1
+
+        def fail_host(turn: int) -> None:
+            """Each fault hits the active metaserver's host first, and in the next round another."""
+            cluster.until_ready()
+            until("the cluster to tolerate a failure", 60, is_redundant)
+            metaservers = status()["metaservers"]
+            assert isinstance(metaservers, list)
+            is_active, fault = turn // len(FAULTS) % 2 == 0, FAULTS[turn % len(FAULTS)]
+            number = next(it["metaserver"] for it in metaservers if (it["state"] == "active") == is_active)
+            started = time.monotonic()
+            with hosts[number].failed(fault):
+                errors.extend(use_all_keys(cluster, b"%d" % turn))
+                seconds = time.monotonic() - started
+                role = "the active" if is_active else "a standby"
+                report = f"the host of {role} metaserver was {fault}: all keys work after {seconds:.1f} s"
+                print(f"    {report}", flush=True)
+                if seconds > RECOVERY_SECONDS:
+                    errors.append(report)
+
+        for host in hosts.values():
+            host.start()
+        cluster.until_ready()
+        cluster.start_sidecar(PORT, "--resp-flush")
+        yield Store(list, fail_host, errors=errors)
