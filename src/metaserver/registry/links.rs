@@ -106,6 +106,25 @@ impl Registry {
         }
     }
 
+    /// Closes the links of `server` that were opened before `link` and have not registered. One of
+    /// them may still deliver the registration of a dead predecessor, which would supersede the
+    /// process at `link` (rule 11). A process that is alive reconnects.
+    pub(super) fn close_earlier_unregistered(
+        &mut self,
+        outbox: &mut Outbox,
+        link: LinkId,
+        server: ServerId,
+    ) {
+        let earlier = self.links.range(..link);
+        let earlier =
+            earlier.filter(|(_, it)| it.member.server == server && !it.member.is_registered());
+        for link in Vec::from_iter(earlier.map(|(&link, _)| link)) {
+            self.remove_link(link);
+            let reason = "the server has registered on a newer connection";
+            outbox.push(MetaEffect::CloseLink { link, reason });
+        }
+    }
+
     /// The worker that `link` claims to come from, whether or not its incarnation is live.
     pub(crate) fn peer(&self, link: LinkId) -> Option<ControlLink> {
         self.links.get(&link).copied()

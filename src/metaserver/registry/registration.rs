@@ -84,6 +84,7 @@ impl Registry {
         for stale in self.take_routes(member.server).filter(|&it| it != link) {
             refuse(outbox, stale, member.server, RegistrationRefusal::Superseded);
         }
+        self.close_earlier_unregistered(outbox, link, member.server);
         if let Some(peer) = self.links.get_mut(&link) {
             peer.member = member;
         }

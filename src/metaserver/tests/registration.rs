@@ -134,6 +134,21 @@ fn a_superseded_incarnation_is_ignored() {
 }
 
 #[test]
+fn the_delayed_registration_of_a_dead_process_does_not_supersede_its_successor() {
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
+    let (link, server) = (cluster.new_link(), ServerId(1));
+    let member = Member { server, incarnation: Incarnation(0) };
+    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let delayed = cluster.registration(server, 1);
+    cluster.start(server);
+    let successor = cluster.member(1);
+    cluster.input(MetaInput::FromServer { link, message: ToMeta::Register(delayed) });
+    let status = cluster.status();
+    let latest = status.servers.iter().find(|it| it.id == server).map(|it| it.incarnation);
+    assert_eq!(latest, Some(successor.incarnation));
+}
+
+#[test]
 fn a_server_that_registered_on_an_older_link_has_to_reconnect() {
     // The server connects before it learns that it is registered. If the metaserver did not close
     // that link, the server would keep sending on it without ever registering there.
