@@ -10,7 +10,7 @@
 //! | `command` | The traits that a command implements |
 //! | `parser` | Global options, argument normalization, value parsers and the help layout |
 //! | `runner`, `context` | Connects to the cluster, runs a task and reports its failure |
-//! | `repl`, `daemon`, `sidecar` | The modes that run without a command |
+//! | `repl`, `daemon`, `sidecar`, `script_executor` | The modes that run without a command |
 //! | `lock`, `status` | Libraries that the commands use |
 //! | `terminal` | Warnings and progress bars for `tandem-backup` |
 //!
@@ -29,6 +29,7 @@ mod output;
 mod parser;
 mod repl;
 mod runner;
+mod script_executor;
 mod sidecar;
 mod signals;
 #[cfg(test)]
@@ -42,6 +43,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
+use tandem_protocol::wire::executor::EXECUTOR_ARGUMENT;
 use tandem_server::process::inherited;
 use tandem_server::{finish_logs, log_panics, print_stderr};
 
@@ -65,6 +67,9 @@ pub fn run_with_version(version: &'static str) -> ExitCode {
 /// Runs the `tandem` binary with the arguments of this process.
 #[must_use]
 pub fn run() -> ExitCode {
+    if env::args_os().skip(1).eq([EXECUTOR_ARGUMENT]) {
+        return script_executor::run();
+    }
     log_panics();
     if let Err(error) = inherited::reset_signals_and_umask() {
         print_stderr(format_args!(

@@ -105,6 +105,7 @@ pub struct ClusterConfig {
     replace_after: Span,
     idle_after: Span,
     slow_request: Option<Span>,
+    script_executors: usize,
     limits: Limits,
     /// At most `limits.value_bytes_max`.
     inline_bytes_max: u32,
@@ -410,6 +411,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn slow_request(&self) -> Option<Span> {
         self.slow_request
+    }
+
+    /// The most processes in which each worker runs scripts.
+    #[must_use]
+    pub fn script_executors(&self) -> usize {
+        self.script_executors
     }
 
     /// The time without requests after which a worker enters idle mode.

@@ -42,6 +42,10 @@ const METRICS_PORT: u16 = 9_700;
 /// The default of `slow_request`.
 const SLOW_REQUEST: Span = Span::from_millis(100);
 
+/// The default and the maximum of `script_executors`.
+const SCRIPT_EXECUTORS: u64 = 4;
+const SCRIPT_EXECUTORS_MAX: u64 = 64;
+
 /// The maximum of `replace_after` and `idle_after`, which effectively disables them.
 const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
@@ -72,6 +76,7 @@ pub(super) const CLUSTER: &[&str] = &[
     "replace_after",
     "idle_after",
     "slow_request",
+    "script_executors",
     "space_soft",
     "space_high",
     "space_hard",
@@ -149,6 +154,9 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
             .duration_within("idle_after", NEVER)?
             .map_or(IDLE_AFTER, Spanned::into_inner),
         slow_request: slow_request(&cluster)?,
+        script_executors: cluster
+            .number("script_executors", 0, SCRIPT_EXECUTORS_MAX)?
+            .map_or(SCRIPT_EXECUTORS, Spanned::into_inner) as usize,
         limits,
         inline_bytes_max,
         thresholds: thresholds(&cluster)?,

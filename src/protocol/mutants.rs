@@ -296,6 +296,12 @@ mutants! {
         "the elements of a blocking pop are dropped if its client has disconnected";
     OversizedWriteSkipped "oversized-write-skipped"
         "a script or MULTI commits its other writes if one exceeds a size limit";
+    ScriptPassesLock "script-passes-lock"
+        "a script uses an undeclared key that a write intent has locked";
+    ScriptIgnoresUncommitted "script-ignores-uncommitted"
+        "a script reads an undeclared key from the store, although the window changes it";
+    ScriptRetryUnlogged "script-retry-unlogged"
+        "a script's retry that changes nothing is not logged, so the first attempt can still run";
     GroupSharesRecordSet "group-shares-record-set"
         "a Redis connection shares a commit in a key set that it does not use";
     RevokeMissesIntent "revoke-misses-intent"

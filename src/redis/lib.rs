@@ -16,6 +16,7 @@
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
 //! | `plan.rs` | chooses the route of a command |
 //! | `script/` | the Lua interpreter |
+//! | `executor/` | runs scripts next to a primary, in a child process of its server |
 //! | `execution/` | runs commands against the cluster |
 //! | `pubsub/` | delivers published messages and keyspace notifications |
 //! | `state/` | what the connections of a thread share, and what all threads share |
@@ -29,6 +30,7 @@
 mod commands;
 mod connection;
 mod execution;
+mod executor;
 mod introspection;
 mod memory;
 mod options;
@@ -41,6 +43,7 @@ mod server;
 mod state;
 
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
+pub use executor::{PrimaryLink, ScriptExecutor};
 pub use introspection::monitor::SidecarClientCounts;
 pub use options::SidecarOptions;
 #[cfg(feature = "hooks")]

@@ -3,10 +3,14 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use tandem_protocol::database::Database;
+
 /// The sidecar's options.
 #[derive(Clone, Debug)]
 pub struct SidecarOptions {
     pub password: Option<Vec<u8>>,
+    /// The database of a new connection.
+    pub database: Database,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
     /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `Local` | `CLIENT`, `MULTI`, `INFO` | `connection/local_commands.rs` |
 //! | `Steps` | `GET`, `LPUSH`, `MSET`, most `EXEC`s | the primaries; see `StepsStrategy` |
-//! | `Procedure` | `EVAL`, `LMOVE`, `RENAME` | the sidecar, in an optimistic transaction |
+//! | `Procedure` | `EVAL`, `LMOVE`, `RENAME` | a primary's executor, or an optimistic transaction |
 //! | `Blocking` | `BLPOP`, `XREAD BLOCK` | attempts, each of which is planned again |
 //! | `Keyspace` | `SCAN`, `DBSIZE`, `FLUSHDB` | scans of all key sets |
 

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
-    Command, DedupSnapshot, PeerMessage, RecordedOutcome, RegistrationDelayReason,
-    RegistrationRefusal, Reply, Request, ToMeta, ToServer,
+    Command, DedupSnapshot, FromExecutor, PeerMessage, RecordedOutcome, RegistrationDelayReason,
+    RegistrationRefusal, Reply, Request, ToExecutor, ToMeta, ToServer,
 };
 use tandem_protocol::row::{FormatVersion, Row, StoredValue};
 use tandem_protocol::space::{DataSize, SpaceUsage};
@@ -52,6 +52,18 @@ pub struct ReadToken(pub u64);
 /// Identifies a call to another key set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct CallToken(pub u64);
+
+/// Identifies one run of a script in an executor (rule 68).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct ScriptRun {
+    /// Unique within the worker.
+    pub number: u64,
+    pub set: KeySet,
+    /// The script's task.
+    pub ticket: u64,
+    /// The client, whose permissions the driver checks for each step.
+    pub client: LinkId,
+}
 
 /// The limits of one page of a range read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -136,6 +148,11 @@ pub enum WorkerInput {
         set: KeySet,
         token: CallToken,
         reply: Reply,
+    },
+    /// The answer to a `ToExecutor::Run` or a `ToExecutor::Results`.
+    FromExecutor {
+        run: ScriptRun,
+        message: FromExecutor,
     },
     /// The cluster's format version (rule 35). It is `V1` until the first of these inputs.
     Format(FormatVersion),
@@ -271,6 +288,11 @@ pub enum WorkerEffect {
         address: SocketAddr,
         token: CallToken,
         command: Command,
+    },
+    /// Every run starts with `Run`, and ends with `Cancel`, even if its executor has ended it.
+    ToExecutor {
+        run: ScriptRun,
+        message: ToExecutor,
     },
     Read(StoreRead),
     Store(StoreEffect),

@@ -12,6 +12,7 @@ const LAYERS: &[&str] = &[
     "commands",
     "plan",
     "script",
+    "executor",
     "execution",
     "pubsub",
     "state",

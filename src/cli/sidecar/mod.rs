@@ -13,6 +13,7 @@ use anyhow::{Context as _, bail};
 use tandem_client::{ClientBuilder, ClientCredentials};
 use tandem_config::{CredentialFiles, RequiredRole, ResolvedClientConfig};
 use tandem_net as net;
+use tandem_protocol::database::Database;
 use tandem_redis::{
     ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespTlsHandshake,
     SharedSidecar, SidecarOptions,
@@ -64,6 +65,12 @@ pub struct Args {
     /// Serve /metrics, /livez and /readyz over HTTP on PORT (loopback) or HOST:PORT [default: off]
     #[arg(long, value_name = "ADDRESS", help_heading = HEADING)]
     resp_metrics: Option<String>,
+
+    /// Database of a new connection. Each of the databases 1 to 15 is one key set, which makes
+    /// job queues faster.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = database)]
+    #[arg(help_heading = HEADING)]
+    resp_database: Database,
 
     /// Allow FLUSHALL and FLUSHDB, which delete all keys or those of one database.
     #[arg(long, help_heading = HEADING)]
@@ -145,6 +152,7 @@ impl Args {
             tls,
             metrics: metrics.transpose()?,
             password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
+            database: self.resp_database,
             may_flush: self.resp_flush,
             may_split: self.resp_split,
             is_unordered: self.resp_unordered,
@@ -183,6 +191,11 @@ fn size(text: &str) -> Result<usize, String> {
     bytes.ok_or_else(|| "expected a size such as 512KiB, 64MiB or 1GiB".to_owned())
 }
 
+fn database(text: &str) -> Result<Database, String> {
+    let database = text.parse::<i32>().ok().and_then(Database::new);
+    database.ok_or_else(|| format!("expected a number from 0 to {}", Database::COUNT - 1))
+}
+
 fn script_time(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     if time.is_zero() || time > SCRIPT_TIME_MAX {
@@ -215,6 +228,7 @@ pub struct RunSidecarTask {
     /// `HOST:PORT`.
     metrics: Option<String>,
     password_file: Option<PathBuf>,
+    database: Database,
     may_flush: bool,
     may_split: bool,
     is_unordered: bool,
@@ -267,6 +281,7 @@ impl RunSidecarTask {
         let metrics_address = self.metrics.as_deref().map(resolve).transpose()?;
         let serving = SidecarOptions {
             password,
+            database: self.database,
             may_flush: self.may_flush,
             allow_split: self.may_split,
             is_unordered: self.is_unordered,

@@ -4,7 +4,8 @@ use std::future::Future;
 
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Action, Batch, Condition, Only, Refusal, Step, StepResult, Ttl, Update,
+    Action, Batch, Condition, Only, Refusal, ScriptCall, ScriptResult, Step, StepResult, Ttl,
+    Update,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Position, Value};
@@ -158,28 +159,57 @@ impl Session {
     pub fn execute_batch_within(
         &self,
         batch: Batch,
-        mut limits: TransactionLimits,
+        limits: TransactionLimits,
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
-        let subject = ErrorContext::of_batch(&batch);
+        self.coordinate(batch, None, limits, batch_result)
+    }
+
+    /// Has the primary of the conditions' key set run a script (rule 68). Needs format 3.
+    #[doc(hidden)]
+    pub async fn execute_script(
+        &self,
+        conditions: Vec<Condition>,
+        script: ScriptCall,
+    ) -> Result<ScriptResult> {
+        let batch = Batch { conditions, steps: Vec::new() };
+        self.coordinate(batch, Some(Box::new(script)), TransactionLimits::default(), script_result)
+            .await
+    }
+
+    /// Runs a coordinator in the event loop, and converts its outcome with `result`.
+    fn coordinate<T>(
+        &self,
+        batch: Batch,
+        script: Option<Box<ScriptCall>>,
+        mut limits: TransactionLimits,
+        result: fn(&ErrorContext, Option<TransactionOutcome>) -> Result<T>,
+    ) -> impl Future<Output = Result<T>> + use<T> {
+        let mut subject = ErrorContext::of_batch(&batch);
+        let script_writes = script.as_ref().is_some_and(|script| !script.is_read_only);
+        if script.is_some() {
+            (subject.verb, subject.is_write) = ("script on", script_writes);
+        }
         let mut timeout = Span::from(self.timeout());
         let is_awaited = self.recipients().iter().any(Recipient::is_waiting);
-        let is_removal = is_awaited && takes_data(&batch);
+        let is_removal = is_awaited && (script_writes || takes_data(&batch));
         let commit_timeout = if is_removal { Some(REMOVAL_TIMEOUT) } else { self.commit_timeout };
-        if let Some(commit_timeout) = commit_timeout.filter(|_| !batch.is_read_only()) {
+        if let Some(commit_timeout) =
+            commit_timeout.filter(|_| script_writes || !batch.is_read_only())
+        {
             limits.patience.get_or_insert(timeout);
             timeout = commit_timeout;
         }
         let by = clock::now() + timeout;
         let submitted = match self.mailbox().partitioner.get() {
-            Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, limits, by)),
-            None => Err((self.clone(), batch)),
+            Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, script, limits, by)),
+            None => Err((self.clone(), batch, script)),
         };
         async move {
             let mut submitted = match submitted {
                 Ok(submitted) => submitted,
-                Err((session, batch)) => {
+                Err((session, batch, script)) => {
                     session.view(&subject.what()).await?;
-                    SubmittedTransaction::new(session, batch, limits, by)
+                    SubmittedTransaction::new(session, batch, script, limits, by)
                 }
             };
             let outcome = tokio::select! {
@@ -190,7 +220,7 @@ impl Session {
                     Some(TransactionOutcome::Unknown(reason))
                 }
             };
-            batch_result(&subject, outcome)
+            result(&subject, outcome)
         }
     }
 
@@ -214,11 +244,19 @@ impl SubmittedTransaction {
     fn new(
         session: Session,
         batch: Batch,
+        script: Option<Box<ScriptCall>>,
         limits: TransactionLimits,
         by: Time,
     ) -> SubmittedTransaction {
         let ((reply, outcome), slot) = (oneshot::channel(), session.slot());
-        session.mailbox().post(EventLoopMessage::Transact { slot, batch, limits, by, reply });
+        session.mailbox().post(EventLoopMessage::Transact {
+            slot,
+            batch,
+            script,
+            limits,
+            by,
+            reply,
+        });
         SubmittedTransaction { session, outcome }
     }
 }
@@ -245,6 +283,16 @@ pub(crate) fn found_item(subject: &ErrorContext, result: StepResult) -> Result<O
     }
 }
 
+fn script_result(
+    subject: &ErrorContext,
+    outcome: Option<TransactionOutcome>,
+) -> Result<ScriptResult> {
+    match outcome {
+        Some(TransactionOutcome::Script(result)) => Ok(result),
+        outcome => batch_result(subject, outcome).and_then(|_| subject.unexpected_reply()),
+    }
+}
+
 /// An outcome of `None` means that the client was closed.
 pub(super) fn batch_result(
     subject: &ErrorContext,
@@ -257,6 +305,7 @@ pub(super) fn batch_result(
         Some(TransactionOutcome::ConditionFailed { index }) => {
             Ok(BatchOutcome::ConditionFailed { index })
         }
+        Some(TransactionOutcome::Script(_)) => subject.unexpected_reply(),
         Some(TransactionOutcome::NotDone(why)) => Err(match why {
             NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }) => {
                 Error::oversized_transaction(ExceededLimit::Bytes(bytes_max))

@@ -22,9 +22,7 @@ use tandem_protocol::message::{
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
 use tandem_protocol::view::View;
-use tandem_session::coordinator::{
-    Coordinator, TransactionLimits, TransactionOutcome, TransactionSettings,
-};
+use tandem_session::coordinator::{Coordinator, TransactionOutcome, TransactionSettings};
 use tandem_session::session::{
     AttemptId, NotDoneReason, SessionInput, SessionMachine, SessionSettings,
 };
@@ -332,8 +330,11 @@ impl<T: Transport> EventLoop<T> {
                     self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
-            EventLoopMessage::Transact { slot, batch, limits, by, reply } => {
-                self.transact(now, slot, batch, limits, by, reply);
+            EventLoopMessage::Transact { slot, batch, script, limits, by, reply } => {
+                let script = script.map(|it| *it);
+                self.transact(now, slot, batch, by, reply, |coordinator| {
+                    coordinator.with_limits(now, limits).with_script(script)
+                });
             }
             EventLoopMessage::TransactionDropped { slot } => {
                 self.with_transactions(now, slot, |it| it.cancel_dropped(now));
@@ -409,9 +410,9 @@ impl<T: Transport> EventLoop<T> {
         now: Time,
         slot: SessionSlot,
         batch: Batch,
-        limits: TransactionLimits,
         deadline: Time,
         reply: oneshot::Sender<TransactionOutcome>,
+        configure: impl FnOnce(Coordinator) -> Coordinator,
     ) {
         let (partitioner, sizes) = (self.view.spread(), self.sizes);
         // If the session is closed, dropping the sender reports that.
@@ -423,8 +424,7 @@ impl<T: Transport> EventLoop<T> {
         let key_sets = batch.keys().count().min(partitioner.count.into());
         let nonce = transactions.next_nonce();
         let settings = TransactionSettings { nonce, partitioner, sizes, deadline };
-        let coordinator =
-            Coordinator::new(batch, settings, |set| machine.base(set)).with_limits(now, limits);
+        let coordinator = configure(Coordinator::new(batch, settings, |set| machine.base(set)));
         self.with_transactions(now, slot, |it| it.add(coordinator, key_sets, deadline, reply));
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
 use tandem_protocol::message::{
-    self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request,
+    self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request, ScriptCall,
 };
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::Time;
@@ -80,6 +80,7 @@ pub(crate) enum EventLoopMessage {
     Transact {
         slot: SessionSlot,
         batch: Batch,
+        script: Option<Box<ScriptCall>>,
         limits: TransactionLimits,
         by: Time,
         reply: oneshot::Sender<TransactionOutcome>,

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use tandem_os::clock;
-use tandem_protocol::message::{Batch, Command, Refusal};
+use tandem_protocol::message::{Batch, Command, Refusal, ScriptCall};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::View;
@@ -25,7 +25,13 @@ use crate::{Client, ClientOptions, Endpoint, TIMEOUT};
 pub trait SimulatedSession {
     fn submit(&mut self, command: Command, timeout: Span) -> u64;
 
-    fn transact(&mut self, batch: Batch, limits: TransactionLimits, timeout: Span) -> u64;
+    fn transact(
+        &mut self,
+        batch: Batch,
+        script: Option<ScriptCall>,
+        limits: TransactionLimits,
+        timeout: Span,
+    ) -> u64;
 
     /// The application no longer waits for the operation.
     fn abandon(&mut self, operation: u64);
@@ -103,8 +109,9 @@ impl SimulatedEventLoop {
                         self.waiters.insert(operation, Waiter::Pipeline { pipe, tag, command });
                     }
                 }
-                EventLoopMessage::Transact { batch, limits, by, reply, .. } => {
-                    let operation = session.transact(batch, limits, by.since(now));
+                EventLoopMessage::Transact { batch, script, limits, by, reply, .. } => {
+                    let operation =
+                        session.transact(batch, script.map(|it| *it), limits, by.since(now));
                     self.waiters.insert(operation, Waiter::Transaction(reply));
                 }
                 EventLoopMessage::View { reply, .. } => drop(reply.send(Ok(self.view.clone()))),

@@ -94,8 +94,10 @@ impl Grant {
             KeyFootprint::Batch(batch) => {
                 let allows =
                     |key, is_write| if is_write { self.writes(key) } else { self.reads(key) };
-                // A client that may only read must not block writers for long (rules 61 and 62).
-                let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)));
+                // A client that may only read must not block writers for long (rules 61, 62
+                // and 68).
+                let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)))
+                    || matches!(command, Command::Batch(it) if it.script().is_some());
                 let stages = matches!(command, Command::Batch(it)
                     if matches!(it.role, BatchRole::Upload { .. } | BatchRole::Stage { .. }));
                 batch.conditions.iter().all(|it| allows(&it.key, reserves || it.uses_lease()))

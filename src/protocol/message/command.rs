@@ -216,7 +216,7 @@ impl Command {
                 CommandLabel::Watch
             }
             Command::Batch(it) => match it.role {
-                BatchRole::Standalone => CommandLabel::Batch,
+                BatchRole::Standalone | BatchRole::Script(_) => CommandLabel::Batch,
                 BatchRole::Prepare { .. } | BatchRole::Upload { .. } | BatchRole::Stage { .. } => {
                     CommandLabel::Prepare
                 }
@@ -493,6 +493,7 @@ impl Command {
                 key.len() + value.map_or(0, Value::len) + expected.map_or(0, Value::len)
             }
             KeyFootprint::Updates(updates) => updates.iter().map(KeyUpdate::bytes).sum(),
+            KeyFootprint::Batch(_) if let Command::Batch(command) = self => command.bytes(),
             KeyFootprint::Batch(batch) => batch.bytes(),
             KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => 0,
         }

@@ -35,6 +35,7 @@ mod reply;
 mod request;
 mod reservation;
 mod revocation;
+mod script;
 mod settings;
 mod state_report;
 mod transaction_report;
@@ -93,6 +94,10 @@ pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, ReadConsistency, Request};
 pub use reservation::{Reservation, ReservationUse};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
+pub use script::{
+    DeclineReason, FromExecutor, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult, StepBoundary,
+    ToExecutor,
+};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
 pub use transaction_report::TransactionReport;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LeaseInfo, StepResult, bounded};
+use super::{LeaseInfo, ScriptResult, StepResult, bounded};
 use crate::types::{Key, KeySet, Position, RequestNumber, Revision, SessionId, Value};
 
 /// The most request numbers in one `OutcomeRelease`.
@@ -35,6 +35,9 @@ pub enum Outcome {
     Staged { parts: u32 },
     /// A large transaction has been applied, and its last key has this revision (rule 61).
     Applied { revision: Revision },
+    /// A script has ended (rule 68). Unless `is_logged`, it has changed nothing, and another
+    /// attempt could still run.
+    Script { result: ScriptResult, is_logged: bool },
 }
 
 /// The reply to a write, which replicas keep until its session has received it (rule 49).
@@ -65,9 +68,12 @@ impl Outcome {
     /// The values that the outcome returns.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
         let results = if let Outcome::Results(results) = self { &results[..] } else { &[] };
+        let replies =
+            if let Outcome::Script { result, .. } = self { result.replies() } else { None };
         results
             .iter()
             .filter_map(|it| if let StepResult::Found(value, _) = it { Some(value) } else { None })
+            .chain(replies)
     }
 
     /// An upper bound on the encoded size.
@@ -77,6 +83,7 @@ impl Outcome {
             Outcome::Results(results) => results.iter().map(StepResult::bytes).sum(),
             Outcome::Lease(Some(lease)) => lease.key.len() + size_of::<KeySet>() * lease.sets.len(),
             Outcome::LeaseKeysDeleted { resume_after: Some(key) } => key.len(),
+            Outcome::Script { result, .. } => result.replies().map_or(0, Value::len),
             Outcome::ConditionFailed { .. }
             | Outcome::LockConflict
             | Outcome::Aborted

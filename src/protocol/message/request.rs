@@ -112,7 +112,13 @@ impl Request {
                 if batch.is_empty() && !names_set {
                     return Err(Refusal::Malformed);
                 }
-                validate_batch(batch, limits)?;
+                batch.validate(limits)?;
+                let bytes_max = limits.batch_bytes_max();
+                if matches!(&self.command, Command::Batch(it)
+                    if it.script().is_some() && it.bytes() > bytes_max as usize)
+                {
+                    return Err(Refusal::TransactionTooLarge { bytes_max });
+                }
             }
             KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => {}
         }
@@ -164,20 +170,24 @@ fn validate_transaction(updates: &[KeyUpdate], limits: SizeLimits) -> Result<(),
     if is_valid { Ok(()) } else { Err(Refusal::Malformed) }
 }
 
-fn validate_batch(batch: &Batch, limits: SizeLimits) -> Result<(), Refusal> {
-    batch.keys().try_for_each(|key| validate_key(key, limits))?;
-    batch.values().try_for_each(|value| validate_value(value, limits))?;
-    let bytes_max = limits.batch_bytes_max();
-    let is_unordered =
-        |step: &Step| matches!(&step.action, StepAction::Merged(it) if !it.is_sorted());
-    if batch.steps.iter().any(is_unordered) {
-        Err(Refusal::Malformed)
-    } else if batch.conditions.len().max(batch.steps.len()) > BATCH_STEPS_MAX {
-        Err(Refusal::TooManySteps { steps_max: BATCH_STEPS_MAX as u32 })
-    } else if batch.bytes() > bytes_max as usize {
-        Err(Refusal::TransactionTooLarge { bytes_max })
-    } else {
-        Ok(())
+impl Batch {
+    /// # Errors
+    /// The batch exceeds a limit, or is invalid.
+    pub fn validate(&self, limits: SizeLimits) -> Result<(), Refusal> {
+        self.keys().try_for_each(|key| validate_key(key, limits))?;
+        self.values().try_for_each(|value| validate_value(value, limits))?;
+        let bytes_max = limits.batch_bytes_max();
+        let is_unordered =
+            |step: &Step| matches!(&step.action, StepAction::Merged(it) if !it.is_sorted());
+        if self.steps.iter().any(is_unordered) {
+            Err(Refusal::Malformed)
+        } else if self.conditions.len().max(self.steps.len()) > BATCH_STEPS_MAX {
+            Err(Refusal::TooManySteps { steps_max: BATCH_STEPS_MAX as u32 })
+        } else if self.bytes() > bytes_max as usize {
+            Err(Refusal::TransactionTooLarge { bytes_max })
+        } else {
+            Ok(())
+        }
     }
 }
 

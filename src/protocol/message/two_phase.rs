@@ -8,7 +8,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BATCH_STEPS_MAX, Batch, Condition, Requirement, Step, StepAction, bounded};
+use super::{
+    BATCH_STEPS_MAX, Batch, Condition, Requirement, ScriptCall, Step, StepAction, bounded,
+};
 use crate::limits::KEY_SETS_MAX;
 use crate::types::{KeySet, Revision};
 
@@ -69,6 +71,8 @@ pub enum BatchRole {
     /// As further parts of a large transaction's intent, numbered from `first_part`. The steps of
     /// the uploaded `pieces` run before those of the batch. Needs format 3.
     Stage { id: TransactionId, set: KeySet, first_part: u32, pieces: u32 },
+    /// Immediately, when the script that supplies the steps has ended (rule 68). Needs format 3.
+    Script(ScriptCall),
 }
 
 /// Ends the intents of transactions whose outcome is known. This is idempotent.
@@ -102,11 +106,24 @@ impl BatchCommand {
     /// Whether the command gets a log entry if its conditions hold.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        match self.role {
+        match &self.role {
             BatchRole::Standalone => !self.batch.is_read_only(),
+            BatchRole::Script(call) => !call.is_read_only,
             BatchRole::Upload { .. } => false,
             BatchRole::Prepare { .. } | BatchRole::Commit { .. } | BatchRole::Stage { .. } => true,
         }
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn script(&self) -> Option<&ScriptCall> {
+        if let BatchRole::Script(call) = &self.role { Some(call) } else { None }
+    }
+
+    /// An upper bound on the encoded size of the batch and its script.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.batch.bytes() + self.script().map_or(0, |call| call.program.len())
     }
 
     /// The key set that the role names. The batch of such a role may have no keys.
@@ -116,7 +133,10 @@ impl BatchCommand {
         match self.role {
             BatchRole::Commit { id, .. } => Some(id.record_set),
             BatchRole::Stage { set, .. } => Some(set),
-            BatchRole::Standalone | BatchRole::Prepare { .. } | BatchRole::Upload { .. } => None,
+            BatchRole::Standalone
+            | BatchRole::Prepare { .. }
+            | BatchRole::Upload { .. }
+            | BatchRole::Script(_) => None,
         }
     }
 
@@ -129,8 +149,10 @@ impl BatchCommand {
         let is_reserved = |it: &Condition| matches!(it.requires, Requirement::Reserved(..));
         let commits_own_intent = matches!(&self.role, BatchRole::Commit { id, intents }
             if self.batch.is_empty() && intents.last().is_some_and(|it| it.set == id.record_set));
-        matches!(self.role, BatchRole::Upload { .. } | BatchRole::Stage { .. })
-            || commits_own_intent
+        matches!(
+            self.role,
+            BatchRole::Upload { .. } | BatchRole::Stage { .. } | BatchRole::Script(_)
+        ) || commits_own_intent
             || self.batch.conditions.iter().any(is_reserved)
             || self.batch.steps.iter().any(is_new)
     }

@@ -11,6 +11,7 @@
 //! ```
 
 pub mod compat;
+pub mod executor;
 mod frame;
 mod hello;
 mod limits;

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::CommandFlag::{RemovesElements, SelectsDatabase};
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
 use super::table::{NO_KEYS, ONE, read, write};
-use super::{CommandSpec, ParseResult, number};
+use super::{CommandCall, CommandSpec, ParseResult, number};
 use crate::commands::errors::unexpected_result;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::procedure::{Interrupted, StepExecutor};
@@ -177,6 +177,39 @@ fn unused_key(key: &[u8], bytes_max: usize) -> Option<Bytes> {
 }
 
 impl CommandScope {
+    /// Checks the keys of a parsed command, and places them in the scope's database.
+    pub fn bind_call(
+        &self,
+        call: &CommandCall,
+        parsed: ParseResult,
+        key_bytes_max: usize,
+    ) -> ParsedCommand {
+        use ParsedCommand::{Atomic, Compound, SingleKey};
+        let database = self.database;
+        if let Ok(Atomic(_)) = parsed
+            && let bytes_max = name_bytes_max(database, key_bytes_max)
+            && let Some(args) = shorten_missing_names(call.spec, &call.args, bytes_max)
+        {
+            let call = CommandCall { args: args.into(), ..*call };
+            return self.bind_call(&call, call.spec.parse(&call.args), key_bytes_max);
+        }
+        let bound = parsed.and_then(|parsed| {
+            let has_keys = matches!(parsed, SingleKey(_) | Compound(..) | Atomic(_));
+            let mut names = call.key_names().filter(|_| has_keys);
+            names.try_for_each(|name| check_name(database, name))?;
+            let mut bound = self.bind(call.spec, parsed, &call.args)?;
+            let is_too_long = |name: &Bytes| name.len() > name_bytes_max(database, key_bytes_max);
+            if has_keys
+                && call.key_names().any(is_too_long)
+                && !shorten_missing_keys(&mut bound, key_bytes_max)
+            {
+                return Err(name_too_long(database, key_bytes_max));
+            }
+            Ok(bound)
+        });
+        bound.unwrap_or_else(ParsedCommand::Reply)
+    }
+
     /// Makes a parsed command refer to stored keys. Its names have passed `check_name`.
     ///
     /// # Errors

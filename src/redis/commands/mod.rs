@@ -102,6 +102,7 @@ pub struct CommandSpec {
 }
 
 /// A command as a client has sent it, with the database that it applies to.
+#[derive(Clone)]
 pub struct CommandCall {
     pub spec: &'static CommandSpec,
     pub args: Args,

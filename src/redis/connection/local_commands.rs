@@ -87,7 +87,7 @@ impl RespConnection {
         self.subscriptions = Subscriptions::default();
         self.multi = None;
         self.watched = WatchedKeys::default();
-        self.database = Database::DEFAULT;
+        self.database = self.server.cluster.options.database;
         let socket = &mut self.socket;
         let mut labels = socket.record.labels.borrow_mut();
         labels.name.clear();

@@ -81,9 +81,9 @@ impl RespConnection {
         RespConnection {
             queue: CommandQueue::new(ConnectionId(record.id), executor.clone()),
             socket: ClientSocket::new(server.clone(), record, halves, guard),
+            database: server.cluster.options.database,
             server,
             executor,
-            database: Database::DEFAULT,
             multi: None,
             watched: WatchedKeys::default(),
             subscriptions: Subscriptions::default(),

@@ -13,12 +13,13 @@ use super::socket::ClientSocket;
 use crate::commands::CommandCall;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
+use crate::execution::at_primary::ParsedCall;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::executor::Executor;
 use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::pipelines::{PipelineQueue, RespPipeline};
 use crate::execution::script_groups;
-use crate::execution::waiting_scripts::{GROUP_COMMANDS_MAX, OptimisticCommands};
+use crate::execution::waiting_scripts::GROUP_COMMANDS_MAX;
 use crate::plan::CommandSize;
 use crate::resp::reply::RespReply;
 
@@ -30,7 +31,7 @@ pub struct CommandQueue {
     /// For `StepsStrategy::Request`.
     pub coalesced: CoalescedCommands,
     /// For procedures that may share a commit.
-    scripts: OptimisticCommands,
+    scripts: Vec<ParsedCall>,
     /// Sends the requests of `coalesced`.
     requests: CommandPipeline,
     /// The cluster refused a command of the latest pipeline.
@@ -46,16 +47,14 @@ impl CommandQueue {
             executor,
             pipelined: PipelineQueue::default(),
             coalesced: CoalescedCommands::default(),
-            scripts: OptimisticCommands::default(),
+            scripts: Vec::new(),
             was_refused: false,
             backlog: BacklogAfterFailure::default(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.pipelined.commands.is_empty()
-            && self.coalesced.is_empty()
-            && self.scripts.commands.is_empty()
+        self.pipelined.commands.is_empty() && self.coalesced.is_empty() && self.scripts.is_empty()
     }
 
     /// Appends a command to the ordered pipeline.
@@ -90,15 +89,14 @@ impl CommandQueue {
         call: &CommandCall,
         command: ParsedCommand,
     ) {
-        let scripts = self.scripts.commands.len();
+        let scripts = self.scripts.len();
         if scripts == 0 || scripts == GROUP_COMMANDS_MAX {
             self.flush(socket).await;
         }
         if self.is_cancelled(socket, Some(&command)) {
             self.push_steps(socket, ParsedCommand::Reply(cancelled())).await;
         } else if !socket.is_closing {
-            self.scripts.keys.extend(self.executor.cluster.stored_keys(call));
-            self.scripts.commands.push((command, call.database));
+            self.scripts.push((call.clone(), command));
         }
     }
 
@@ -116,7 +114,7 @@ impl CommandQueue {
     /// Runs all commands, and buffers their replies.
     pub async fn flush(&mut self, socket: &mut ClientSocket) {
         // The two boxes keep idle connections from holding the memory of these large futures.
-        if !self.scripts.commands.is_empty() {
+        if !self.scripts.is_empty() {
             Box::pin(self.run_scripts(socket)).await;
         }
         let steps = std::mem::take(&mut self.pipelined.size).steps;

@@ -15,16 +15,14 @@ use tandem_protocol::types::KeySet;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
+use super::at_primary::DeclinedScripts;
 use super::blocked_clients::{BlockedClients, SharedWaitQueues};
 use super::cursors::ScanCursorTable;
 use super::key_locks::KeyLocks;
 use super::offload::{ELEMENTS_MIN, offload};
 use super::pipelines::PipelineRunner;
 use super::waiting_scripts::WaitingScripts;
-use crate::commands::databases::{
-    CommandScope, check_name, name_bytes_max, name_too_long, shorten_missing_keys,
-    shorten_missing_names,
-};
+use crate::commands::databases::{CommandScope, check_name, name_bytes_max, name_too_long};
 use crate::commands::errors::error_reply;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::may_compile_slowly;
@@ -45,6 +43,7 @@ const EVALUATIONS_MAX: usize = 1_024;
 /// What the commands of all threads share.
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
+    pub(super) declined_scripts: DeclinedScripts,
     pub(super) key_locks: KeyLocks,
     pub(super) waiting_scripts: WaitingScripts,
     /// Each evaluation holds a permit and a thread.
@@ -57,6 +56,7 @@ impl SharedExecution {
     pub fn new(subscribers: Arc<SubscriberCounts>) -> Arc<SharedExecution> {
         Arc::new(SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
+            declined_scripts: DeclinedScripts::default(),
             key_locks: KeyLocks::default(),
             waiting_scripts: WaitingScripts::default(),
             evaluation_permits: Arc::new(Semaphore::new(EVALUATIONS_MAX)),
@@ -183,30 +183,8 @@ impl ClusterAccess {
         call: &CommandCall,
         parsed: Result<ParsedCommand, RespReply>,
     ) -> ParsedCommand {
-        use ParsedCommand::{Atomic, Compound, SingleKey};
-        let (database, key_bytes_max) = (call.database, self.key_bytes_max());
-        if let Ok(Atomic(_)) = parsed
-            && let bytes_max = name_bytes_max(database, key_bytes_max)
-            && let Some(args) = shorten_missing_names(call.spec, &call.args, bytes_max)
-        {
-            return self.parse(&CommandCall { args: args.into(), ..*call });
-        }
-        let bound = parsed.and_then(|parsed| {
-            let has_keys = matches!(parsed, SingleKey(_) | Compound(..) | Atomic(_));
-            let mut names = call.key_names().filter(|_| has_keys);
-            names.try_for_each(|name| check_name(database, name))?;
-            let mut bound =
-                self.scopes[usize::from(database.index())].bind(call.spec, parsed, &call.args)?;
-            let is_too_long = |name: &Bytes| name.len() > name_bytes_max(database, key_bytes_max);
-            if has_keys
-                && call.key_names().any(is_too_long)
-                && !shorten_missing_keys(&mut bound, key_bytes_max)
-            {
-                return Err(name_too_long(database, key_bytes_max));
-            }
-            Ok(bound)
-        });
-        bound.unwrap_or_else(ParsedCommand::Reply)
+        let scope = &self.scopes[usize::from(call.database.index())];
+        scope.bind_call(call, parsed, self.key_bytes_max())
     }
 
     pub fn key_bytes_max(&self) -> usize {

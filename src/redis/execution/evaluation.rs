@@ -10,6 +10,7 @@
 //!
 //! Only one side has the transaction at any time, and only the connection's thread sends requests.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,16 +24,18 @@ use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 use tokio::sync::Notify;
 
+use super::buffered_keys::{
+    BufferLimits, BufferedKeys, ClusterAnswer, ClusterLink, ClusterRequest, EvaluationSignals,
+    check_transaction_size,
+};
 use super::cluster::{ClusterAccess, check_reply_size};
 use super::executor::Executor;
 use super::listing::{self, ListingCache};
 use super::thread_pool;
 use crate::commands::errors::{contended, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
-use crate::commands::transactional::{
-    Abort, ClusterAnswer, ClusterLink, ClusterRequest, Evaluation, EvaluationLimits,
-    EvaluationSignals, check_transaction_size,
-};
+use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
 use crate::resp::reply::{RespReply, value_bytes};
 
 /// The keys that are read before their size is checked.
@@ -98,21 +101,22 @@ pub async fn apply_all(
         LentClock::adopt(clock);
         Some((transaction, answer))
     });
-    let limits = EvaluationLimits {
+    let limits = BufferLimits {
         transaction_bytes_max: cluster.options.transaction_bytes_max,
-        key_bytes_max: cluster.key_bytes_max(),
         skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
     let lent = Box::new(std::mem::replace(transaction, executor.session.transaction()));
-    let evaluation = Evaluation::new(lent, link, signals.0.clone(), limits);
+    let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits));
+    let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
+    let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
     let reply_bytes_max = cluster.reply_bytes_max();
     let clock = LentClock::of_current_thread();
     thread_pool::spawn(move || {
         clock.adopt();
-        let (result, evaluation) = evaluate(&commands, unit, reply_bytes_max, evaluation);
+        let (result, mut evaluation) = evaluate(&commands, unit, reply_bytes_max, evaluation);
         drop(permit);
-        if let Some(transaction) = evaluation.into_transaction() {
+        if let Some(transaction) = buffer_of(&mut evaluation).transaction.take() {
             outbox.send(Message::Done(transaction, result));
         }
     })
@@ -177,6 +181,11 @@ async fn serve(
     if transaction.is_stale() { Err(contended()) } else { Ok(ClusterAnswer::Done) }
 }
 
+fn buffer_of(evaluation: &mut Evaluation) -> &mut BufferedKeys {
+    let keys: &mut dyn Any = evaluation.keys.as_mut();
+    keys.downcast_mut().expect("`apply_all` has created the evaluation")
+}
+
 /// Runs on a thread of the pool, until a run has made no wrong guess.
 fn evaluate(
     commands: &[BoundCommand],
@@ -191,9 +200,9 @@ fn evaluate(
         (result, evaluation) = run_once(commands, unit, reply_bytes_max, &mut killed, evaluation);
         let result = match result {
             Err(Abort::Failed(ref error)) if is_unavailable(error) => result,
-            Err(Abort::Killed(_) | Abort::WrongGuess) => result,
+            Err(Abort::Killed(_) | Abort::WrongGuess | Abort::Declined(_)) => result,
             Ok(_) | Err(Abort::Failed(_) | Abort::ScriptLimit(_)) => {
-                evaluation.check_guesses().and(result)
+                buffer_of(&mut evaluation).check_guesses().and(result)
             }
         };
         if !matches!(result, Err(Abort::WrongGuess)) {
@@ -214,11 +223,8 @@ fn run_once(
     let is_group = unit == Unit::EachCommand && commands.len() > 1;
     let (mut results, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
     while let Some((command, database)) = commands.get(results.len()) {
-        if is_group
-            && !results.is_empty()
-            && let Ok(transaction) = evaluation.transaction()
-        {
-            transaction.start_merged();
+        if is_group && !results.is_empty() {
+            evaluation.keys.start_transaction();
         }
         let result;
         (result, evaluation) = match command {
@@ -227,8 +233,7 @@ fn run_once(
                 results.push(command.clone());
                 continue;
             }
-            ParsedCommand::Eval(script) => crate::script::run(script, evaluation),
-            command => (evaluation.apply(command, *database), evaluation),
+            command => crate::script::evaluate(command, *database, evaluation),
         };
         match result {
             Ok(reply) => {
@@ -239,7 +244,8 @@ fn run_once(
                 results.push(ParsedCommand::Reply(reply));
             }
             Err(ref abort @ (Abort::ScriptLimit(ref error) | Abort::Killed(ref error)))
-                if is_group && let Ok(transaction) = evaluation.transaction() =>
+                if is_group
+                    && let Some(transaction) = &mut buffer_of(&mut evaluation).transaction =>
             {
                 transaction.discard_writes();
                 stopped.insert(results.len(), error.clone());

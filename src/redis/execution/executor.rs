@@ -1,13 +1,14 @@
 //! Runs the commands of one connection on its session.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tandem_client::{BatchOutcome, Error, Only, Session};
 use tandem_protocol::message::{Batch, Condition, StepResult};
+use tandem_protocol::types::KeySet;
 use tandem_session::pipeline::{ConnectionId, RecentKeySets};
 
 use super::cluster::ClusterAccess;
@@ -48,6 +49,14 @@ impl Executor {
     /// An executor of the same connection, with other timeouts.
     pub fn with_session(&self, session: Session) -> Executor {
         Executor { session, ..self.clone() }
+    }
+
+    /// A transaction counts as one key, because most keys of a script are the same every time.
+    pub(super) fn note_used(&self, sets: &BTreeSet<KeySet>) {
+        let Some(partitioner) = self.cluster.known_partitioner() else { return };
+        let mut recent_sets = self.recent_sets.borrow_mut();
+        recent_sets.advance(partitioner.count);
+        sets.iter().for_each(|&set| recent_sets.insert(set));
     }
 
     /// Runs a pipeline until its next commands have outcomes. Returns none during a shutdown.

@@ -10,12 +10,12 @@ use tandem_client::{Transaction, WrittenKey};
 use tandem_protocol::collections::glob;
 use tandem_protocol::database::Database;
 
+use super::buffered_keys::check_transaction_size;
 use super::executor::{CommandResult, Executor};
 use super::keyspace::{self, name_of};
 use super::reads::{RevisionAtPosition, submit_all};
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::KeyspaceCommand;
-use crate::commands::transactional::check_transaction_size;
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 

@@ -6,14 +6,17 @@
 //! | Route | Files |
 //! |---|---|
 //! | `Steps` | `pipelines.rs`, `coalescing.rs`, `executor.rs`, `per_key_set.rs`, by strategy |
-//! | `Procedure` | `optimistic.rs`, `evaluation.rs`, `listing.rs`, `script_groups.rs` |
+//! | `Procedure`, in one key set | `at_primary.rs` |
+//! | Other `Procedure` | `optimistic.rs`, `evaluation.rs`, `buffered_keys.rs`, `script_groups.rs` |
 //! | `Blocking` | `attempt.rs`, `blocked_clients.rs`, `push_back.rs` |
 //! | `Keyspace` | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
 
+pub mod at_primary;
 pub mod attempt;
 pub mod blocked_clients;
+mod buffered_keys;
 pub mod cluster;
 pub mod coalescing;
 mod cursors;

@@ -3,8 +3,8 @@
 //! | The queued commands | `EXEC` is |
 //! |---|---|
 //! | all consist of steps | one batch, with the watches as conditions |
-//! | include a script, a procedure or a listing | an optimistic transaction |
-//! | are too large for a batch, or the cluster is at format 1 | the same |
+//! | include a script, a procedure or a listing | run by the primary, or optimistically |
+//! | are too large for a batch, or the cluster is at format 1 | an optimistic transaction |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,6 +119,19 @@ pub async fn exec(
         }
     }
     Ok(run_calls(executor, calls, guards).await?.into())
+}
+
+/// Parses any number of commands, without delaying other connections.
+pub(super) async fn parse_all(
+    cluster: &ClusterAccess,
+    calls: &[CommandCall],
+) -> Vec<ParsedCommand> {
+    let mut commands = Vec::with_capacity(calls.len());
+    for call in calls {
+        commands.push(cluster.parse_any_size(call).await);
+        tokio::task::coop::consume_budget().await;
+    }
+    commands
 }
 
 /// Parses the commands, unless one of them needs an optimistic transaction.

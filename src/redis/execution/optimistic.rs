@@ -18,10 +18,12 @@ use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
+use super::at_primary;
 use super::cluster::ClusterAccess;
 use super::evaluation::{Unit, apply_all, read_in_advance};
 use super::executor::Executor;
 use super::key_locks::KeyLock;
+use super::multi::parse_all;
 use super::offload::offload;
 use crate::commands::errors::{commit_failed, contended, error_reply};
 use crate::commands::parsed::ParsedCommand;
@@ -51,6 +53,9 @@ pub async fn run_calls(
     guards: &BTreeMap<Bytes, Only>,
 ) -> Result<TransactionResults, RespReply> {
     let Executor { cluster, session, .. } = executor;
+    if let Some(results) = Box::pin(at_primary::run_transaction(executor, calls, guards)).await? {
+        return Ok(results);
+    }
     // A key that is overwritten first need not be read.
     let mut is_read = BTreeMap::new();
     for call in calls {
@@ -68,11 +73,8 @@ pub async fn run_calls(
     let read_keys = Vec::from_iter(is_read.into_keys());
     let apply = async |transaction: &mut Transaction| {
         read_in_advance(cluster, read_keys.clone(), transaction).await?;
-        let mut commands = Vec::with_capacity(calls.len());
-        for call in calls {
-            commands.push((cluster.parse_any_size(call).await, call.database));
-            tokio::task::coop::consume_budget().await;
-        }
+        let databases = calls.iter().map(|call| call.database);
+        let commands = parse_all(cluster, calls).await.into_iter().zip(databases).collect();
         apply_all(executor, commands, Unit::AllCommands, transaction).await
     };
     held.commit_with_retries(session, guards, apply).await
@@ -148,6 +150,7 @@ impl<'a> HeldKeys<'a> {
                     }
                     Err(Abort::Failed(error) | Abort::Killed(error)) => Err(error),
                     Err(Abort::WrongGuess) => unreachable!("the evaluation has run again"),
+                    Err(Abort::Declined(_)) => unreachable!("only an executor declines"),
                     Ok(results) => Ok((transaction, Ok(results))),
                 }
             };

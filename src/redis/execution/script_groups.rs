@@ -12,6 +12,7 @@ use tandem_client::Transaction;
 use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
+use super::at_primary::{self, ParsedCall};
 use super::evaluation::{BoundCommand, Unit, apply_all, read_in_advance};
 use super::executor::{CommandResult, Executor};
 use super::optimistic::{HeldKeys, LOCKED_KEYS_MAX};
@@ -31,7 +32,20 @@ enum GroupRole<'a> {
 }
 
 /// Runs consecutive scripts and procedures of one connection, and returns a result for each.
-pub async fn run(executor: &Executor, mut own: OptimisticCommands) -> Vec<CommandResult> {
+pub async fn run(executor: &Executor, commands: Vec<ParsedCall>) -> Vec<CommandResult> {
+    let mut results = at_primary::run_pipeline(executor, &commands).await;
+    let mut rest = OptimisticCommands::default();
+    for (call, command) in commands.into_iter().skip(results.len()) {
+        rest.keys.extend(executor.cluster.stored_keys(&call));
+        rest.commands.push((command, call.database));
+    }
+    if !rest.commands.is_empty() {
+        results.extend(Box::pin(run_in_sidecar(executor, rest)).await);
+    }
+    results
+}
+
+async fn run_in_sidecar(executor: &Executor, mut own: OptimisticCommands) -> Vec<CommandResult> {
     own.sets = executor.cluster.sets_of(&own.keys);
     own.recent_sets = executor.recent_sets.borrow().clone();
     own.recipients = executor.session.recipients().to_vec();
@@ -168,7 +182,7 @@ impl GroupRunner<'_> {
             // A script may have used keys that it did not declare.
             let sets = cluster.sets_of(transaction.committed_keys());
             if !is_shared {
-                note_used(executor, &sets);
+                executor.note_used(&sets);
             } else if sets.last().is_some_and(is_foreign) {
                 return Err(contended().into());
             }
@@ -185,12 +199,4 @@ impl GroupRunner<'_> {
         let results = results.expect("no key is watched").into_iter();
         Ok(results.map(|result| result.reply(&mut std::iter::empty())).collect())
     }
-}
-
-/// A transaction counts as one key, because most keys of a script are the same every time.
-fn note_used(executor: &Executor, sets: &BTreeSet<KeySet>) {
-    let Some(partitioner) = executor.cluster.known_partitioner() else { return };
-    let mut recent_sets = executor.recent_sets.borrow_mut();
-    recent_sets.advance(partitioner.count);
-    sets.iter().for_each(|&set| recent_sets.insert(set));
 }

@@ -9,7 +9,7 @@ use crate::commands::databases::{
 };
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::ScriptInvocation;
-use crate::commands::transactional::{Abort, ClusterRequest, Evaluation};
+use crate::commands::transactional::{Abort, Evaluation, SidecarQuery};
 use crate::commands::{CommandFlag, find, unsupported};
 use crate::resp::reply::{RespReply, RespVersion};
 
@@ -46,7 +46,11 @@ impl ScriptState {
                 Ok(RespReply::OK)
             }
             Ok(ParsedCommand::Local(LocalCommand::Info, _)) => {
-                self.evaluation.ask(ClusterRequest::Info(args[1..].to_vec()))
+                self.evaluation.keys.ask(SidecarQuery::Info(args[1..].to_vec()))
+            }
+            Ok(ParsedCommand::Local(LocalCommand::PubSub, _)) => {
+                let subscribers = self.scope.subscribers.clone();
+                self.evaluation.keys.ask(SidecarQuery::Subscribers(subscribers, args[1..].to_vec()))
             }
             Ok(procedure @ ParsedCommand::Atomic(_)) => {
                 let spec = find(&args[0]).expect("it has been parsed");
@@ -55,7 +59,9 @@ impl ScriptState {
                     return self.call(&args);
                 }
                 let names = spec.keys_of(args);
-                self.evaluation.read_in_advance(names.map(|name| database.key(name)))?;
+                self.evaluation
+                    .keys
+                    .read_in_advance(names.map(|name| database.key(name)).collect())?;
                 self.evaluation.apply(&procedure, database)
             }
             Ok(mut parsed) => {
@@ -91,12 +97,10 @@ impl ScriptState {
             return Ok(ParsedCommand::Reply(RespReply::Array(parts.into())));
         }
         match command.parse(args)? {
-            local @ ParsedCommand::Local(LocalCommand::Select(_) | LocalCommand::Info, _) => {
-                Ok(local)
-            }
-            ParsedCommand::Local(LocalCommand::PubSub, _) => {
-                self.scope.subscribers.describe(&args[1], &args[2..]).map(ParsedCommand::Reply)
-            }
+            local @ ParsedCommand::Local(
+                LocalCommand::Select(_) | LocalCommand::Info | LocalCommand::PubSub,
+                _,
+            ) => Ok(local),
             ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
             parsed => {
                 let scope = &self.scope;

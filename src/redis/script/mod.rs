@@ -1,7 +1,7 @@
 //! Runs Lua scripts on the keys of one transaction. `commands/scripts/` compiles them.
 //!
 //! A script runs on the thread of its `Evaluation`, and blocks while a command reads from the
-//! cluster. The caller commits its writes together, and runs it again after a conflict.
+//! cluster. Its writes are committed together.
 //!
 //! | file | |
 //! |---|---|
@@ -28,4 +28,20 @@ mod strings;
 mod structs;
 mod tables;
 
-pub use sandbox::run;
+use tandem_protocol::database::Database;
+
+use crate::commands::parsed::ParsedCommand;
+use crate::commands::transactional::{Abort, Evaluation};
+use crate::resp::reply::RespReply;
+
+/// Runs a script, or applies any other command that is not local.
+pub fn evaluate(
+    command: &ParsedCommand,
+    database: Database,
+    mut evaluation: Evaluation,
+) -> (Result<RespReply, Abort>, Evaluation) {
+    match command {
+        ParsedCommand::Eval(script) => sandbox::run(script, evaluation),
+        command => (evaluation.apply(command, database), evaluation),
+    }
+}

@@ -44,7 +44,7 @@ impl LuaHostState {
     /// Acts on the signals from the script's connection. Only the hook calls it, between commands.
     pub fn check_signals(&self) -> mlua::Result<()> {
         let mut execution = self.execution.borrow_mut();
-        let checked = execution.as_mut().map_or(Ok(()), |it| it.evaluation.check_signals());
+        let checked = execution.as_mut().map_or(Ok(()), |it| it.evaluation.keys.check_signals());
         checked.map_err(|abort| self.budget.stop(abort))
     }
 

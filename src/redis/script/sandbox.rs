@@ -56,8 +56,9 @@ pub fn run(
     let failed = |error| {
         Abort::Failed(RespReply::error(format!("ERR the script could not be run: {error}")))
     };
-    let limits = ScriptLimits::current();
-    let sandbox = match IDLE.take().map_or_else(|| LuaSandbox::new(limits), Ok) {
+    let limits = evaluation.limits.script;
+    let sandbox = IDLE.take().map_or_else(LuaSandbox::new, Ok);
+    let sandbox = match sandbox.and_then(|sandbox| sandbox.limited_to(limits)) {
         Ok(sandbox) => sandbox,
         Err(error) => return (Err(failed(error)), evaluation),
     };
@@ -103,7 +104,7 @@ fn install_hook(lua: &Lua, host: Rc<LuaHostState>, is_large: bool) -> mlua::Resu
 }
 
 impl LuaSandbox {
-    fn new(limits: ScriptLimits) -> mlua::Result<LuaSandbox> {
+    fn new() -> mlua::Result<LuaSandbox> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let host = Rc::new(LuaHostState::new());
@@ -128,10 +129,13 @@ impl LuaSandbox {
         let prelude = lua.load(include_str!("prelude.lua")).set_name(failure::PRELUDE_NAME);
         let prelude: Table = prelude.call((private.table, redis.table))?;
         let prelude = lua.create_registry_value(prelude)?;
-
-        lua.set_memory_limit(limits.bytes_max.saturating_add(HEAP_RESERVE_BYTES))?;
         install_hook(&lua, host.clone(), false)?;
         Ok(LuaSandbox { prelude, loaded: RefCell::default(), host, lua })
+    }
+
+    fn limited_to(self, limits: ScriptLimits) -> mlua::Result<LuaSandbox> {
+        self.lua.set_memory_limit(limits.bytes_max.saturating_add(HEAP_RESERVE_BYTES))?;
+        Ok(self)
     }
 
     fn run(&self, script: &ScriptInvocation) -> mlua::Result<RespReply> {

@@ -98,6 +98,7 @@ impl MemoryUsage {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct WorkerCounters {
     reads: u64,
+    scripts: u64,
     resyncs: u64,
     changes: u64,
     beacons: u64,
@@ -113,6 +114,11 @@ impl WorkerCounters {
     pub fn next_read(&mut self) -> ReadToken {
         self.reads += 1;
         ReadToken(self.reads)
+    }
+
+    pub fn next_script(&mut self) -> u64 {
+        self.scripts += 1;
+        self.scripts
     }
 
     /// The id is unique across the primaries of a key set: a learner distinguishes its resyncs by

@@ -21,8 +21,9 @@ use super::follower::{
 use super::primary::{FollowerAck, Primary, RemovalCause};
 use super::state::{ReplicaState, WatchHistoryPart};
 use super::{Replica, ReplicaContext, ReplicaRole};
-use crate::effect::{CallToken, ReadToken};
+use crate::effect::{CallToken, ReadToken, ScriptRun};
 use crate::links::PeerMessageSource;
+use tandem_protocol::message::FromExecutor;
 
 /// Messages from peers.
 impl Replica {
@@ -350,6 +351,15 @@ impl Replica {
         reply: Reply,
     ) {
         self.if_primary(|primary, state| primary.on_call_done(state, ctx, token, reply));
+    }
+
+    pub(crate) fn on_executor_message(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        run: ScriptRun,
+        message: FromExecutor,
+    ) {
+        self.if_primary(|primary, state| primary.on_executor_message(state, ctx, run, message));
     }
 
     /// Starts the first queued scan page, when the `ScanScheduler` selects this key set.

@@ -466,6 +466,11 @@ impl Machine for Worker {
             WorkerInput::CallDone { set, token, reply } => {
                 self.with_replica(set, now, effects, |it, ctx| it.on_call_done(ctx, token, reply));
             }
+            WorkerInput::FromExecutor { run, message } => {
+                self.with_replica(run.set, now, effects, |it, ctx| {
+                    it.on_executor_message(ctx, run, message);
+                });
+            }
             WorkerInput::Format(format) => self.policy.format = self.policy.format.max(format),
 
             WorkerInput::ReadDone { set, token, key, found } => {

@@ -12,7 +12,7 @@ use tandem_net::{CloseReason, QuicConnection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{Access, Command, Grant, KeyRules, Refusal, Request};
+use tandem_protocol::message::{Access, Command, Grant, KeyRules, Refusal, Request, Step};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
@@ -129,7 +129,9 @@ impl Authorizer {
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
         if !grant.permits(&request.command) {
-            if !std::mem::replace(&mut self.is_refusal_logged, true) {
+            // The sidecar runs the script of a client that may only read.
+            let is_script = matches!(&request.command, Command::Batch(it) if it.script().is_some());
+            if !is_script && !std::mem::replace(&mut self.is_refusal_logged, true) {
                 let client = self.name.as_deref().unwrap_or_default();
                 let operation = request.command.name();
                 // Never log the key: it may be a secret, and logs go into debug bundles.
@@ -158,6 +160,19 @@ impl Authorizer {
             self.used.bytes.add(now, request.command.bytes() as u64 + answers, per_second);
         }
         Ok(())
+    }
+
+    /// Whether the permissions and the quota allow these steps of a script.
+    pub fn allows_steps(&mut self, steps: &[Step]) -> bool {
+        self.refresh();
+        self.grant.as_ref().is_none_or(|grant| {
+            steps.iter().all(|step| {
+                let Step { key, .. } = step;
+                let is_permitted =
+                    if step.is_write() { grant.writes(key) } else { grant.reads(key) };
+                is_permitted && !(self.is_over_quota && step.stores())
+            })
+        })
     }
 
     /// Whether the client may read every key.

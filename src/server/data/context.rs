@@ -51,6 +51,7 @@ pub struct ServerContext {
     pub timing: Timing,
     pub idle_after: Span,
     pub limits: ServerLimits,
+    pub script_executors: usize,
     /// The addresses of the metaservers.
     pub book: AddressBook,
     pub meta_identity: Identity,
@@ -139,6 +140,7 @@ impl ServerContext {
             timing: config.timing(),
             idle_after: config.idle_after(),
             limits: server_limits(config, &memory),
+            script_executors: config.script_executors(),
             book: AddressBook::new(config),
             meta_identity: config.meta_identity(),
             credentials,

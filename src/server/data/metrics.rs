@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Command, LinkPurpose, Reply, TransactionReport};
+use tandem_protocol::message::{
+    Command, LinkPurpose, Outcome, Reply, ScriptResult, TransactionReport,
+};
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, WorkerId};
@@ -32,6 +34,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub struct WorkerMetrics {
     requests: [AtomicU64; Command::NAMES.len()],
     answers: [AtomicU64; Reply::NAMES.len()],
+    scripts: [AtomicU64; ScriptResult::NAMES.len()],
     latencies: [LatencyHistogram; Command::NAMES.len()],
     slow_requests: [AtomicU64; Command::NAMES.len()],
     pub usage: ClientUsage,
@@ -84,6 +87,9 @@ impl WorkerMetrics {
     /// Counts a reply.
     pub fn on_answer(&self, answer: &Reply) {
         add(&self.answers[answer.name_index()], 1);
+        if let Reply::Executed { outcome: Outcome::Script { result, .. }, .. } = answer {
+            add(&self.scripts[result.name_index()], 1);
+        }
         self.activity.counters.on_reply(answer);
     }
 
@@ -188,6 +194,9 @@ impl MetricsSource for ServerMetrics {
         sheet.counters("requests", "Client requests by operation", requests);
         let answers = rows(&Reply::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
         sheet.counters("answers", "Responses to clients by outcome", answers);
+        let scripts =
+            rows(&ScriptResult::NAMES, "result", &|kind| self.sum(|it| &it.scripts[kind]));
+        sheet.counters("scripts", "Requests to run scripts next to a primary, by result", scripts);
         let slow =
             rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.slow_requests[kind]));
         sheet.counters("slow_requests", "Requests that took at least `slow_request`", slow);

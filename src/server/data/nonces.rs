@@ -20,7 +20,7 @@ pub fn hash_nonces(command: &mut Command) {
                 | BatchRole::Commit { id, .. }
                 | BatchRole::Stage { id, .. } => id.nonce = hash(id.nonce),
                 BatchRole::Upload { nonce, .. } => *nonce = hash(*nonce),
-                BatchRole::Standalone => {}
+                BatchRole::Standalone | BatchRole::Script(_) => {}
             }
             if let Some(first) = it.batch.conditions.first_mut()
                 && let Requirement::Reserved(reservation, _) = &mut first.requires

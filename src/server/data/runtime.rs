@@ -10,7 +10,8 @@ use std::sync::Arc;
 use tandem_disk::durable::base::BaseStoreError;
 use tandem_net::{self as net, CloseReason, QuicConnection, QuicEndpoint};
 use tandem_protocol::message::{
-    ClusterAnswer, Command, PeerMessage, RegistrationDelayReason, Reply, ToMeta,
+    ClusterAnswer, Command, DeclineReason, FromExecutor, PeerMessage, RegistrationDelayReason,
+    Reply, ScriptResult, ToExecutor, ToMeta,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
@@ -18,7 +19,7 @@ use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::{
-    PeerChannel, ResyncStats, WorkerEffect, WorkerEvent, WorkerInput,
+    PeerChannel, ResyncStats, ScriptRun, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::worker::Worker;
 use tokio::sync::mpsc as queue;
@@ -26,6 +27,7 @@ use tokio::task::spawn_local;
 use tracing::Level;
 
 use super::context::ServerContext;
+use super::executors::ScriptExecutors;
 use super::failovers::FailoverLongPolls;
 use super::links::accept::send_cluster_answer;
 use super::links::bulk::{ResyncChunkQueue, maintain_bulk_link};
@@ -80,6 +82,7 @@ pub struct WorkerRuntime {
     /// The connections that carry requests: those of clients, and the calls of other servers.
     pub clients: BTreeMap<LinkId, QuicConnection>,
     pub calls: OutboundCalls,
+    pub executors: ScriptExecutors,
     pub meta: Option<QuicConnection>,
     /// The followers that this worker stays connected to.
     pub wanted: BTreeMap<Member, Rc<dial::LinkStopSignal>>,
@@ -121,6 +124,7 @@ impl WorkerRuntime {
             bulk: BTreeMap::new(),
             clients: BTreeMap::new(),
             calls: OutboundCalls::default(),
+            executors: ScriptExecutors::new(0),
             meta: None,
             wanted: BTreeMap::new(),
             paused: 0,
@@ -131,8 +135,9 @@ impl WorkerRuntime {
     }
 
     /// Sets the driver, and copies the worker's identity and view.
-    pub fn begin(&mut self, driver: &WorkerDriver, machine: &Worker) {
+    pub fn begin(&mut self, driver: &WorkerDriver, machine: &Worker, executors: usize) {
         self.driver = Some(driver.clone());
+        self.executors = ScriptExecutors::new(executors);
         if let Some(member) = machine.member() {
             self.engine.set_incarnation(member.incarnation);
             self.member = Some(member);
@@ -242,6 +247,25 @@ impl WorkerRuntime {
             }
         } else if let Some(driver) = &self.driver {
             self.calls.send(driver, to, id, command);
+        }
+    }
+
+    fn send_to_executor(
+        &mut self,
+        run: ScriptRun,
+        message: ToExecutor,
+        inputs: &mut VecDeque<WorkerInput>,
+    ) {
+        let ToExecutor::Run(program) = message else { return self.executors.forward(run, message) };
+        let client = self.clients.get(&run.client);
+        let authorizer = client.map(|client| self.context.access.authorizer(client.identity()));
+        let is_started =
+            self.driver.as_ref().zip(authorizer).is_some_and(|(driver, authorizer)| {
+                self.executors.start(driver, run, program, authorizer)
+            });
+        if !is_started {
+            let message = FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Unavailable));
+            inputs.push_back(WorkerInput::FromExecutor { run, message });
         }
     }
 
@@ -435,6 +459,9 @@ impl EffectRuntime<Worker> for WorkerRuntime {
             WorkerEffect::Reply { handle, reply: answer } => self.reply(handle, &answer),
             WorkerEffect::Call { from, to, address, token, command } => {
                 self.call(Caller { set: from, token }, Callee { member: to, address }, command);
+            }
+            WorkerEffect::ToExecutor { run, message } => {
+                self.send_to_executor(run, message, inputs)
             }
             WorkerEffect::Registered { member, cluster, view, clock } => {
                 self.check_key_set_count(&view);

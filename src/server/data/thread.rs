@@ -94,7 +94,8 @@ impl WorkerThread {
     pub fn run(self) {
         let reported = self.reports.clone();
         let worker = self.worker;
-        let served = net::run_on_thread(serve(self)).map_err(anyhow::Error::from);
+        let executors = self.context.script_executors;
+        let served = net::run_on_thread(serve(self, executors)).map_err(anyhow::Error::from);
         if let Err(error) = served.flatten() {
             // The main thread drops its receiver only when the process exits.
             let _ = reported.send(WorkerReport::Failed { worker, error });
@@ -105,13 +106,14 @@ impl WorkerThread {
     #[cfg(feature = "hooks")]
     pub async fn run_here(self) {
         let (reported, worker) = (self.reports.clone(), self.worker);
-        if let Err(error) = serve(self).await {
+        // The binary of a test cannot run as an executor.
+        if let Err(error) = serve(self, 0).await {
             let _ = reported.send(WorkerReport::Failed { worker, error });
         }
     }
 }
 
-async fn serve(thread: WorkerThread) -> Result<()> {
+async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     let WorkerThread { context, worker, start, mut commands, reports } = thread;
     let address = context.server.workers[usize::from(worker.0)];
     let options = EndpointOptions {
@@ -170,7 +172,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     let runtime =
         WorkerRuntime::new(context.clone(), worker, endpoint_here, reports_here, done, engine);
     let driver = DriverHandle::new(machine, runtime);
-    driver.with(|machine, runtime| runtime.begin(&driver, machine));
+    driver.with(|machine, runtime| runtime.begin(&driver, machine, executors));
     if let Some(clock) = ttl_clock {
         driver.input(WorkerInput::InheritClock(clock));
     }
@@ -191,6 +193,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     // Replies may still be in flight, so the endpoint stays open a little longer.
     let _ = tokio::time::timeout(LAST_REPLIES, std::future::pending::<()>()).await;
     endpoint.shutdown().await;
+    driver.with(|_, runtime| runtime.executors.shut_down()).await;
     // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::MayExit { worker });
     Ok(())

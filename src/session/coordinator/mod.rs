@@ -25,8 +25,8 @@ pub use two_phase::as_not_done;
 
 use tandem_protocol::Machine;
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Command, Outcome, Refusal, Reply, SizeLimits, StepResult,
-    TransactionId, TransactionNonce,
+    Batch, BatchCommand, BatchRole, Command, Outcome, Refusal, Reply, ScriptCall, ScriptResult,
+    SizeLimits, StepResult, TransactionId, TransactionNonce,
 };
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{self, Span, Time};
@@ -100,6 +100,8 @@ pub enum TransactionOutcome {
     },
     /// The condition with this index does not hold, and nothing was written.
     ConditionFailed { index: usize },
+    /// The primary has run or declined the transaction's script.
+    Script(ScriptResult),
     /// Nothing was written, and nothing will be.
     NotDone(NotDoneReason),
     /// The transaction is applied entirely or not at all.
@@ -149,6 +151,8 @@ pub struct Coordinator {
     /// The patience has ended, or the application no longer waits.
     has_given_up: bool,
     read_bytes_max: Option<usize>,
+    /// The script that supplies the steps, if the transaction has one.
+    script: Option<ScriptCall>,
 }
 
 impl Coordinator {
@@ -181,6 +185,7 @@ impl Coordinator {
             commit_by: None,
             has_given_up: false,
             read_bytes_max: None,
+            script: None,
         }
     }
 
@@ -189,6 +194,17 @@ impl Coordinator {
     pub fn with_limits(self, now: Time, limits: TransactionLimits) -> Coordinator {
         let commit_by = limits.patience.map(|patience| now + patience);
         Coordinator { commit_by, read_bytes_max: limits.read_bytes_max, ..self }
+    }
+
+    /// Makes a script supply the steps of a new coordinator's transaction (rule 68). The
+    /// transaction has only conditions, all in one key set.
+    #[must_use]
+    pub fn with_script(self, script: Option<ScriptCall>) -> Coordinator {
+        if script.is_none() {
+            return self;
+        }
+        let refusal = self.refusal.or((self.parts.len() != 1).then_some(Refusal::Malformed));
+        Coordinator { script, refusal, is_read_only: false, ..self }
     }
 
     /// Whether the transaction has neither sent a commit that writes, nor ended.
@@ -234,7 +250,8 @@ impl Coordinator {
             _ if reads_optimistically => self.start_reads(effects),
             1 => {
                 self.phase = CoordinatorPhase::Executing;
-                self.submit(0, self.parts[0].batch.clone(), BatchRole::Standalone, effects);
+                let role = self.script.clone().map_or(BatchRole::Standalone, BatchRole::Script);
+                self.submit(0, self.parts[0].batch.clone(), role, effects);
             }
             _ => self.start_two_phase_commit(effects),
         }

@@ -163,6 +163,9 @@ impl Coordinator {
                 self.resolve_intents(now, |intent| Decision::Commit { record, intent }, effects);
                 self.commit(Some(position), effects);
             }
+            Some((Outcome::Script { result, .. }, _)) if self.script.is_some() => {
+                self.complete(TransactionOutcome::Script(result), effects);
+            }
             Some((Outcome::ConditionFailed { index: condition }, _)) => {
                 self.fail_condition(now, index, condition, effects);
             }

@@ -3,7 +3,8 @@
 //! Invariant: only its own reply removes an attempt from `open`. If its link closes, the attempt is
 //! *lost*, and stays open permanently.
 
-use tandem_protocol::message::{AckLevel, ReadConsistency, Refusal, Request};
+use tandem_protocol::message::{AckLevel, BatchRole, Command, ReadConsistency, Refusal, Request};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
@@ -164,6 +165,16 @@ impl InFlightCall {
     /// Whether the call is a write that an attempt may have applied, or may still apply.
     pub(super) fn may_be_applied(&self) -> bool {
         self.is_write() && !self.open.is_empty()
+    }
+
+    /// Makes the primary log a script's outcome, if an earlier attempt may still run (rule 68).
+    #[inline]
+    pub(super) fn mark_script_retry(&mut self) {
+        if let Command::Batch(command) = &mut self.request.command
+            && let BatchRole::Script(script) = &mut command.role
+        {
+            script.is_retry = !self.open.is_empty() && !planted(Mutant::ScriptRetryUnlogged);
+        }
     }
 
     pub(super) fn is_write(&self) -> bool {

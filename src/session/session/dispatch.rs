@@ -152,6 +152,7 @@ impl SessionMachine {
             return;
         }
         if call.is_write() {
+            call.mark_script_retry();
             let origin = call.request.origin.get_or_insert_with(|| {
                 self.number_last = RequestNumber(self.number_last.0 + 1);
                 self.receipts.on_first_attempt(set, self.number_last);

@@ -1,7 +1,7 @@
 //! Handles replies and deadlines: decides between a retry and one of the three outcomes.
 
 use tandem_protocol::message::{
-    AckLevel, BatchRole, Command, OutcomeRelease, Refusal, Reply, Request,
+    AckLevel, BatchRole, Command, Outcome, OutcomeRelease, Refusal, Reply, Request,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
@@ -76,6 +76,14 @@ impl SessionMachine {
             // over with a new base.
             Reply::Forgotten { position } if was_current && !self.calls[id].may_be_applied() => {
                 self.rebase(now, id, set, position.revision(), host);
+            }
+            // Another attempt may still run. The retry of a script settles that with its entry.
+            Reply::Executed { outcome: Outcome::Script { is_logged: false, .. }, .. }
+                if self.calls[id].may_be_applied() && !planted(Mutant::ScriptRetryUnlogged) =>
+            {
+                if was_current {
+                    self.back_off(now, id, None);
+                }
             }
             answer => {
                 if let Reply::Executed { outcome, .. } = &answer

@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    Action, Batch, BatchCommand, BatchRole, Command, Decision, Only, Outcome, Reply, Request,
-    Resolution, ResolveCommand, SetRevision, Step, ToServer, TransactionId, TransactionNonce, Ttl,
-    Update,
+    Action, Batch, BatchCommand, BatchRole, Command, Decision, FromExecutor, Only, Outcome, Reply,
+    Request, Resolution, ResolveCommand, SetRevision, Step, ToExecutor, ToServer, TransactionId,
+    TransactionNonce, Ttl, Update,
 };
 use tandem_protocol::placement::key_set;
 use tandem_protocol::row::FormatVersion;
@@ -28,7 +28,9 @@ use tandem_protocol::types::{
     SessionId, Value,
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState, ViewUpdate};
-use tandem_replication::effect::{CallToken, PageLimits, StoreRead, WorkerEffect, WorkerInput};
+use tandem_replication::effect::{
+    CallToken, PageLimits, ScriptRun, StoreRead, WorkerEffect, WorkerInput,
+};
 use tandem_replication::worker::Worker;
 use tandem_replication::worker::harness::{CLIENT, member, settings};
 use tandem_session::coordinator::{
@@ -54,6 +56,9 @@ pub struct Node {
     unreachable: BTreeSet<KeySet>,
     /// If this is set, store reads wait here instead of completing.
     held_reads: Option<Vec<StoreRead>>,
+    pub to_executors: Vec<(ScriptRun, ToExecutor)>,
+    /// No timer fires while this is set.
+    pub are_timers_paused: bool,
 }
 
 /// The `index`-th key of a key set.
@@ -61,7 +66,7 @@ pub fn key(set: u16, index: usize) -> Key {
     keys(set).nth(index).expect("there are infinitely many")
 }
 
-fn keys(set: u16) -> impl Iterator<Item = Key> {
+pub fn keys(set: u16) -> impl Iterator<Item = Key> {
     (0..).map(|it| Key::from(format!("k{it}"))).filter(move |it| key_set(it, SETS) == KeySet(set))
 }
 
@@ -102,6 +107,8 @@ impl Node {
             calls: BTreeMap::new(),
             unreachable: BTreeSet::new(),
             held_reads: None,
+            to_executors: Vec::new(),
+            are_timers_paused: false,
         };
         node.input(WorkerInput::WallClock { ahead_ms: 1 << 40 });
         node.input(WorkerInput::Format(format));
@@ -137,7 +144,9 @@ impl Node {
     /// Handles an input, and everything that follows from it without time passing.
     fn input(&mut self, input: WorkerInput) {
         let (mut inputs, mut effects) = (VecDeque::from([input]), Vec::new());
-        let is_due = |node: &Node| node.worker.deadline().is_some_and(|it| it <= node.now);
+        let is_due = |node: &Node| {
+            !node.are_timers_paused && node.worker.deadline().is_some_and(|it| it <= node.now)
+        };
         while let Some(input) =
             inputs.pop_front().or_else(|| is_due(self).then_some(WorkerInput::Tick))
         {
@@ -160,6 +169,10 @@ impl Node {
                 let input = self.request(command);
                 self.calls.insert(Sent(self.requests), (from, token));
                 Some(input)
+            }
+            WorkerEffect::ToExecutor { run, message } => {
+                self.to_executors.push((run, message));
+                None
             }
             WorkerEffect::Reply { handle, reply } => {
                 let sent = Sent(handle.request);
@@ -187,6 +200,10 @@ impl Node {
         let (input, sent) = (self.request(command), Sent(self.requests));
         self.input(input);
         sent
+    }
+
+    pub fn answer_as_executor(&mut self, run: ScriptRun, message: FromExecutor) {
+        self.input(WorkerInput::FromExecutor { run, message });
     }
 
     pub fn reply(&mut self, sent: Sent) -> Option<Reply> {

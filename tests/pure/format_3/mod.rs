@@ -1,9 +1,10 @@
-//! Directed tests of staged transactions, reservations and moves (rules 53, 61 and 62). Most run on
-//! the single worker of `format_2`.
+//! Directed tests of staged transactions, reservations, moves and scripts (rules 53, 61, 62, 68).
+//! Most run on the single worker of `format_2`.
 
 mod failovers;
 mod moves;
 mod reservations;
+mod scripts;
 mod staging;
 
 use tandem_protocol::limits::ServerLimits;

@@ -40,6 +40,7 @@ static ABANDONED: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
 #[derive(Debug, PartialEq)]
 pub struct CompiledScript {
     pub source: Bytes,
+    pub digest: String,
     pub bytecode: Vec<u8>,
     pub writes: DeclaredWriteMode,
 }
@@ -55,6 +56,24 @@ pub enum DeclaredWriteMode {
 
 /// Compiles a script, or returns the error reply.
 pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
+    let is_short = |body: &Bytes| body.len() <= INLINE_BYTES_MAX;
+    compile_with(source, |body| if is_short(&body) { bytecode(&body) } else { on_thread(body) })
+}
+
+/// Like `compile`, for an executor. Its server kills it if that takes too long.
+pub fn compile_on_this_thread(source: &[u8]) -> Result<CompiledScript, RespReply> {
+    compile_with(source, |body| bytecode(&body))
+}
+
+/// The SHA-1 digest that names a script.
+pub fn digest(source: &[u8]) -> String {
+    sha1_smol::Sha1::from(source).digest().to_string()
+}
+
+fn compile_with(
+    source: &[u8],
+    bytecode: impl FnOnce(Bytes) -> Result<Vec<u8>, String>,
+) -> Result<CompiledScript, RespReply> {
     // A slice of the request would keep the whole request in the cache.
     let source = Bytes::copy_from_slice(source);
     let (writes, body) = if source.starts_with(b"#!") {
@@ -65,11 +84,10 @@ pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
     } else {
         (DeclaredWriteMode::Undeclared, source.clone())
     };
-    let bytecode = if body.len() <= INLINE_BYTES_MAX { bytecode(&body) } else { on_thread(body) };
-    let bytecode = bytecode.map_err(|cause| {
+    let bytecode = bytecode(body).map_err(|cause| {
         RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
-    Ok(CompiledScript { source, bytecode, writes })
+    Ok(CompiledScript { digest: digest(&source), source, bytecode, writes })
 }
 
 fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {

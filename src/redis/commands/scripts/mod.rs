@@ -1,6 +1,6 @@
 //! The commands `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
 
-mod cache;
+pub mod cache;
 pub mod compile;
 pub mod kill;
 pub mod limits;
@@ -156,7 +156,7 @@ fn load(
             "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
         )));
     }
-    let digest = sha1_smol::Sha1::from(source).digest().to_string();
+    let digest = compile::digest(source);
     let found = CACHE.lock().get(&digest, origin);
     let program = match found {
         Some(program) => program,

@@ -16,6 +16,7 @@
 //! | `admission`, `validate` | whether a request starts, waits or is refused |
 //! | `read`, `scan`, `write` | the execution of each kind of request |
 //! | `run_tasks`, `evaluate` | from a task to its log entry or reply |
+//! | `scripts` | the tasks whose steps come from an executor |
 //! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
 //!
 //! Each component owns its state, and is lent the other components that it needs.
@@ -51,6 +52,7 @@ mod reservations;
 mod resync;
 mod run_tasks;
 mod scan;
+mod scripts;
 mod system_writes;
 mod tables;
 mod task;
@@ -156,6 +158,7 @@ impl Primary {
             self.requests.watches.maintain(state, ctx, &self.followers);
         }
         self.expire_queued(ctx);
+        self.expire_scripts(state, ctx);
         if self.is_open() {
             state.expire_outcomes(ctx);
         }

@@ -294,6 +294,7 @@ impl PointRead {
             scan: ScanProgress::New,
             yields: None,
             upload: None,
+            restarts: 0,
         }
     }
 

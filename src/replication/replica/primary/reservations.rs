@@ -74,7 +74,7 @@ struct Holder {
 impl Holder {
     fn refuses(&self, now: Time, queued: &QueuedRequest) -> bool {
         let is_plain = |command: &BatchCommand| {
-            command.role == BatchRole::Standalone && command.batch.reservation().is_none()
+            !is_two_phase(command) && command.batch.reservation().is_none()
         };
         self.refuses_writes_from <= now
             && queued.request.command.is_write()
@@ -96,6 +96,10 @@ impl Reservations {
 
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub fn has(&self, key: &Key) -> bool {
+        self.holder_of(key).is_some()
     }
 
     fn holder_of(&self, key: &Key) -> Option<(HolderId, Reservation)> {
@@ -266,6 +270,8 @@ impl Reservations {
 /// Whether `predicate` holds for a key that the request writes or reserves.
 fn any_claimed_key(queued: &QueuedRequest, mut predicate: impl FnMut(&Key) -> bool) -> bool {
     match queued.batch().map(|command| &command.batch) {
+        // A script may write any of its keys.
+        Some(batch) if queued.script().is_some() => batch.keys().any(predicate),
         Some(batch) if !matches!(batch.reservation(), Some((_, ReservationUse::Extend))) => {
             let written = batch.steps.iter().filter(|step| step.writes_key()).map(|step| &step.key);
             written
@@ -278,6 +284,9 @@ fn any_claimed_key(queued: &QueuedRequest, mut predicate: impl FnMut(&Key) -> bo
 
 fn has_waited_too_long(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {
     let arrival = queued.deadline - ctx.timing.queue;
-    queued.batch().is_some_and(|command| command.role != BatchRole::Standalone)
-        && ctx.now.since(arrival) >= TWO_PHASE_WAIT_MAX
+    queued.batch().is_some_and(is_two_phase) && ctx.now.since(arrival) >= TWO_PHASE_WAIT_MAX
+}
+
+fn is_two_phase(command: &BatchCommand) -> bool {
+    !matches!(command.role, BatchRole::Standalone | BatchRole::Script(_))
 }

@@ -1,6 +1,6 @@
 //! Moves tasks from their keys to the store and on to their evaluation: see `task`.
 
-use tandem_protocol::message::{Command, Refusal};
+use tandem_protocol::message::{Command, DeclineReason, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
@@ -145,6 +145,10 @@ impl Primary {
                 loaded => break loaded,
             }
         };
+        if self.requests.tasks.latched_mut(ticket).is_some_and(|task| task.script().is_some()) {
+            let is_too_large = matches!(loaded, LoadState::TooLarge(_));
+            return self.on_script_steps_ended(state, ctx, ticket, is_too_large);
+        }
         let task = self.requests.tasks.unlatch(ticket);
         if let LoadState::TooLarge(fitting_rows) = loaded {
             if let Job::Request(queued) = task.job {
@@ -168,6 +172,9 @@ impl Primary {
         steps: usize,
     ) {
         match &mut queued.request.command {
+            Command::Batch(it) if it.script().is_some() => {
+                self.decline_script(state, ctx, queued, DeclineReason::Limit);
+            }
             Command::Batch(it) if !it.is_write() && it.batch.steps.len() > 1 => {
                 it.batch.steps.truncate(steps.clamp(1, it.batch.steps.len() / 2));
                 self.submit(state, ctx, Job::Request(queued));

@@ -2,7 +2,8 @@
 
 use tandem_protocol::database::{Database, EMPTY_NAME_KEY};
 use tandem_protocol::message::{
-    BatchCommand, BatchRole, Command, Condition, Refusal, Requirement, ReservationUse, StepAction,
+    BatchCommand, BatchRole, Command, Condition, Refusal, Requirement, ReservationUse,
+    SCRIPT_KEYS_MAX, StepAction,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::is_reserved;
@@ -62,6 +63,11 @@ fn is_well_formed(command: &BatchCommand, set: KeySet, ctx: &ReplicaContext<'_>)
                     .last()
                     .is_some_and(|it| it.set < set || it.set == set && batch.is_empty())
                 && intents.is_sorted_by(|one, next| one.set < next.set)
+        }
+        BatchRole::Script(_) => {
+            batch.steps.is_empty()
+                && batch.conditions.len() <= SCRIPT_KEYS_MAX
+                && batch.conditions.iter().all(|it| matches!(it.requires, Requirement::Key(_)))
         }
         BatchRole::Upload { .. } => batch.conditions.is_empty() && !is_merged(),
         BatchRole::Stage { id, .. } => {

@@ -9,7 +9,8 @@ use std::rc::Rc;
 
 use tandem_protocol::merged::reserved_ops;
 use tandem_protocol::message::{
-    AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request, Step, StepAction,
+    AckLevel, BatchRole, Command, DeclineReason, KeyUpdate, Refusal, Reply, Request, Step,
+    StepAction,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{FormatVersion, RowChange};
@@ -55,6 +56,10 @@ impl Primary {
     ) {
         let handle = queued.handle;
         if state.is_below_write_floor(ctx.limits) {
+            // The sidecar can still run a script that only reads.
+            if queued.script().is_some_and(|call| !call.is_retry) {
+                return self.decline_script(state, ctx, queued, DeclineReason::Refused);
+            }
             return ctx.refuse(handle, below_write_floor(state, ctx));
         }
         match &queued.request.command {

@@ -224,6 +224,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::RemovalTimesOut
         | Mutant::AttemptOutlivesClient
         | Mutant::PopNotPushedBack
+        | Mutant::ScriptPassesLock
+        | Mutant::ScriptIgnoresUncommitted
+        | Mutant::ScriptRetryUnlogged
         | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),
     }
 }

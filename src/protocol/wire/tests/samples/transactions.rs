@@ -6,10 +6,10 @@ use crate::collections::raw::RawReply;
 use crate::collections::{KeyEvent, Operation, OperationReply};
 use crate::database::Database;
 use crate::message::{
-    Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
-    LeaseInfo, LeaseKind, LeaseState, Outcome, OutcomeRelease, RecordedOutcome, Requirement,
-    Reservation, ReservationUse, Resolution, ResolveCommand, SetRevision, Step, StepAction,
-    StepResult, TransactionId, TransactionNonce, Update,
+    Batch, BatchCommand, BatchRole, Condition, Decision, DeclineReason, KeyMetadata, LeaseAction,
+    LeaseCommand, LeaseInfo, LeaseKind, LeaseState, Outcome, OutcomeRelease, RecordedOutcome,
+    Requirement, Reservation, ReservationUse, Resolution, ResolveCommand, ScriptCall, ScriptResult,
+    SetRevision, Step, StepAction, StepResult, TransactionId, TransactionNonce, Update,
 };
 use crate::row::{LeaseId, ValueKind};
 
@@ -86,6 +86,14 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("command.batch.reserved_move", reserved_move()),
         ("command.upload", in_role(BatchRole::Upload { nonce: ID.nonce, first_part: 3, piece: 2 })),
         ("command.stage", in_role(BatchRole::Stage { id: ID, set, first_part: 3, pieces: 2 })),
+        (
+            "command.script",
+            in_role(BatchRole::Script(ScriptCall {
+                program: key(),
+                is_read_only: false,
+                is_retry: true,
+            })),
+        ),
         ("command.keep_alive", Command::KeepAlive { set, nonce: ID.nonce }),
         ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
         (
@@ -190,6 +198,20 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.aborted", executed(Outcome::Aborted)),
         ("reply.committed", executed(Outcome::Committed { record: revision })),
         ("reply.pending", executed(Outcome::Pending)),
+        (
+            "reply.script",
+            executed(Outcome::Script {
+                result: ScriptResult::Finished("key".into()),
+                is_logged: true,
+            }),
+        ),
+        (
+            "reply.script.declined",
+            executed(Outcome::Script {
+                result: ScriptResult::Declined(DeclineReason::Crashed),
+                is_logged: false,
+            }),
+        ),
         ("reply.applied", executed(Outcome::Applied { revision: Revision::default() })),
         ("reply.resolved", executed(Outcome::Resolved)),
         ("reply.lease", executed(Outcome::Lease(Some(Box::new(lease))))),

@@ -44,6 +44,7 @@ impl Evaluator<'_> {
         match role {
             &BatchRole::Stage { id, .. } => self.stage(command, id, rows, progress, slice),
             BatchRole::Upload { .. } => unreachable!("an upload is no task"),
+            BatchRole::Script(_) => unreachable!("a script starts and ends in `scripts`"),
             BatchRole::Standalone if batch.is_read_only() => {
                 Err(UnchangedOutcome::Executed(run(rows)?).into())
             }
@@ -220,7 +221,7 @@ impl Evaluator<'_> {
     }
 
     /// The index of the first condition that does not hold.
-    fn failed_condition(&self, batch: &Batch, rows: &mut TaskRows) -> Option<u32> {
+    pub(super) fn failed_condition(&self, batch: &Batch, rows: &mut TaskRows) -> Option<u32> {
         let index = batch.conditions.iter().position(|condition| {
             let row = rows.get(&condition.key);
             match condition.requires {

@@ -13,9 +13,11 @@ mod working_row;
 
 pub use single_key::check_ttl_allowed;
 
+use std::mem::take;
+
 use tandem_protocol::evaluate::StepEvaluator;
 use tandem_protocol::message::{
-    BatchRole, Command, Outcome, Refusal, Rejection, Reply, ReservationUse, SizeLimits,
+    Batch, BatchRole, Command, Outcome, Refusal, Rejection, Reply, ReservationUse, SizeLimits,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
@@ -37,6 +39,9 @@ use super::turns::KeyTurns;
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
+
+/// The size of a script's outcome, apart from its replies.
+const SCRIPT_OUTCOME_BYTES: usize = 64;
 
 /// The contents of a log entry.
 pub struct Mutation {
@@ -284,6 +289,9 @@ impl Primary {
         if queued.request.command.is_write() && !self.check_write(state, ctx, &mut queued) {
             return;
         }
+        if queued.script().is_some() {
+            return self.start_script(state, ctx, queued, rows);
+        }
         let command = &queued.request.command;
         let evaluated = if let Command::Batch(batch) = command {
             let now = self.batch_start(state, ctx);
@@ -354,7 +362,31 @@ impl Primary {
         }
     }
 
-    fn batch_start(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> BatchStart {
+    pub(super) fn conditions_hold(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        batch: &Batch,
+        rows: &mut TaskRows,
+    ) -> bool {
+        self.evaluator(state, ctx).failed_condition(batch, rows).is_none()
+    }
+
+    /// The changes of a script that has finished, if they fit in one entry with its replies.
+    pub(super) fn script_changes(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        rows: &TaskRows,
+        reply_bytes: usize,
+    ) -> Result<Vec<RowChange>, Refusal> {
+        let (evaluator, mut changes) = (self.evaluator(state, ctx), rows.changes());
+        changes.extend(evaluator.note_first_page(rows));
+        evaluator.check_size(&changes, reply_bytes + SCRIPT_OUTCOME_BYTES)?;
+        Ok(changes)
+    }
+
+    pub(super) fn batch_start(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> BatchStart {
         let revision = state.revision_at(self.ops.next_op(state, ctx));
         BatchStart {
             clock: ctx.clock,
@@ -366,7 +398,7 @@ impl Primary {
     }
 
     /// Runs further steps of a suspended batch. Returns true if it is suspended again. Otherwise
-    /// `evaluate` finishes it.
+    /// the batch has an `end`, unless it is a script that has added an expired key.
     pub(super) fn advance_batch(
         &mut self,
         state: &ReplicaState,
@@ -386,6 +418,12 @@ impl Primary {
         progress.start.is_full &= full_server.is_some();
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
+        let has_new_rows = progress.script.as_mut().is_some_and(|it| take(&mut it.has_new_rows));
+        let is_expired = |row: &TaskRow| !row.is_changed() && row.is_expired(ctx.ttl_time());
+        if has_new_rows && rows.as_slice().iter().any(is_expired) {
+            ctx.clock = clock;
+            return false;
+        }
         let mut slice = ctx.pending.slices.current;
         Evaluator::new(state, ctx, &self.tables, turns, next_op, full_server)
             .advance(command, rows, progress, &mut slice);

@@ -89,6 +89,7 @@ impl UnansweredRequests {
     /// Redirects all requests to the next primary. A request without a log entry has had no effect.
     /// The outcome of a write with an entry is unknown, so its reply is `Moved`.
     pub fn redirect(mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        self.tasks.scripts().for_each(|script| script.cancel(ctx));
         let mut handles: Vec<_> =
             self.watches.into_handles().chain(self.reads.into_handles()).collect();
         handles.extend(self.tasks.into_handles());

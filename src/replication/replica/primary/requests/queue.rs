@@ -9,6 +9,7 @@ use std::rc::Rc;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     BatchCommand, BatchRole, Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request,
+    ScriptCall,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
@@ -29,6 +30,8 @@ pub struct QueuedRequest {
     pub yields: Option<ReservationConflict>,
     /// Set at the admission of a `Stage`: the steps that precede those of its batch (rule 61).
     pub upload: Option<Rc<Upload>>,
+    /// How often a script has started again (rule 68).
+    pub restarts: u8,
 }
 
 /// How a batch fails that would write a key of another transaction's reservation.
@@ -98,12 +101,22 @@ impl QueuedRequest {
             scan: ScanProgress::New,
             yields: None,
             upload: None,
+            restarts: 0,
         }
     }
 
     #[inline]
     pub fn batch(&self) -> Option<&BatchCommand> {
         if let Command::Batch(command) = &self.request.command { Some(command) } else { None }
+    }
+
+    pub fn batch_mut(&mut self) -> Option<&mut BatchCommand> {
+        if let Command::Batch(command) = &mut self.request.command { Some(command) } else { None }
+    }
+
+    #[inline]
+    pub fn script(&self) -> Option<&ScriptCall> {
+        self.batch()?.script()
     }
 
     /// Whether the request may wait for a lock or a turn without the risk of a deadlock.

@@ -82,6 +82,10 @@ impl Job {
 
 fn command_rows(command: &Command, upload: Option<&Upload>) -> TaskRows {
     let access = match command {
+        Command::Batch(command) if command.script().is_some() => {
+            let access = KeyAccess::of_script(command.is_write());
+            return TaskRows::of(command.batch.keys().map(|key| (key.clone(), access)));
+        }
         Command::Batch(command) => return batch_rows(&command.batch, upload),
         Command::Transaction { updates } => {
             return TaskRows::of(updates.iter().map(|it| {

@@ -23,7 +23,7 @@ const READ_WORK: u64 = 16;
 pub struct LoadingTask {
     pub task: Task,
     /// The rows below this index are loaded, or are being read.
-    next_row: usize,
+    pub(super) next_row: usize,
     reads_in_flight: usize,
     /// The size of the values that were read and kept.
     bytes: usize,

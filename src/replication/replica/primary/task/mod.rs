@@ -17,6 +17,7 @@ mod pages;
 mod parts;
 mod progress;
 mod rows;
+mod script;
 mod slices;
 mod versions;
 
@@ -27,6 +28,7 @@ pub use loading::LoadState;
 pub use parts::StagedProgress;
 pub use progress::{BatchProgress, BatchStart};
 pub use rows::{KeyAccess, MovedCollection, TaskRow, TaskRows};
+pub use script::ScriptProgress;
 pub use slices::SliceDecision;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@ use tandem_protocol::message::{BatchRole, Refusal, StepResult};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Revision, Value};
 
-use super::{MovedCollection, StagedProgress};
+use super::{MovedCollection, ScriptProgress, StagedProgress};
 use crate::replica::TtlClockReading;
 use crate::replica::primary::requests::{QueuedRequest, ReservationConflict};
 
@@ -22,6 +22,7 @@ pub struct BatchProgress {
     pub results: Vec<StepResult>,
     pub yields: Option<ReservationConflict>,
     pub staged: Option<Box<StagedProgress>>,
+    pub script: Option<Box<ScriptProgress>>,
     /// The collection of the previous step, if that was a `MoveOut`.
     pub moved: Option<Box<MovedCollection>>,
     /// The next step, if that is an operation on a collection that has started.
@@ -73,6 +74,7 @@ impl BatchProgress {
             results: Vec::new(),
             yields: queued.yields,
             staged,
+            script: None,
             moved: None,
             execution: None,
             end: None,

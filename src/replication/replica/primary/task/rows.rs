@@ -37,6 +37,11 @@ impl KeyAccess {
     pub const PUBLISH: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Nothing };
     pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Metadata };
 
+    /// A script may do anything with any of its keys.
+    pub fn of_script(is_write: bool) -> KeyAccess {
+        if is_write { KeyAccess::UPDATE } else { KeyAccess::READ }
+    }
+
     pub fn union(self, other: KeyAccess) -> KeyAccess {
         KeyAccess {
             is_exclusive: self.is_exclusive || other.is_exclusive,
@@ -69,10 +74,13 @@ pub struct TaskRow {
     pub uncommitted: Option<Op>,
     /// The expiration for which the key has an index row.
     indexed: Expiration,
+    is_loaded: bool,
     is_changed: bool,
     pages: Option<Box<PageChanges>>,
     /// The causes of the task's changes, if anybody may be watching them (rule 56).
     events: Option<Vec<KeyEvent>>,
+    /// The number of those events that earlier commands of a script have caused.
+    earlier_events: usize,
     /// Set if several transactions of a batch write the key (rule 24).
     versions: Option<Box<KeyVersions>>,
 }
@@ -99,20 +107,23 @@ impl TaskRow {
             state: None,
             uncommitted: None,
             indexed,
+            is_loaded: false,
             is_changed: false,
             pages: None,
             events: None,
+            earlier_events: 0,
             versions: None,
         }
     }
 
     /// Whether the store must be read for this row.
     pub fn needs_read(&self) -> bool {
-        self.uncommitted.is_none() && self.access.needs != RowNeed::Nothing
+        !self.is_loaded && self.access.needs != RowNeed::Nothing
     }
 
     /// Sets the newest state of the key. `deadline` is its entry in the TTL table of format 1.
     pub fn load(&mut self, found: ValueIfPresent, deadline: Option<Expiry>) {
+        self.is_loaded = true;
         self.indexed = found.as_ref().map_or(Expiration::Never, |it| it.expiration);
         let keeps_string = self.access.needs == RowNeed::Value;
         self.state = found.map(|StoredValue { value, revision, expiration, kind }| KeyState {
@@ -265,10 +276,12 @@ impl TaskRow {
         }
     }
 
-    /// Replaces the causes of the changes so far.
+    /// Replaces the causes of the changes so far, or in a script those of the current command.
     pub fn describe(&mut self, events: &[KeyEvent]) {
-        if let Some(noted) = self.events.as_mut().filter(|_| self.is_changed) {
-            *noted = events.to_vec();
+        if let Some(noted) = self.events.as_mut().filter(|_| self.is_changed)
+            && (self.earlier_events == 0 || noted.len() > self.earlier_events)
+        {
+            noted.splice(self.earlier_events.., events.iter().copied());
         }
     }
 
@@ -337,6 +350,37 @@ impl TaskRows {
     pub fn get(&mut self, key: &Key) -> &mut TaskRow {
         let index = self.index_of(key).expect("a task declares all of its keys");
         &mut self.0[index]
+    }
+
+    pub fn has(&self, key: &Key) -> bool {
+        self.index_of(key).is_some()
+    }
+
+    /// Adds the rows of other keys.
+    pub fn insert(&mut self, other: TaskRows) {
+        self.0.extend(other.0);
+        // This sort merges two ascending runs in linear time.
+        self.0.sort_by(|one, next| one.key.cmp(&next.key));
+    }
+
+    /// Ends a command of a script, whose events `TaskRow::describe` then keeps.
+    pub fn end_command(&mut self) {
+        for row in &mut self.0 {
+            row.earlier_events = row.events.as_ref().map_or(0, Vec::len);
+        }
+    }
+
+    /// Ends one of the transactions of a script that share a commit (rule 24).
+    pub fn end_transaction(&mut self, transaction: u32, interest: impl Fn(&Key) -> WatchInterest) {
+        for row in self.0.iter_mut().filter(|row| row.is_changed) {
+            let mut versions = row.versions.take().unwrap_or_else(|| {
+                let mut versions = Box::new(KeyVersions::new(&[], interest(&row.key)));
+                versions.on_change();
+                versions
+            });
+            versions.end_transaction(transaction, 0, || row.change());
+            row.versions = Some(versions);
+        }
     }
 
     fn index_of(&self, key: &Key) -> Option<usize> {

@@ -52,7 +52,9 @@ impl Tasks {
             loading.turns = loading.turns.saturating_add(1);
             SliceDecision::Continue
         } else if is_handing_over || loading.is_overdue(ctx) {
-            if let Some(queued) = self.unlatch(ticket).job.request() {
+            let task = self.unlatch(ticket);
+            task.cancel_script(ctx);
+            if let Some(queued) = task.job.request() {
                 ctx.refuse(queued.handle, Refusal::Busy);
             }
             SliceDecision::Refused

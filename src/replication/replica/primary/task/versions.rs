@@ -48,7 +48,20 @@ impl KeyVersions {
     /// Ends a write step, after which the key is `row`. Returns the bytes that this has kept.
     pub fn on_write_step(&mut self, step_bytes: usize, row: impl FnOnce() -> RowChange) -> usize {
         let Some(transaction) = self.remaining.pop() else { return 0 };
-        if self.remaining.last() == Some(&transaction) || !std::mem::take(&mut self.is_changed) {
+        if self.remaining.last() == Some(&transaction) {
+            return 0;
+        }
+        self.end_transaction(transaction, step_bytes, row)
+    }
+
+    /// Ends a transaction, after which the key is `row`. Returns the bytes that this has kept.
+    pub fn end_transaction(
+        &mut self,
+        transaction: u32,
+        step_bytes: usize,
+        row: impl FnOnce() -> RowChange,
+    ) -> usize {
+        if !std::mem::take(&mut self.is_changed) {
             return 0;
         }
         self.count += 1;

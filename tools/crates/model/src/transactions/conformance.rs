@@ -195,6 +195,7 @@ impl Lockstep<'_> {
                     self.model.abort_sent
                 }
                 TransactionOutcome::Unknown(_) => self.model.phase == Phase::Committing,
+                TransactionOutcome::Script(_) => false,
             },
         }
     }
@@ -220,7 +221,10 @@ impl Lockstep<'_> {
             BatchRole::Commit { intents, .. } => {
                 set == SetId::C && *intents == [SetId::A, SetId::B].map(intent)
             }
-            BatchRole::Standalone | BatchRole::Upload { .. } | BatchRole::Stage { .. } => false,
+            BatchRole::Standalone
+            | BatchRole::Upload { .. }
+            | BatchRole::Stage { .. }
+            | BatchRole::Script(_) => false,
         };
         has_role
             && self.nonces.last() == Some(&id.nonce)

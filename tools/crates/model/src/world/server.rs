@@ -264,7 +264,7 @@ impl ModelWorld {
                 }
             }
             // There is no other key set, and a call may always be lost.
-            WorkerEffect::Call { .. } => {}
+            WorkerEffect::Call { .. } | WorkerEffect::ToExecutor { .. } => {}
             WorkerEffect::Registered { member, .. } => self.registered(server, process, member),
             WorkerEffect::Deposed { .. } => {
                 self.end(server);

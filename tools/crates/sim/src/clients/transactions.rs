@@ -7,7 +7,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Batch, Request, SizeLimits, StepAction, TransactionNonce};
+use tandem_protocol::message::{
+    Batch, Request, ScriptCall, SizeLimits, StepAction, TransactionNonce,
+};
 use tandem_protocol::time::{Span, Time};
 use tandem_session::coordinator::{
     Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionLimits,
@@ -90,21 +92,23 @@ impl World {
         timeout: Span,
         faults: HostFaults,
     ) -> OperationId {
-        self.transact_within(client, batch, TransactionLimits::default(), timeout, faults)
+        self.transact_within(client, batch, None, TransactionLimits::default(), timeout, faults)
     }
 
-    /// Like `transact`, with limits.
+    /// Like `transact`, with limits. `script` supplies the steps, if there is one.
     pub fn transact_within(
         &mut self,
         client: ClientId,
         batch: Batch,
+        script: Option<ScriptCall>,
         limits: TransactionLimits,
         timeout: Span,
         faults: HostFaults,
     ) -> OperationId {
         self.host(client, batch, timeout, faults, |batch, settings, session, now| {
             let coordinator = Coordinator::new(batch, settings, |set| session.base(set));
-            HostedCoordinator::TwoPhase(Box::new(coordinator.with_limits(now, limits)))
+            let coordinator = coordinator.with_limits(now, limits).with_script(script);
+            HostedCoordinator::TwoPhase(Box::new(coordinator))
         })
     }
 
@@ -294,7 +298,9 @@ impl World {
             TransactionOutcome::Committed { position: None, .. } => Some(Count::CrossShardReads),
             TransactionOutcome::ConditionFailed { .. } => Some(Count::CrossShardFailedConditions),
             TransactionOutcome::Unknown(_) => Some(Count::CrossShardUnknownOutcomes),
-            TransactionOutcome::Committed { .. } | TransactionOutcome::NotDone(_) => None,
+            TransactionOutcome::Committed { .. }
+            | TransactionOutcome::Script(_)
+            | TransactionOutcome::NotDone(_) => None,
         };
         count.into_iter().for_each(|count| self.counts.add(count, is_cross_shard.into()));
         if let Some(node) = self.clients.get_mut(&client).filter(|it| it.running.workload.is_none())

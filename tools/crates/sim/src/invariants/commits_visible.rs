@@ -124,6 +124,9 @@ impl PendingRead {
                 records.last().is_some_and(|it| *key <= it.key)
             }
             Reply::Executed { outcome: Outcome::LockConflict | Outcome::Aborted, .. } => false,
+            Reply::Executed { outcome: Outcome::Script { result, .. }, .. } => {
+                result.depends_on_keys()
+            }
             _ => true,
         };
         for (key, nonce) in self.preceding.iter().filter(|(key, _)| is_covered(key)) {

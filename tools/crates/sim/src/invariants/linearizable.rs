@@ -22,7 +22,7 @@ use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
 
 use super::Invariant;
-use crate::oracle::semantics::fits;
+use crate::oracle::semantics::{fits, script};
 use crate::oracle::state::State;
 use crate::oracle::{Committed, Fact, GroundTruth, OperationEnd, OperationId, WriteId};
 
@@ -134,6 +134,12 @@ impl Invariant for Linearizable {
                 if let Reply::Executed {
                     outcome: Outcome::LockConflict | Outcome::Aborted, ..
                 } = answer
+                {
+                    return Ok(());
+                }
+                if let Reply::Executed { outcome: Outcome::Script { result, is_logged }, .. } =
+                    answer
+                    && !(*is_logged || result.depends_on_keys())
                 {
                     return Ok(());
                 }
@@ -314,6 +320,7 @@ impl Linearizable {
             _ => false,
         };
         if fits(command, answer, own_entry, state)
+            || fits_script(completed, own_entry, state, truth)
             || is_uncommitted()
             || self.fits_later_read(completed, state, truth)
         {
@@ -348,6 +355,22 @@ impl Linearizable {
             fits(command, answer, None, &state)
         })
     }
+}
+
+fn fits_script(
+    CompletedOperation { command, answer, .. }: &CompletedOperation,
+    entry: Option<&Committed>,
+    state: &State,
+    truth: &GroundTruth,
+) -> bool {
+    let (Command::Batch(command), Reply::Executed { outcome: Outcome::Script { result, .. }, .. }) =
+        (command, answer)
+    else {
+        return false;
+    };
+    let run = command.script().map(|call| call.program.clone()).zip(result.replies().cloned());
+    let traces = run.and_then(|run| truth.scripts.get(&run)).map_or(&[][..], Vec::as_slice);
+    script::fits(&command.batch, result, traces, entry, state)
 }
 
 #[cfg(test)]

@@ -39,7 +39,10 @@ fn waiter(command: &Command) -> Option<(TransactionNonce, ResidentKey)> {
         BatchRole::Stage { id, first_part, .. } => {
             Some((id.nonce, ResidentKey::IntentPart(id.nonce, first_part)))
         }
-        BatchRole::Prepare { .. } | BatchRole::Standalone | BatchRole::Upload { .. } => None,
+        BatchRole::Prepare { .. }
+        | BatchRole::Standalone
+        | BatchRole::Upload { .. }
+        | BatchRole::Script(_) => None,
     }
 }
 

@@ -48,6 +48,9 @@ impl Invariant for ReadExclusion {
             | Reply::Rows { .. }
             | Reply::Count { .. }
             | Reply::Changes { .. } => true,
+            Reply::Executed { outcome: Outcome::Script { result, is_logged }, .. } => {
+                result.depends_on_keys() && !is_logged
+            }
             // The outcomes of recovery are final, so a deposed primary may report them.
             Reply::Executed { outcome, .. } => {
                 !request.command.is_write()

@@ -1,8 +1,9 @@
 //! A write that was reported to its client as failed with no effect is never applied, neither
-//! before nor after that report.
+//! before nor after that report. The same holds for a script whose reply was not logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::message::{Outcome, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
 
@@ -21,7 +22,16 @@ impl Invariant for RefusalsHold {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
-            Fact::Ended { write: Some(write), ending: OperationEnd::NotDone, .. } => {
+            Fact::Ended {
+                write: Some(write),
+                ending:
+                    OperationEnd::NotDone
+                    | OperationEnd::Done(Reply::Executed {
+                        outcome: Outcome::Script { is_logged: false, .. },
+                        ..
+                    }),
+                ..
+            } => {
                 self.refused.insert(write);
                 match self.applied.get(&write) {
                     Some(slot) => Err(format!("{write:?} was called not done, and is {slot:?}")),

@@ -209,7 +209,8 @@ impl Transaction {
                 self.has_failed = true;
                 self.execution.is_none()
             }
-            TransactionOutcome::Unknown(_) => true,
+            // `linearizable` checks a script, which is one request.
+            TransactionOutcome::Unknown(_) | TransactionOutcome::Script(_) => true,
         }
     }
 }

@@ -22,7 +22,7 @@ use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, Expiry, Key, KeySet, LogEntryId, LossEpoch, Member, Op, Origin, Position,
-    Record, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId,
+    Record, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value,
 };
 use tandem_replication::effect::StoreEffect;
 use tandem_session::coordinator::TransactionOutcome;
@@ -31,6 +31,7 @@ use tandem_session::watch::WatchScope;
 use super::trace::stable_hash;
 use super::{ClientId, Process};
 use commits::Commits;
+use semantics::script::ScriptTrace;
 pub use state::Committed;
 
 /// Identifies an operation of a client over all its attempts.
@@ -271,6 +272,12 @@ pub enum Fact<'a> {
         client: ClientId,
         step: WatchStep<'a>,
     },
+    /// An executor has finished a program. Its primary may still decline it.
+    ScriptRan {
+        program: &'a Value,
+        replies: &'a Value,
+        trace: &'a ScriptTrace,
+    },
     /// A correct process reported another one for a protocol violation.
     Accused {
         process: Process,
@@ -318,7 +325,7 @@ pub fn write_id(origin: Origin) -> WriteId {
 }
 
 /// The position of the entry that `answer` acknowledges. Of the writes of format 2, only a failed
-/// prepare or stage has no entry (rule 49).
+/// prepare or stage has no entry (rule 49), and a script may have none (rule 68).
 #[must_use]
 pub fn logged_at(request: &Request, answer: &Reply) -> Option<Position> {
     let is_logged = match (&request.command, answer) {
@@ -327,6 +334,7 @@ pub fn logged_at(request: &Request, answer: &Reply) -> Option<Position> {
         {
             matches!(outcome, Outcome::Results(_) | Outcome::Staged { .. })
         }
+        (_, Reply::Executed { outcome: Outcome::Script { is_logged, .. }, .. }) => *is_logged,
         (command, Reply::Executed { .. }) => command.is_write(),
         (_, answer) => matches!(answer, Reply::Written { .. }),
     };
@@ -375,6 +383,8 @@ pub struct GroundTruth {
     pub ancestors: BTreeMap<(KeySet, LossEpoch), Revision>,
     pub primary_acked: BTreeMap<(KeySet, Position), Committed>,
     pub commits: Commits,
+    /// The runs that have finished, by their program and their replies.
+    pub scripts: BTreeMap<(Value, Value), Vec<ScriptTrace>>,
 }
 
 impl GroundTruth {
@@ -460,6 +470,10 @@ impl GroundTruth {
             }
             Fact::Logged { set, id, clock } => {
                 self.commits.clocks.insert((set, id), clock);
+            }
+            Fact::ScriptRan { program, replies, trace } => {
+                let traces = self.scripts.entry((program.clone(), replies.clone())).or_default();
+                traces.push(trace.clone());
             }
             Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
                 let ancestor =

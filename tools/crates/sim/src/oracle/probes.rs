@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{Action, Command, Reply, Step, StepAction, Update};
+use tandem_protocol::message::{Action, Command, Outcome, Reply, Step, StepAction, Update};
 use tandem_protocol::row::length_of;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::is_system;
@@ -141,7 +141,10 @@ impl World {
             };
             for entry in replica.log().window().filter(|it| it.op > prepared) {
                 // Resolutions and the grants of locks are exempt from the check for space.
-                let keys = entry.changes().map(|it| it.key).filter(|_| entry.origin.is_some());
+                // A script may increment or move keys that its command does not show.
+                let is_script = matches!(entry.outcome(), Some(Outcome::Script { .. }));
+                let is_checked = entry.origin.is_some() && !is_script;
+                let keys = entry.changes().map(|it| it.key).filter(|_| is_checked);
                 for key in keys.filter(|it| !is_system(it)) {
                     let old = match window.iter().rev().find_map(|it| it.change_of(key)) {
                         Some(last) => last.value.cloned(),

@@ -171,6 +171,10 @@ counts! {
     PagedStrings "paged_strings";
     /// Acknowledged pushes of elements that need extents.
     LongElements "long_elements";
+    /// Scripts that ran next to a primary, and those that it declined.
+    FinishedScripts "finished_scripts";
+    DeclinedScripts "declined_scripts";
+    ExecutorCrashes "executor_crashes";
     SidecarCrashes "sidecar_crashes";
     /// Sets of Redis keys whose final state was checked, because no data was lost.
     RedisRoundsChecked "redis_rounds_checked";

@@ -151,6 +151,9 @@ fn count_of_reply(command: &Command, outcome: &Outcome) -> Option<Count> {
             BatchRole::Commit { .. } => Count::CommitsAfterAbort,
             _ => Count::InterruptedStagings,
         }),
+        (_, Outcome::Script { result, .. }) => {
+            Some(result.replies().map_or(Count::DeclinedScripts, |_| Count::FinishedScripts))
+        }
         (Command::Batch(_), Outcome::Pending) => Some(Count::UploadedPieces),
         (Command::Batch(it), Outcome::Results(_)) => {
             let reserves = matches!(it.batch.reservation(), Some((_, ReservationUse::Extend)));

@@ -18,6 +18,7 @@ use tandem_replication::effect::{
 use tandem_replication::replica::Replica;
 use tandem_session::session::{SessionEffect, SessionInput};
 
+use super::executors::RunId;
 use super::node::{Input, Target};
 use crate::clients::ClientMachine;
 use crate::invariants::Violation;
@@ -173,6 +174,9 @@ impl World {
             }
             WorkerEffect::Call { from: set, to, token, command, .. } => {
                 self.call(Caller { server, process, set, token }, to, command);
+            }
+            WorkerEffect::ToExecutor { run, message } => {
+                self.send_to_executor(RunId { server, process, run }, message);
             }
             WorkerEffect::MayExit => self.kill(node),
             // No simulated administrator stops the whole cluster.

@@ -7,6 +7,7 @@ pub mod clock;
 pub(crate) mod cluster_settings;
 mod effects;
 pub mod event_queue;
+pub mod executors;
 mod format;
 pub mod node;
 pub(crate) mod processes;
@@ -219,6 +220,7 @@ pub struct World {
     pub(super) subscriber: Option<Subscriber>,
     /// The coordinators that run on some of these clients.
     pub transactions: BTreeMap<OperationId, RunningTransaction>,
+    pub executors: executors::Executors,
     /// The highest format that is on its way to a server.
     pub format: FormatVersion,
     pub network: Network,
@@ -292,6 +294,7 @@ impl World {
             blocked: None,
             subscriber: None,
             transactions: BTreeMap::new(),
+            executors: Default::default(),
             format: settings.format,
             truth: GroundTruth::default(),
             invariants: Invariants::default(),

@@ -49,7 +49,7 @@ const NEED_REDIS: &[Mutant] = &[
     Mutant::OversizedWriteSkipped,
 ];
 
-/// The bugs of staged transactions, moves and paged values.
+/// The bugs of staged transactions, moves, paged values and scripts.
 const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::PartNumberUnchecked,
     Mutant::LostUploadIgnored,
@@ -58,6 +58,8 @@ const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::MovedPagesDetached,
     Mutant::ConversionDropsContent,
     Mutant::ExtensionDropped,
+    Mutant::ScriptPassesLock,
+    Mutant::ScriptIgnoresUncommitted,
 ];
 
 /// The limits of a search, and its first seed.

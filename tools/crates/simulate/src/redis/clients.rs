@@ -2,7 +2,7 @@
 //!
 //! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
 //! block on the queue, and disconnect without its reply. For format 3, it also renames long lists,
-//! contends with the clients of the other sidecar for two hot lists, and writes values that need
+//! contends with the clients of the other sidecar for hot lists, and writes values that need
 //! pages.
 
 use std::cell::{Cell, RefCell};
@@ -135,12 +135,11 @@ impl Round {
         let queue = self.key(&mut rng, "queue");
         let (is_serving, mut all_served) = mpsc::channel(1);
         let mut lists = vec![queue.clone()];
-        let hot = Vec::from_iter(
-            ["left", "right"]
-                .iter()
-                .filter(|_| self.has_format_3)
-                .map(|name| self.key(&mut rng, name)),
-        );
+        let mut hot = Vec::new();
+        if self.has_format_3 {
+            let left = self.key(&mut rng, "left");
+            hot = vec![self.key(&mut rng, "right"), self.key_near(&left, "middle"), left];
+        }
         lists.extend_from_slice(&hot);
         let (mut clients, mut journals) = (Vec::new(), Vec::new());
         // Commits are shared if several clients send the same kinds of commands to one sidecar.
@@ -240,7 +239,7 @@ struct Client<'a> {
     id: usize,
     rng: Rng,
     queue: String,
-    /// Two lists that all clients push to, in a world that gets format 3.
+    /// Lists that all clients push to, in a world that gets format 3. Two share a key set.
     hot: &'a [String],
     /// Nobody pops from the client's own lists. Moves go to `second`.
     first: String,
@@ -326,12 +325,13 @@ impl Client<'_> {
         Command { text, effect }
     }
 
-    /// A script on both hot lists. It names only the first, so that it reserves them one at a time,
-    /// and in either order.
+    /// A script on two hot lists. It names only the first, so that it reserves or latches them one
+    /// at a time, and in either order.
     fn contended_command(&mut self) -> Command {
         let [a, b] = [self.element(), self.element()];
-        let index = self.rng.below(2) as usize;
-        let (one, other) = (&self.hot[index], &self.hot[1 - index]);
+        let index = self.rng.below(3) as usize;
+        let other = (index + 1 + self.rng.below(2) as usize) % 3;
+        let (one, other) = (&self.hot[index], &self.hot[other]);
         let text = format!("EVAL {PUSH_UNDECLARED} 1 {one} {other} {a} {b}");
         Command {
             text,

@@ -116,7 +116,10 @@ impl Ledger {
     /// A sidecar sends a batch without the coordinator of two-phase commit.
     pub fn on_request(&mut self, BatchCommand { batch, role }: &BatchCommand) {
         match role {
-            BatchRole::Upload { .. } | BatchRole::Stage { .. } => self.on_transaction(batch),
+            BatchRole::Upload { .. } | BatchRole::Stage { .. } if batch.is_read_only() => {}
+            BatchRole::Upload { .. } | BatchRole::Stage { .. } | BatchRole::Script(_) => {
+                self.on_transaction(batch)
+            }
             BatchRole::Commit { .. } => self.counts.add(Count::RedisStagedCommits, 1),
             BatchRole::Standalone | BatchRole::Prepare { .. } => {
                 let reserves = matches!(batch.reservation(), Some((_, ReservationUse::Extend)));
@@ -125,11 +128,8 @@ impl Ledger {
         }
     }
 
-    /// A sidecar starts a transaction, or stages some of its steps.
+    /// A sidecar starts a transaction that may write, or stages some of its steps.
     pub fn on_transaction(&mut self, batch: &Batch) {
-        if batch.is_read_only() {
-            return;
-        }
         let moves = batch.steps.iter().filter(|step| step.action == StepAction::MoveIn);
         self.counts.add(Count::RedisMoves, moves.count() as u64);
         let owners =

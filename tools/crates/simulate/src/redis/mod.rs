@@ -10,6 +10,7 @@
 //! every operation of a sidecar, and the ledger checks what its Redis clients see.
 
 mod clients;
+mod executors;
 mod ledger;
 mod sidecar;
 mod tasks;
@@ -29,6 +30,7 @@ use tandem_sim::stats::counts::Count;
 use tokio::runtime::{Builder, Runtime};
 
 use clients::Round;
+use executors::Executors;
 use ledger::Ledger;
 use sidecar::{Listener, Sidecar};
 use tasks::Tasks;
@@ -58,6 +60,7 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
         rng,
         has_format_3,
         sidecars: Vec::new(),
+        executors: Executors::default(),
         listeners: Rc::default(),
         clients: Tasks::new(),
         ledger: Rc::default(),
@@ -81,6 +84,7 @@ struct Hosts {
     rng: Rng,
     has_format_3: bool,
     sidecars: Vec<Sidecar>,
+    executors: Executors,
     listeners: Rc<RefCell<Vec<Listener>>>,
     clients: Tasks,
     ledger: Rc<RefCell<Ledger>>,
@@ -95,7 +99,7 @@ struct Hosts {
 impl Application for RedisApplication {
     fn on_event(&mut self, world: &mut World) {
         let hosts = &mut self.hosts;
-        let has_input = hosts.deliver_outcomes(world);
+        let has_input = hosts.deliver_outcomes(world) || !world.executors.inbox.is_empty();
         let elapsed = world.now().since(self.ran_at);
         let is_active = hosts.round.is_some() || hosts.granted >= FAILOVERS_PER_ROUND;
         if has_input || is_active && elapsed >= TICK {
@@ -105,6 +109,7 @@ impl Application for RedisApplication {
                 hosts.restart_sidecars(world, elapsed >= TICK);
                 hosts.start_round(world);
                 hosts.run(world).await;
+                hosts.executors.run(world, &mut hosts.rng);
             });
             hosts.report(world);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
 use tandem_client::{Limits, SimulatedEventLoop, SimulatedSession};
-use tandem_protocol::message::{Batch, BatchRole, Command};
+use tandem_protocol::message::{Batch, BatchRole, Command, ScriptCall};
 use tandem_protocol::time::Span;
 use tandem_redis::{
     ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, RespServer, SharedSidecar,
@@ -54,6 +54,7 @@ impl Sidecar {
         client.set_paged_bytes_max(sizes.paged_bytes_max);
         let options = SidecarOptions {
             password: None,
+            database: Default::default(),
             may_flush: false,
             allow_split: false,
             is_unordered: false,
@@ -156,9 +157,18 @@ impl SimulatedSession for WorldSession<'_> {
         self.world.submit(self.client, command, timeout).0
     }
 
-    fn transact(&mut self, batch: Batch, limits: TransactionLimits, timeout: Span) -> u64 {
-        self.ledger.borrow_mut().on_transaction(&batch);
-        self.world.transact_within(self.client, batch, limits, timeout, HostFaults::default()).0
+    fn transact(
+        &mut self,
+        batch: Batch,
+        script: Option<ScriptCall>,
+        limits: TransactionLimits,
+        timeout: Span,
+    ) -> u64 {
+        if !batch.is_read_only() || script.is_some() {
+            self.ledger.borrow_mut().on_transaction(&batch);
+        }
+        let faults = HostFaults::default();
+        self.world.transact_within(self.client, batch, script, limits, timeout, faults).0
     }
 
     fn abandon(&mut self, operation: u64) {

@@ -101,7 +101,7 @@ fn pages(key: &Key, numbers: &[PageNumber], state: &State) -> StepResult {
 impl Execution {
     /// Whether `rows` have each superseded version in the order of the transactions, or say that
     /// they omit those of a key. `watches` checks that no watch misses an omitted version.
-    fn has_versions<'a>(&self, rows: impl IntoIterator<Item = &'a RowChange>) -> bool {
+    pub(super) fn has_versions<'a>(&self, rows: impl IntoIterator<Item = &'a RowChange>) -> bool {
         let visible = |key: Key, row: &RowChange| {
             let value = row.value.as_ref().map(|it| visible_value(row.kind, it).clone());
             (key, value, row.kind, row.expiration.lease(), row.expiration.deadline().is_some())
@@ -184,7 +184,9 @@ pub(super) fn fits(
             let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
             let has_changes = match (role, entry) {
                 (_, None) => !command.is_write(),
-                (BatchRole::Upload { .. } | BatchRole::Stage { .. }, _) => false,
+                (BatchRole::Upload { .. } | BatchRole::Stage { .. } | BatchRole::Script(_), _) => {
+                    false
+                }
                 (BatchRole::Prepare { id, .. }, Some(entry)) => {
                     entry.new_intent().is_some_and(|intent| {
                         let is_locked = |key| {

@@ -4,6 +4,7 @@
 
 pub mod batch;
 mod lease;
+pub mod script;
 mod step;
 
 use tandem_protocol::database::Database;

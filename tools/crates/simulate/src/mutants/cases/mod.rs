@@ -20,6 +20,7 @@ mod pipelines;
 mod replication;
 mod reservations;
 mod revisions;
+mod scripts;
 mod settings;
 mod transactions;
 
@@ -646,6 +647,12 @@ pub const ALL: &[Case] = &[
         against: Mutant::ReservationNotTaken,
         check: "wound-wait",
         run: reservations::older_transaction_arrives_later,
+    },
+    Case {
+        name: "retry-without-changes",
+        against: Mutant::ScriptRetryUnlogged,
+        check: "refusals-hold",
+        run: scripts::retry_without_changes,
     },
     Case {
         name: "abort-overtakes-a-prepare",

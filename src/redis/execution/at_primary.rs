@@ -1,0 +1,303 @@
+//! Sends scripts and procedures whose declared keys are in one key set to its primary (rule 68).
+//!
+//! A primary may decline them, with no effect. The caller then runs them in the sidecar.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tandem_client::Only;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{
+    Condition, DeclineReason, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult,
+};
+use tandem_protocol::types::KeySet;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::cluster::ClusterAccess;
+use super::evaluation::Unit;
+use super::executor::{CommandResult, Executor};
+use super::multi::{WatchGuards, parse_all};
+use super::optimistic::TransactionResults;
+use crate::commands::CommandCall;
+use crate::commands::errors::{cancelled, error_reply, is_unavailable};
+use crate::commands::key_command::KeyOp;
+use crate::commands::parsed::ParsedCommand;
+use crate::executor::program::{Program, ProgramCommand};
+use crate::executor::replies;
+use crate::resp::failure::Failure;
+use crate::resp::reply::RespReply;
+
+/// Commands with larger arguments run in the sidecar.
+const ARGUMENT_BYTES_MAX: usize = 1 << 20;
+
+/// A pipeline that would need more requests, one after the other, is one transaction instead.
+const PIPELINE_REQUESTS_MAX: usize = 4;
+
+/// A script that is always declined is still offered once in this many calls.
+const SKIPPED_CALLS_MAX: u32 = 1_024;
+
+/// The most scripts whose declines are remembered.
+const DECLINED_SCRIPTS_MAX: usize = 10_000;
+
+/// A command as it was sent, and as it was parsed.
+pub type ParsedCall = (CommandCall, ParsedCommand);
+
+/// Exponential backoff, counted in calls, for the scripts and procedures that primaries decline.
+#[derive(Default)]
+pub struct DeclinedScripts(Mutex<HashMap<ScriptName, Backoff>>);
+
+/// The hash of a script's digest or of a procedure's name, in a database.
+type ScriptName = (u64, Database);
+
+#[derive(Default)]
+struct Backoff {
+    /// The calls to skip after the next decline.
+    next: u32,
+    left: u32,
+}
+
+enum Answer {
+    /// The replies of all commands, or of the first transactions of a pipeline.
+    Finished(Vec<RespReply>),
+    GuardFailed,
+    Declined,
+    /// Two executors have exited while they ran the commands.
+    Crashed,
+}
+
+impl DeclinedScripts {
+    /// Counts a call of each command, and returns whether one of them is backing off.
+    fn skips<'a>(&self, commands: impl Iterator<Item = &'a ParsedCall>) -> bool {
+        let (mut all, mut skips) = (self.0.lock(), false);
+        for name in commands.filter_map(name_of) {
+            if let Some(backoff) = all.get_mut(&name).filter(|backoff| backoff.left > 0) {
+                backoff.left -= 1;
+                skips = true;
+            }
+        }
+        skips
+    }
+
+    fn on_answer(&self, commands: &[&ParsedCall], is_declined: bool) {
+        let mut all = self.0.lock();
+        if all.len() >= DECLINED_SCRIPTS_MAX {
+            all.clear();
+        }
+        for name in commands.iter().copied().filter_map(name_of) {
+            if !is_declined {
+                all.remove(&name);
+            } else if let backoff @ Backoff { left: 0, .. } = all.entry(name).or_default() {
+                backoff.left = backoff.next;
+                backoff.next = (2 * backoff.next + 1).min(SKIPPED_CALLS_MAX);
+            }
+        }
+    }
+}
+
+fn name_of((call, parsed): &ParsedCall) -> Option<ScriptName> {
+    let name = match parsed {
+        ParsedCommand::Eval(script) => &script.program.digest,
+        ParsedCommand::Atomic(_) => call.spec.name,
+        _ => return None,
+    };
+    Some((xxh3_64(name.as_bytes()), call.database))
+}
+
+/// Runs pipelined scripts and procedures, each as a transaction. Returns the results of the first
+/// commands; the caller runs the others.
+pub async fn run_pipeline(executor: &Executor, commands: &[ParsedCall]) -> Vec<CommandResult> {
+    let cluster = &executor.cluster;
+    let mut sets = Vec::with_capacity(commands.len());
+    for (call, _) in commands {
+        match only_key_set(cluster, cluster.stored_keys(call)).await {
+            Ok(Some(set)) => sets.push(set),
+            Ok(None) => return Vec::new(),
+            Err(error) => return vec![Err(error); commands.len()],
+        }
+    }
+    if sets.chunk_by(KeySet::eq).count() > PIPELINE_REQUESTS_MAX
+        || cluster.shared.declined_scripts.skips(commands.iter())
+    {
+        return Vec::new();
+    }
+    let (mut results, mut count_max) = (Vec::with_capacity(commands.len()), usize::MAX);
+    while let Some(same_set) = sets[results.len()..].chunk_by(KeySet::eq).next() {
+        let next = commands[results.len()..].iter().take(same_set.len().min(count_max));
+        let next = Vec::from_iter(next);
+        match send(executor, &next, Unit::EachCommand, &BTreeMap::new()).await {
+            Ok(Answer::Finished(replies)) => {
+                executor.note_used(&[same_set[0]].into());
+                results.extend(replies.into_iter().map(Ok));
+            }
+            Ok(Answer::Declined | Answer::GuardFailed) => break,
+            // Only the script that causes the crash must fail.
+            Ok(Answer::Crashed) if next.len() > 1 => count_max = 1,
+            Ok(Answer::Crashed) => results.push(Err(crashed())),
+            Err(error) => {
+                results.extend(vec![Err(error); next.len()]);
+                results.resize(commands.len(), Err(cancelled()));
+            }
+        }
+    }
+    results
+}
+
+/// Runs commands as one transaction, if all guards hold. Returns `None` if the caller must do that.
+pub async fn run_transaction(
+    executor: &Executor,
+    calls: &[CommandCall],
+    guards: &WatchGuards,
+) -> Result<Option<TransactionResults>, RespReply> {
+    let cluster = &executor.cluster;
+    let keys =
+        calls.iter().flat_map(|call| cluster.stored_keys(call)).chain(guards.keys().cloned());
+    // Parsing `SCRIPT` changes the script cache, so it must happen only once.
+    if calls.len() > SCRIPT_KEYS_MAX
+        || !fit_in_program(calls.iter())
+        || calls.iter().any(|call| call.spec.name == "script")
+        || only_key_set(cluster, keys).await?.is_none()
+    {
+        return Ok(None);
+    }
+    let commands = Vec::from_iter(calls.iter().cloned().zip(parse_all(cluster, calls).await));
+    let stays_here =
+        |parsed: &_| matches!(parsed, ParsedCommand::Reply(_) | ParsedCommand::Local(..));
+    let sent = Vec::from_iter(commands.iter().filter(|(_, parsed)| !stays_here(parsed)));
+    if !sent.iter().any(|command| name_of(command).is_some())
+        || sent.iter().any(|(_, parsed)| needs_sidecar(parsed))
+        || cluster.shared.declined_scripts.skips(sent.iter().copied())
+    {
+        return Ok(None);
+    }
+    let mut replies = match send(executor, &sent, Unit::AllCommands, guards).await? {
+        Answer::Finished(replies) => replies.into_iter(),
+        Answer::GuardFailed => return Ok(Some(None)),
+        Answer::Declined => return Ok(None),
+        Answer::Crashed => return Err(crashed()),
+    };
+    let results = commands.into_iter().map(|(_, parsed)| match stays_here(&parsed) {
+        true => parsed,
+        false => ParsedCommand::Reply(replies.next().expect("`send` has counted the replies")),
+    });
+    Ok(Some(Some(results.collect())))
+}
+
+fn needs_sidecar(parsed: &ParsedCommand) -> bool {
+    matches!(parsed, ParsedCommand::Keyspace(_))
+        || parsed.operations().any(|operation| matches!(operation.op, KeyOp::Publish { .. }))
+}
+
+fn fit_in_program<'a>(calls: impl Iterator<Item = &'a CommandCall>) -> bool {
+    let args = calls.flat_map(|call| call.args.iter());
+    args.map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>() <= ARGUMENT_BYTES_MAX
+}
+
+/// The key set of some keys, unless there are none or several.
+async fn only_key_set(
+    cluster: &ClusterAccess,
+    mut keys: impl Iterator<Item = Bytes>,
+) -> Result<Option<KeySet>, RespReply> {
+    // A script without keys may not need the cluster at all.
+    let Some(first) = keys.next() else { return Ok(None) };
+    let partitioner = cluster.partitioner().await?;
+    let set = partitioner.key_set(&first);
+    Ok(keys.all(|key| partitioner.key_set(&key) == set).then_some(set))
+}
+
+/// Sends one program. An `Err` is a timeout or an unknown outcome.
+async fn send(
+    executor: &Executor,
+    commands: &[&ParsedCall],
+    unit: Unit,
+    guards: &WatchGuards,
+) -> Result<Answer, RespReply> {
+    let Executor { cluster, session, .. } = executor;
+    let keys = commands.iter().flat_map(|(call, _)| cluster.stored_keys(call));
+    let mut conditions = BTreeMap::from_iter(keys.map(|key| (key, Only::Always)));
+    conditions.extend(guards.clone());
+    let conditions = conditions.into_iter().map(|(key, only)| Condition::new(key, only));
+    let conditions = Vec::from_iter(conditions);
+    let Some(first) = conditions.first().filter(|_| conditions.len() <= SCRIPT_KEYS_MAX) else {
+        return Ok(Answer::Declined);
+    };
+    if !session.supports_format_3(&first.key).await.map_err(|error| error_reply(&error))? {
+        return Ok(Answer::Declined);
+    }
+    let is_read_only = commands.iter().all(|(call, parsed)| match parsed {
+        ParsedCommand::Eval(script) => script.is_read_only,
+        _ => !call.spec.is_write,
+    });
+    let (mut has_sources, mut has_crashed) = (false, false);
+    let answer = loop {
+        let program = program(cluster, commands, unit, has_sources).encode();
+        let script = ScriptCall { program, is_read_only, is_retry: false };
+        let reason = match session.execute_script(conditions.clone(), script).await {
+            Ok(ScriptResult::Finished(replies)) => {
+                break Answer::Finished(decode(&replies, commands.len(), unit)?);
+            }
+            Ok(ScriptResult::Declined(reason)) => reason,
+            Err(error) if error.had_no_effect() && !is_unavailable(&error_reply(&error)) => {
+                DeclineReason::Refused
+            }
+            Err(error) => return Err(error_reply(&error)),
+        };
+        match reason {
+            DeclineReason::ConditionFailed => return Ok(Answer::GuardFailed),
+            DeclineReason::UnknownScript if !has_sources => has_sources = true,
+            // An executor may also be killed from outside. A script that crashes the interpreter
+            // must not run in the sidecar.
+            DeclineReason::Crashed if !has_crashed => (has_sources, has_crashed) = (true, true),
+            DeclineReason::Crashed => return Ok(Answer::Crashed),
+            _ => break Answer::Declined,
+        }
+    };
+    cluster.shared.declined_scripts.on_answer(commands, matches!(answer, Answer::Declined));
+    Ok(answer)
+}
+
+fn program(
+    cluster: &ClusterAccess,
+    commands: &[&ParsedCall],
+    unit: Unit,
+    has_sources: bool,
+) -> Program {
+    let mut digests = Vec::new();
+    let commands = commands.iter().map(|(CommandCall { args, database, .. }, parsed)| {
+        let ParsedCommand::Eval(script) = parsed else {
+            return ProgramCommand::Call { database: *database, args: args.to_vec() };
+        };
+        let digest = &script.program.digest;
+        let is_sent = has_sources && !digests.contains(&digest);
+        digests.extend(is_sent.then_some(digest));
+        ProgramCommand::Script {
+            database: *database,
+            digest: digest.clone(),
+            source: is_sent.then(|| script.program.source.clone()),
+            keys: script.keys.clone(),
+            arguments: script.arguments.clone(),
+            is_read_only: script.is_read_only,
+        }
+    });
+    Program {
+        commands: commands.collect(),
+        is_one_transaction: unit == Unit::AllCommands,
+        key_bytes_max: cluster.key_bytes_max(),
+        reply_bytes_max: cluster.reply_bytes_max(),
+        transaction_bytes_max: cluster.options.transaction_bytes_max,
+        script_time_max: cluster.options.script_time_max,
+        script_bytes_max: cluster.options.script_bytes_max,
+    }
+}
+
+fn decode(bytes: &[u8], commands: usize, unit: Unit) -> Result<Vec<RespReply>, RespReply> {
+    let least = if unit == Unit::AllCommands { commands } else { 1 };
+    let replies = replies::decode(bytes).filter(|all| (least..=commands).contains(&all.len()));
+    replies.ok_or_else(|| {
+        RespReply::Error(Failure::Unknown("the script has run, but its reply is invalid".into()))
+    })
+}
+
+fn crashed() -> RespReply {
+    RespReply::error("ERR the script crashed its executor; its writes were not applied")
+}

@@ -1,0 +1,297 @@
+//! The keys of an evaluation in a sidecar: the buffer of an optimistic transaction (rule 58).
+//!
+//! The evaluation does not wait for each undeclared key. It guesses that the key is absent, and all
+//! commands run again if a guess was wrong.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use tandem_client::{MissingData, Transaction};
+use tandem_protocol::collections::ValueKind;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{Step, StepResult};
+
+use crate::commands::errors::is_unavailable;
+use crate::commands::parsed::KeyspaceCommand;
+use crate::commands::transactional::{Abort, EvaluatedKeys, SidecarQuery};
+use crate::resp::reply::RespReply;
+
+/// This many runs guess all keys. Each further one first waits for four times as many keys as the
+/// last, so that a chain of n keys, of which each names the next, needs O(log n) runs.
+const GUESSING_RUNS: u32 = 3;
+
+/// The guesses are checked when they outnumber the keys that were read by this factor.
+const GUESSES_PER_KNOWN_KEY: usize = 256;
+const GUESSES_MIN: usize = 4_096;
+
+/// They are also checked after this many steps without a new guess, which may be an endless loop.
+const STEPS_PER_CHECK: usize = 4_096;
+
+/// What an evaluation needs from its connection's thread.
+pub enum ClusterRequest {
+    Keys(Vec<Bytes>),
+    Data(MissingData),
+    /// Fails if a key has changed since it was read.
+    CheckReads,
+    CanMove {
+        from: Bytes,
+        to: Bytes,
+    },
+    Keyspace(Database, KeyspaceCommand),
+    Info(Vec<Bytes>),
+}
+
+/// The answer to a `ClusterRequest`.
+pub enum ClusterAnswer {
+    Done,
+    CanMove(bool),
+    Reply(RespReply),
+}
+
+/// Lends the transaction to the connection's thread, and waits for both. `None` if the connection
+/// has ended.
+pub type ClusterLink = Box<
+    dyn Fn(
+            Box<Transaction>,
+            ClusterRequest,
+        ) -> Option<(Box<Transaction>, Result<ClusterAnswer, RespReply>)>
+        + Send,
+>;
+
+/// How the connection's thread interrupts a running evaluation.
+#[derive(Default)]
+pub struct EvaluationSignals {
+    /// Nobody waits for the result any more.
+    pub is_cancelled: AtomicBool,
+    /// The evaluation has run for a while, so a conflict should be found before the commit.
+    pub should_check_reads: AtomicBool,
+}
+
+#[derive(Clone, Copy)]
+pub struct BufferLimits {
+    /// Applies separately to the reads and to the writes.
+    pub transaction_bytes_max: usize,
+    /// Only for `Mutant::OversizedWriteSkipped`.
+    pub skips_oversized_writes: bool,
+}
+
+/// A transaction and its way to the cluster.
+pub struct BufferedKeys {
+    /// `None` only after the connection has ended.
+    pub transaction: Option<Box<Transaction>>,
+    link: ClusterLink,
+    signals: Arc<EvaluationSignals>,
+    limits: BufferLimits,
+    /// The runs that a wrong guess has ended.
+    restarts: u32,
+    /// The reads that this run still waits for, before it guesses.
+    awaited_reads: usize,
+    /// The number of guesses at the last signal.
+    guesses_at_signal: usize,
+    steps_since_guess: usize,
+}
+
+impl BufferedKeys {
+    pub fn new(
+        transaction: Box<Transaction>,
+        link: ClusterLink,
+        signals: Arc<EvaluationSignals>,
+        limits: BufferLimits,
+    ) -> BufferedKeys {
+        BufferedKeys {
+            transaction: Some(transaction),
+            link,
+            signals,
+            limits,
+            restarts: 0,
+            awaited_reads: 0,
+            guesses_at_signal: 0,
+            steps_since_guess: 0,
+        }
+    }
+
+    fn transaction(&mut self) -> Result<&mut Transaction, Abort> {
+        self.transaction.as_deref_mut().ok_or_else(disconnected)
+    }
+
+    fn request(&mut self, request: ClusterRequest) -> Result<ClusterAnswer, Abort> {
+        let lent = self.transaction.take().ok_or_else(disconnected)?;
+        let (returned, answer) = (self.link)(lent, request).ok_or_else(disconnected)?;
+        self.transaction = Some(returned);
+        Ok(answer?)
+    }
+
+    /// Reads the guessed keys. If one exists, the transaction is ready for the next run.
+    pub fn check_guesses(&mut self) -> Result<(), Abort> {
+        let keys = self.transaction()?.take_guesses();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let read = self.request(ClusterRequest::Keys(keys.clone()));
+        if read.is_ok() && self.transaction()?.check_guesses(&keys) {
+            return Ok(());
+        }
+        self.transaction()?.restart();
+        self.restarts += 1;
+        self.awaited_reads = match read {
+            Err(Abort::Failed(error)) if is_unavailable(&error) => return Err(error.into()),
+            // Only a wrong guess may have led to a key that is refused.
+            Err(_) => usize::MAX,
+            Ok(_) => self
+                .restarts
+                .checked_sub(GUESSING_RUNS)
+                .map_or(0, |run| 4_usize.saturating_pow(run + 1)),
+        };
+        Err(Abort::WrongGuess)
+    }
+
+    /// Reads or guesses those of the keys that were not read yet.
+    fn read_or_guess(&mut self, keys: impl Iterator<Item = Bytes>) -> Result<(), Abort> {
+        let transaction = self.transaction.as_deref_mut().ok_or_else(disconnected)?;
+        if self.awaited_reads > 0 {
+            let unread = Vec::from_iter(keys.filter(|key| !transaction.has_read(key)));
+            if !unread.is_empty() {
+                self.awaited_reads -= 1;
+                self.request(ClusterRequest::Keys(unread))?;
+            }
+            return Ok(());
+        }
+        for key in keys {
+            if !transaction.has_read(&key) {
+                transaction.guess_absent(key);
+                self.steps_since_guess = 0;
+            }
+        }
+        let guesses = transaction.guesses().len();
+        if guesses
+            > GUESSES_MIN
+                .max(GUESSES_PER_KNOWN_KEY * transaction.known_keys().saturating_sub(guesses))
+        {
+            self.check_guesses()?;
+        }
+        Ok(())
+    }
+
+    fn buffer(&mut self, step: &Step) -> Result<StepResult, Abort> {
+        self.check_signals()?;
+        self.steps_since_guess += 1;
+        if self.steps_since_guess == STEPS_PER_CHECK {
+            self.check_guesses()?;
+        }
+        let result = loop {
+            match self.transaction()?.try_step(step) {
+                Ok(result) => break result,
+                Err(missing) => drop(self.request(ClusterRequest::Data(missing))?),
+            }
+        };
+        let BufferLimits { transaction_bytes_max, skips_oversized_writes } = self.limits;
+        let transaction = self.transaction()?;
+        // Redis would have stored the value, so the other commands do not expect this error.
+        if result == StepResult::TooLong && !skips_oversized_writes {
+            transaction.exceed_size_limit();
+        }
+        check_transaction_size(transaction, transaction_bytes_max)?;
+        Ok(result)
+    }
+}
+
+impl EvaluatedKeys for BufferedKeys {
+    fn start_command(&mut self) {
+        self.transaction.iter_mut().for_each(|transaction| transaction.start_command());
+    }
+
+    fn start_transaction(&mut self) {
+        self.transaction.iter_mut().for_each(|transaction| transaction.start_merged());
+    }
+
+    fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort> {
+        let transaction = self.transaction()?;
+        let unread = steps.iter().filter(|step| transaction.lacks_key(step));
+        let unread = Vec::from_iter(unread.map(|step| step.key.clone()));
+        self.read_or_guess(unread.into_iter())?;
+        steps.iter().map(|step| self.buffer(step)).collect()
+    }
+
+    /// A procedure has announced its keys, and waits for any other.
+    fn run_step(&mut self, step: Step) -> Result<StepResult, Abort> {
+        self.buffer(&step)
+    }
+
+    fn move_collection(&mut self, from: &Bytes, to: &Bytes) -> Result<bool, Abort> {
+        if !self.transaction()?.kind_of(from).is_collection() {
+            return Ok(false);
+        }
+        let request = ClusterRequest::CanMove { from: from.clone(), to: to.clone() };
+        let can_move = matches!(self.request(request)?, ClusterAnswer::CanMove(true));
+        if can_move {
+            self.transaction()?.move_collection(from, to);
+        }
+        Ok(can_move)
+    }
+
+    fn read_in_advance(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
+        self.read_or_guess(keys.into_iter())
+    }
+
+    fn is_paged_string(&self, key: &Bytes) -> bool {
+        self.transaction.as_ref().is_some_and(|it| it.kind_of(key) == ValueKind::PagedString)
+    }
+
+    fn ask(&mut self, query: SidecarQuery) -> Result<RespReply, Abort> {
+        let request = match query {
+            SidecarQuery::Keyspace(database, command) => {
+                // A listing would contradict a wrong guess.
+                self.check_guesses()?;
+                ClusterRequest::Keyspace(database, command)
+            }
+            SidecarQuery::Info(sections) => ClusterRequest::Info(sections),
+            SidecarQuery::Subscribers(subscribers, args) => {
+                return Ok(subscribers
+                    .describe(&args[0], &args[1..])
+                    .unwrap_or_else(|error| error));
+            }
+        };
+        match self.request(request)? {
+            ClusterAnswer::Reply(reply) => Ok(reply),
+            ClusterAnswer::Done | ClusterAnswer::CanMove(_) => {
+                unreachable!("a command has a reply")
+            }
+        }
+    }
+
+    fn check_signals(&mut self) -> Result<(), Abort> {
+        if self.signals.is_cancelled.load(Relaxed) {
+            return Err(disconnected());
+        }
+        if self.signals.should_check_reads.load(Relaxed) {
+            self.signals.should_check_reads.store(false, Relaxed);
+            // A wrong guess may have led into an endless loop.
+            let guesses = self.transaction()?.guesses().len();
+            if guesses == std::mem::replace(&mut self.guesses_at_signal, guesses) {
+                self.check_guesses()?;
+            }
+            self.request(ClusterRequest::CheckReads)?;
+        }
+        Ok(())
+    }
+}
+
+/// # Errors
+/// The sidecar would hold more than `bytes_max` of the transaction's reads, or of its writes.
+pub fn check_transaction_size(
+    transaction: &Transaction,
+    bytes_max: usize,
+) -> Result<(), RespReply> {
+    if transaction.read_bytes().max(transaction.written_bytes()) > bytes_max {
+        return Err(RespReply::error(format!(
+            "ERR the transaction was not applied: its reads or its writes exceed the limit of \
+             {bytes_max} bytes (--resp-transaction-size)"
+        )));
+    }
+    Ok(())
+}
+
+fn disconnected() -> Abort {
+    Abort::Failed(RespReply::no_effect("not applied: the connection has ended"))
+}

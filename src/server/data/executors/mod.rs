@@ -1,0 +1,179 @@
+//! A worker's script executors (rule 68).
+//!
+//! Each executor is a child process that runs one script at a time, so a crash affects one script.
+//! Executors start when they are first needed, and the one that has finished last gets the next
+//! script, because its caches are warm. A task carries the messages of each run.
+
+mod process;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tandem_protocol::message::{DeclineReason, FromExecutor, ScriptResult, ToExecutor};
+use tandem_protocol::types::Value;
+use tandem_replication::effect::{ScriptRun, WorkerInput};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+use self::process::ExecutorProcess;
+use super::access::Authorizer;
+use super::thread::WorkerDriver;
+
+/// An executor is killed if it has had one script for this long. The primary has given up earlier.
+const RUN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most scripts that run or wait for an executor, and the total size of their programs.
+const RUNS_MAX: usize = 4_096;
+const PROGRAM_BYTES_MAX: usize = 64 << 20;
+
+pub struct ScriptExecutors {
+    pool: Option<Rc<ExecutorPool>>,
+    /// The task of each run, and the size of its program.
+    runs: BTreeMap<ScriptRun, (mpsc::UnboundedSender<ToExecutor>, usize)>,
+    program_bytes: usize,
+}
+
+struct ExecutorPool {
+    /// A run holds a permit while it has an executor.
+    permits: Semaphore,
+    idle: RefCell<Vec<ExecutorProcess>>,
+    is_failure_logged: Cell<bool>,
+}
+
+/// The task of one run.
+struct RunTask {
+    driver: WorkerDriver,
+    pool: Rc<ExecutorPool>,
+    run: ScriptRun,
+    authorizer: Authorizer,
+    /// The messages of the primary, up to its `Cancel`.
+    inbox: mpsc::UnboundedReceiver<ToExecutor>,
+}
+
+impl ScriptExecutors {
+    /// With a `count` of zero, every script is declined.
+    pub fn new(count: usize) -> ScriptExecutors {
+        let pool = (count > 0).then(|| {
+            let (idle, is_failure_logged) = Default::default();
+            Rc::new(ExecutorPool { permits: Semaphore::new(count), idle, is_failure_logged })
+        });
+        ScriptExecutors { pool, runs: BTreeMap::new(), program_bytes: 0 }
+    }
+
+    /// Returns false if the script cannot be queued.
+    pub fn start(
+        &mut self,
+        driver: &WorkerDriver,
+        run: ScriptRun,
+        program: Value,
+        authorizer: Authorizer,
+    ) -> bool {
+        let has_space = self.runs.len() < RUNS_MAX && self.program_bytes < PROGRAM_BYTES_MAX;
+        let Some(pool) = self.pool.clone().filter(|_| has_space) else { return false };
+        let (sender, inbox) = mpsc::unbounded_channel();
+        self.program_bytes += program.len();
+        self.runs.insert(run, (sender, program.len()));
+        spawn_local(RunTask { driver: driver.clone(), pool, run, authorizer, inbox }.run(program));
+        true
+    }
+
+    pub fn forward(&mut self, run: ScriptRun, message: ToExecutor) {
+        if message == ToExecutor::Cancel {
+            self.program_bytes -= self.runs.remove(&run).map_or(0, |(_, bytes)| bytes);
+        } else if let Some((task, _)) = self.runs.get(&run) {
+            // The task has ended if its executor was killed.
+            let _ = task.send(message);
+        }
+    }
+
+    /// Ends the idle executors. A server that restarts in place would not wait for them.
+    pub fn shut_down(&mut self) -> impl Future<Output = ()> + use<> {
+        let idle = self.pool.take().map(|pool| pool.idle.take()).unwrap_or_default();
+        async move {
+            for process in idle {
+                process.end().await;
+            }
+        }
+    }
+}
+
+impl ExecutorPool {
+    /// Returns an executor that has received the program.
+    async fn begin(&self, program: Value) -> io::Result<ExecutorProcess> {
+        let message = ToExecutor::Run(program);
+        loop {
+            let Some(mut process) = self.idle.borrow_mut().pop() else { break };
+            // Otherwise it has exited while it was idle, which is not this script's fault.
+            if process.send(&message).await.is_ok() {
+                return Ok(process);
+            }
+        }
+        let mut process = ExecutorProcess::start().await?;
+        process.send(&message).await?;
+        Ok(process)
+    }
+}
+
+impl RunTask {
+    async fn run(mut self, program: Value) {
+        let pool = self.pool.clone();
+        let _permit = tokio::select! {
+            biased;
+            _ = self.inbox.recv() => return,
+            permit = pool.permits.acquire() => permit,
+        };
+        match timeout(RUN_TIMEOUT, self.execute(program)).await {
+            Ok(result) => self.report(FromExecutor::Ended(result)),
+            Err(_) => tracing::warn!("killed a script executor that did not respond"),
+        }
+    }
+
+    async fn execute(&mut self, program: Value) -> ScriptResult {
+        let mut process = match self.pool.begin(program).await {
+            Ok(process) => process,
+            Err(error) => {
+                if !self.pool.is_failure_logged.replace(true) {
+                    tracing::warn!(
+                        "cannot start a script executor, so scripts run in the sidecars, which is \
+                         slower: {error}"
+                    );
+                }
+                return ScriptResult::Declined(DeclineReason::Unavailable);
+            }
+        };
+        match self.converse(&mut process).await {
+            Ok(result) => {
+                self.pool.idle.borrow_mut().push(process);
+                result
+            }
+            Err(error) => {
+                let status = process.end().await;
+                tracing::warn!("a script executor has failed ({status}): {error}");
+                ScriptResult::Declined(DeclineReason::Crashed)
+            }
+        }
+    }
+
+    /// Carries steps and results until the executor has ended the script.
+    async fn converse(&mut self, process: &mut ExecutorProcess) -> io::Result<ScriptResult> {
+        loop {
+            let message = match process.receive().await? {
+                FromExecutor::Ended(result) => return Ok(result),
+                FromExecutor::Steps { steps, .. } if !self.authorizer.allows_steps(&steps) => {
+                    FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Refused))
+                }
+                steps => steps,
+            };
+            self.report(message);
+            process.send(&self.inbox.recv().await.unwrap_or(ToExecutor::Cancel)).await?;
+        }
+    }
+
+    fn report(&self, message: FromExecutor) {
+        self.driver.submit(WorkerInput::FromExecutor { run: self.run, message });
+    }
+}

@@ -1,0 +1,87 @@
+//! One executor: a child process that runs this binary, and the socket to it.
+//!
+//! The child inherits no file, no environment variable and no working directory.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+
+use serde::de::DeserializeOwned;
+use tandem_protocol::message::{FromExecutor, ToExecutor};
+use tandem_protocol::wire::executor::{self, EXECUTOR_ARGUMENT, MESSAGE_BYTES_MAX, Started};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
+
+/// After an upgrade, this is still the binary that the server runs.
+const OWN_BINARY: &str = "/proc/self/exe";
+
+/// Dropping this kills the process.
+pub struct ExecutorProcess {
+    socket: BufReader<UnixStream>,
+    child: Option<Child>,
+}
+
+impl ExecutorProcess {
+    /// Starts a process, and waits until it has entered its sandbox.
+    pub async fn start() -> io::Result<ExecutorProcess> {
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        let socket = BufReader::new(UnixStream::from_std(ours)?);
+        let mut command = Command::new(OWN_BINARY);
+        command.arg0("tandem").arg(EXECUTOR_ARGUMENT).env_clear().current_dir("/");
+        // A signal to the server's process group must not end a script that is still running.
+        command.process_group(0);
+        command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null());
+        // Loading the binary may wait for the disk.
+        let child = spawn_blocking(move || command.spawn()).await??;
+        let mut process = ExecutorProcess { socket, child: Some(child) };
+        process.read::<Started>().await?.map_err(io::Error::other)?;
+        Ok(process)
+    }
+
+    pub async fn send(&mut self, message: &ToExecutor) -> io::Result<()> {
+        self.socket.write_all(&executor::encode(message)).await
+    }
+
+    pub async fn receive(&mut self) -> io::Result<FromExecutor> {
+        self.read().await
+    }
+
+    async fn read<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "it sent an invalid message");
+        let mut prefix = [0; executor::LENGTH_BYTES];
+        self.socket.read_exact(&mut prefix).await?;
+        let length = executor::length(prefix);
+        if length > MESSAGE_BYTES_MAX {
+            return Err(invalid());
+        }
+        let mut body = vec![0; length];
+        self.socket.read_exact(&mut body).await?;
+        executor::decode(&body).ok_or_else(invalid)
+    }
+
+    /// Kills the process, and describes how it has ended.
+    pub async fn end(mut self) -> String {
+        let child = self.child.take().expect("only this takes the child");
+        match spawn_blocking(move || kill(child)).await {
+            Ok(Ok(status)) => status.to_string(),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        }
+    }
+}
+
+impl Drop for ExecutorProcess {
+    fn drop(&mut self) {
+        if let Some(child) = self.child.take() {
+            spawn_blocking(move || kill(child));
+        }
+    }
+}
+
+fn kill(mut child: Child) -> io::Result<std::process::ExitStatus> {
+    child.kill()?;
+    child.wait()
+}

@@ -1,0 +1,193 @@
+//! Goal: a script in one key set costs one request from any number of sidecars, and runs exactly
+//! once in a sandboxed process whose failure affects nothing else (rule 68).
+//! Method: the servers' counters, and signals to their executors.
+
+use std::fs;
+use std::time::Duration;
+
+use redis_protocol::resp2::types::OwnedFrame::{Array, Integer};
+use rustix::process::{Pid, Signal, kill_process};
+use tandem_local::{CLIENT, ClusterSpec, Role, key_in};
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::{Sidecar, assert_error, ok, small_spec, text};
+use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Adds a job as a queue library does: it names a key after a counter, and uses collections.
+const ADD: &str = "local id = redis.call('incr', KEYS[1]) \
+    redis.call('hset', 'job:' .. id, 'data', ARGV[1]) \
+    redis.call('xadd', KEYS[3], '*', 'job', id) \
+    return redis.call('lpush', KEYS[2], id)";
+
+const INCR: &str = "return redis.call('incr', KEYS[1])";
+
+/// A cluster with one server, and the port of that server's metrics.
+fn start(spec: ClusterSpec) -> (TestCluster, u16) {
+    let (cluster, port) = metrics::start(spec);
+    until_healthy(&client(&cluster));
+    (cluster, port + 1)
+}
+
+fn counter(port: u16, name: &str) -> i64 {
+    metrics::metric(port, &format!("tandem_{name}")).expect("the server has the counter") as i64
+}
+
+fn scripts(port: u16, result: &str) -> i64 {
+    counter(port, &format!("scripts_total{{result=\"{result}\"}}"))
+}
+
+/// The child processes of the only server.
+fn executors(cluster: &TestCluster) -> Vec<i32> {
+    let server = cluster.process(Role::Server(ServerId(1))).expect("the server runs").pid;
+    let is_child = |pid: &i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        status.contains(&format!("\nPPid:\t{server}\n")) && !status.contains("(zombie)")
+    };
+    let names = fs::read_dir("/proc").expect("/proc is mounted").flatten();
+    names.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).collect()
+}
+
+fn signal(processes: &[i32], signal: Signal) {
+    for &pid in processes {
+        // The server may have killed the process.
+        let _ = kill_process(Pid::from_raw(pid).expect("it is positive"), signal);
+    }
+}
+
+#[test]
+fn a_script_takes_one_request_from_any_number_of_sidecars() {
+    const JOBS: i64 = 20;
+    let (cluster, port) = start(small_spec(4));
+    let options = ["--timeout", "60s", "--resp-database", "1"];
+    let sidecars = ["a", "b", "c"].map(|name| Sidecar::start_named(&cluster, name, &options));
+    let mut connections = Vec::from_iter(sidecars.iter().cycle().take(6).map(Sidecar::connect));
+    let counts = || {
+        let requests = counter(port, "requests_total{operation=\"batch\"}");
+        [requests, scripts(port, "finished"), counter(port, "answers_total{outcome=\"mismatch\"}")]
+    };
+    let (jobs, mut added) = (JOBS * connections.len() as i64, 0);
+    // The first round loads the script, and a busy machine can make a primary decline one.
+    wait::until("a round with one request for each job", TIMEOUT, || {
+        let before = counts();
+        std::thread::scope(|scope| {
+            for redis in &mut connections {
+                let add = ["EVAL", ADD, "3", "id", "wait", "events", "data"];
+                scope.spawn(move || (0..JOBS).for_each(|_| drop(redis.ask(&add))));
+            }
+        });
+        added += jobs;
+        let used = Vec::from_iter(counts().iter().zip(before).map(|(now, before)| now - before));
+        if used == [jobs, jobs, 0] { Ok(()) } else { Err(format!("{used:?}")) }
+    });
+    let lengths = connections[0].pipeline(&["LLEN wait", "XLEN events", "DBSIZE"]);
+    assert_eq!(lengths, [Integer(added), Integer(added), Integer(added + 3)]);
+}
+
+#[test]
+fn an_executor_has_no_files_and_its_death_loses_no_call() {
+    let (cluster, port) = start(small_spec(1));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (mut redis, mut count) = (sidecar.connect(), 0);
+    let incr = ["EVAL", INCR, "1", "counter"];
+    let server = cluster.process(Role::Server(ServerId(1))).expect("the server runs");
+    wait::until("the crash of an executor that has a script", TIMEOUT, || {
+        count += 1;
+        assert_eq!(redis.ask(&incr), Integer(count));
+        let stopped = executors(&cluster);
+        signal(&stopped, Signal::STOP);
+        let requests = || counter(port, "requests_total{operation=\"batch\"}");
+        let before = requests();
+        redis.send(&incr);
+        wait::until("the request", TIMEOUT, || {
+            (requests() > before).then_some(()).ok_or("none".into())
+        });
+        signal(&stopped, Signal::KILL);
+        count += 1;
+        assert_eq!(redis.receive(), Integer(count));
+        (scripts(port, "crashed") > 0).then_some(()).ok_or("no crash yet".into())
+    });
+    assert_eq!(cluster.process(Role::Server(ServerId(1))).ok(), Some(server));
+
+    let is_sandboxed = |pid: &i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        status.contains("\nSeccomp:\t2\n") && status.contains("\nNoNewPrivs:\t1\n")
+    };
+    let finished = scripts(port, "finished");
+    let pid = wait::until("a new executor", TIMEOUT, || {
+        redis.ask(&incr);
+        let has_run = scripts(port, "finished") > finished;
+        executors(&cluster).into_iter().find(|it| has_run && is_sandboxed(it)).ok_or("none".into())
+    });
+    assert_eq!(fs::read(format!("/proc/{pid}/environ")).expect("it runs"), b"");
+    for file in fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").flatten() {
+        let target = fs::read_link(file.path()).expect("it is open").display().to_string();
+        assert!(target == "/dev/null" || target.starts_with("socket:"), "{target}");
+    }
+}
+
+#[test]
+fn a_declined_script_takes_effect_once_in_the_sidecar() {
+    let (cluster, port) = start(small_spec(2));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let mut redis = sidecar.connect();
+    let [own, other] = [0, 1].map(|set| key_in(KeySet(set), 2, "k"));
+    let (mut count, mut variant) = (0, 0);
+    for (rest, result) in [
+        ("redis.call('get', ARGV[1])", "other_key_set"),
+        ("redis.call('publish', KEYS[1], 'message')", "unsupported"),
+        ("redis.call('dbsize')", "unsupported"),
+        ("local large = string.rep('x', 2^25)", "limit"),
+        ("while os.clock() - start < 0.2 do end", "limit"),
+    ] {
+        let before = scripts(port, result);
+        wait::until(result, TIMEOUT, || {
+            // Each variant is a new script, which the sidecar offers to the primary.
+            (count, variant) = (count + 1, variant + 1);
+            let script = format!(
+                "local n, start = redis.call('incr', KEYS[1]), os.clock() {rest} \
+                 return n -- {variant}"
+            );
+            assert_eq!(redis.ask(&["EVAL", &script, "1", &own, &other]), Integer(count));
+            (scripts(port, result) > before).then_some(()).ok_or("not declined".into())
+        });
+    }
+    assert_eq!(redis.ask(&["GET", &own]), text(&count.to_string()));
+
+    // The offers of a script that is always declined become rare.
+    let (script, before) = ("return redis.call('get', ARGV[1])", scripts(port, "other_key_set"));
+    (0..100).for_each(|_| drop(redis.ask(&["EVAL", script, "1", &own, &other])));
+    assert!(scripts(port, "other_key_set") - before <= 7);
+}
+
+#[test]
+fn an_undeclared_key_needs_its_own_permission() {
+    let access = format!("\n[access]\n{CLIENT} = {{ write = [\"app/\"], read = [\"shared/\"] }}");
+    let (cluster, _) = start(ClusterSpec { settings: vec![access], ..small_spec(1) });
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["SET", "app/n", "0"]), ok());
+    let script = "return {redis.call('incr', KEYS[1]), redis.call(unpack(ARGV))}";
+    let mut run =
+        |command: &[&str]| redis.ask(&[&["EVAL", script, "1", "app/n"], command].concat());
+    assert_error(&run(&["get", "secret"]), "NOPERM");
+    assert_error(&run(&["set", "shared/a", "1"]), "NOPERM");
+    assert_eq!(run(&["exists", "shared/a"]), Array(vec![Integer(1), Integer(0)]));
+    let read = ["EVAL", "return redis.call('exists', KEYS[1])", "1", "shared/a"];
+    assert_eq!(redis.ask(&read), Integer(0));
+}
+
+#[test]
+fn a_server_without_executors_starts_no_process() {
+    let settings = vec!["script_executors = 0".to_owned()];
+    let (cluster, port) = start(ClusterSpec { settings, ..small_spec(1) });
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (mut redis, mut count) = (sidecar.connect(), 0);
+    wait::until("a declined script", TIMEOUT, || {
+        count += 1;
+        assert_eq!(redis.ask(&["EVAL", INCR, "1", "counter"]), Integer(count));
+        (scripts(port, "unavailable") > 0).then_some(()).ok_or("none".into())
+    });
+    assert_eq!(executors(&cluster), [0; 0]);
+}
