@@ -2,19 +2,14 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update, When};
-use tandem_os::clock;
 
 use super::parsed::ParsedCommand;
 use super::strings::get_and_update;
+use super::time::wall_ms;
 use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
-
-/// Milliseconds since 1970.
-pub(super) fn wall_ms() -> i64 {
-    (clock::wall_clock().unix_timestamp_nanos() / 1_000_000) as i64
-}
 
 /// The options of `SET` and `GETEX`. As in Redis, an option may be repeated, and times are checked
 /// only after the syntax.

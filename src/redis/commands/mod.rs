@@ -37,6 +37,7 @@ mod strings;
 mod subcommands;
 pub mod subscribers;
 mod table;
+pub mod time;
 pub mod transactional;
 
 use std::ops::Range;

@@ -76,7 +76,7 @@ impl dyn StepExecutor + '_ {
 
     /// Deletes a key of any type, if it exists.
     pub fn delete(&mut self, key: &Bytes) -> Result<(), Interrupted> {
-        self.update(key, Action::UNCONDITIONAL_DELETE, Bytes::new())
+        self.update(key, Action::Delete, Bytes::new())
     }
 
     /// Reports the command's changes of a key as one event in keyspace notifications.

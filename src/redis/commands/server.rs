@@ -1,14 +1,14 @@
 //! Parsers of commands that need no keys and no connection state.
 
 use bytes::Bytes;
-use tandem_os::clock;
 
 use super::parsed::ParsedCommand;
+use super::time::wall_micros;
 use super::{ParseResult, is_keyword, wrong_arity};
 use crate::resp::reply::RespReply;
 
 pub(super) fn time(_: &[Bytes]) -> ParseResult {
-    let micros = clock::wall_clock().unix_timestamp_nanos() / 1_000;
+    let micros = wall_micros();
     let parts = [micros / 1_000_000, micros % 1_000_000];
     Ok(ParsedCommand::Reply(RespReply::Array(
         parts.map(|it| RespReply::bulk(it.to_string())).into(),

@@ -62,7 +62,7 @@ enum Answer {
     Finished(Vec<RespReply>),
     GuardFailed,
     Declined,
-    /// Two executors have exited while they ran the commands.
+    /// An executor has exited while it ran the commands, and no second one has completed them.
     Crashed,
 }
 
@@ -248,7 +248,9 @@ async fn send(
             // An executor may also be killed from outside. A script that crashes the interpreter
             // must not run in the sidecar.
             DeclineReason::Crashed if !has_crashed => (has_sources, has_crashed) = (true, true),
-            DeclineReason::Crashed => return Ok(Answer::Crashed),
+            DeclineReason::Crashed | DeclineReason::Unavailable if has_crashed => {
+                return Ok(Answer::Crashed);
+            }
             _ => break Answer::Declined,
         }
     };

@@ -28,6 +28,7 @@ use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::cache::{CachedScriptOrigin, ScriptCache};
 use crate::commands::scripts::compile::{CompiledScript, compile_on_this_thread};
 use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::time::with_frozen_time;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
 use crate::commands::{CommandCall, find};
 use crate::resp::reply::value_bytes;
@@ -53,7 +54,7 @@ impl ScriptExecutor {
     /// Runs the program of a `ToExecutor::Run`.
     pub fn run(&mut self, program: &[u8], link: PrimaryLink) -> ScriptResult {
         let program = Program::decode(program).ok_or(DeclineReason::Unsupported);
-        match program.and_then(|program| self.evaluate(program, link)) {
+        match program.and_then(|program| with_frozen_time(|| self.evaluate(program, link))) {
             Ok(replies) => ScriptResult::Finished(replies.into()),
             Err(reason) => ScriptResult::Declined(reason),
         }

@@ -1,7 +1,6 @@
 //! The state of a running script, and the commands that it runs on its transaction.
 
 use bytes::Bytes;
-use tandem_os::clock;
 
 use super::math::ScriptRandom;
 use crate::commands::databases::{
@@ -9,6 +8,7 @@ use crate::commands::databases::{
 };
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::ScriptInvocation;
+use crate::commands::time::wall_micros;
 use crate::commands::transactional::{Abort, Evaluation, SidecarQuery};
 use crate::commands::{CommandFlag, find, unsupported};
 use crate::resp::reply::{RespReply, RespVersion};
@@ -33,7 +33,7 @@ impl ScriptState {
             random: ScriptRandom::default(),
             is_read_only: script.is_read_only,
             scope: script.scope.clone(),
-            unix_microseconds: clock::wall_clock().unix_timestamp_nanos() / 1_000,
+            unix_microseconds: wall_micros(),
         }
     }
 

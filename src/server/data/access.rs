@@ -162,16 +162,19 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Whether the permissions and the quota allow these steps of a script.
-    pub fn allows_steps(&mut self, steps: &[Step]) -> bool {
+    /// Whether the permissions and the quota allow these steps of a script. Its writes count
+    /// against the rate limit, which then delays the client's next requests.
+    pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
         self.refresh();
-        self.grant.as_ref().is_none_or(|grant| {
-            steps.iter().all(|step| {
-                let Step { key, .. } = step;
-                let is_permitted =
-                    if step.is_write() { grant.writes(key) } else { grant.reads(key) };
-                is_permitted && !(self.is_over_quota && step.stores())
-            })
+        let Some(grant) = &self.grant else { return true };
+        if let Some(per_second) = grant.bytes {
+            let bytes: usize = steps.iter().filter(|it| it.is_write()).map(Step::bytes).sum();
+            self.used.bytes.add(clock::now(), bytes as u64, per_second);
+        }
+        steps.iter().all(|step| {
+            let Step { key, .. } = step;
+            let is_permitted = if step.is_write() { grant.writes(key) } else { grant.reads(key) };
+            is_permitted && !(self.is_over_quota && step.stores())
         })
     }
 

@@ -193,7 +193,6 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     // Replies may still be in flight, so the endpoint stays open a little longer.
     let _ = tokio::time::timeout(LAST_REPLIES, std::future::pending::<()>()).await;
     endpoint.shutdown().await;
-    driver.with(|_, runtime| runtime.executors.shut_down()).await;
     // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::MayExit { worker });
     Ok(())

@@ -126,10 +126,14 @@ impl Drop for SignalCatchGuard {
     }
 }
 
-/// Reaps zombies in a process that spawns no children itself. It may have inherited children
-/// through `exec`, and PID 1 of a container adopts all orphans.
+/// Reaps all children of a server: its script executors, those that it has inherited through
+/// `exec`, and the orphans that PID 1 of a container adopts.
 pub fn reap_children() {
-    while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+    while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+        if let Some(signal) = status.terminating_signal() {
+            tracing::info!(pid = pid.as_raw_pid(), signal, "a signal has ended a child process");
+        }
+    }
 }
 
 /// Prepares a role that stores data: restricts the umask, raises the file size limit, and ensures a

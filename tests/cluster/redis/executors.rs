@@ -162,6 +162,40 @@ fn a_declined_script_takes_effect_once_in_the_sidecar() {
 }
 
 #[test]
+fn time_stands_still_in_an_executor() {
+    let (cluster, port) = start(small_spec(1));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (mut redis, mut variant) = (sidecar.connect(), 0);
+    let reply = wait::until("a script that the primary runs", TIMEOUT, || {
+        variant += 1;
+        let script = format!(
+            "local time, start = redis.call('time'), os.clock() \
+             local soon = time[1] * 1000 + math.floor(time[2] / 1000) + 5 \
+             while os.clock() - start < 0.01 do end \
+             redis.call('set', KEYS[1], 1, 'pxat', soon) \
+             return {{redis.call('pttl', KEYS[1]), redis.call('pexpiretime', KEYS[1]) - soon}} \
+             -- {variant}"
+        );
+        let (before, reply) = (scripts(port, "finished"), redis.ask(&["EVAL", &script, "1", "k"]));
+        (scripts(port, "finished") > before).then_some(reply).ok_or("declined".into())
+    });
+    assert_eq!(reply, Array(vec![Integer(5), Integer(0)]));
+}
+
+#[test]
+fn an_empty_result_does_not_change_a_missing_destination() {
+    let (cluster, _) = start(small_spec(1));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (mut watcher, mut writer) = (sidecar.connect(), sidecar.connect());
+    for command in ["SINTERSTORE d a b", "ZUNIONSTORE d 1 a", "BITOP OR d a"] {
+        assert_eq!(watcher.ask(&["WATCH", "d"]), ok());
+        assert_eq!(writer.pipeline(&[command]), [Integer(0)]);
+        let replies = watcher.pipeline(&["MULTI", "EXISTS d", "EXEC"]);
+        assert_eq!(replies[2], Array(vec![Integer(0)]), "{command}");
+    }
+}
+
+#[test]
 fn an_undeclared_key_needs_its_own_permission() {
     let access = format!("\n[access]\n{CLIENT} = {{ write = [\"app/\"], read = [\"shared/\"] }}");
     let (cluster, _) = start(ClusterSpec { settings: vec![access], ..small_spec(1) });

@@ -221,9 +221,10 @@ fn an_absolute_expiry_is_evaluated_at_exec() {
 }
 
 #[test]
-fn scripts_on_a_hot_key_do_not_conflict() {
+fn scripts_on_a_hot_key_do_not_conflict_in_a_sidecar() {
+    let settings = vec!["script_executors = 0".to_owned()];
     let (cluster, port) =
-        metrics::start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
+        metrics::start(ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {

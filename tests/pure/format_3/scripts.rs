@@ -117,6 +117,24 @@ fn a_script_never_sees_an_expired_key() {
 }
 
 #[test]
+fn the_wait_for_an_executor_shortens_no_ttl_and_prolongs_none() {
+    let (mut node, a) = (node(), key(0, 0));
+    let put_for = |ms, value| update(&a, Action::Put(Ttl::Milliseconds(ms)), value);
+    node.call(standalone(batch([put_for(100, "old")])));
+    let (sent, run) = start(&mut node, &a, CALL);
+    node.run_for(200);
+    assert_eq!(run_step(&mut node, run, Step::get(a.clone())), None, "the key has expired");
+    node.run_for(100);
+    let run = started(&mut node).expect("the key has been deleted");
+    node.run_for(500);
+    run_step(&mut node, run, put_for(300, "new")).expect("the key is declared");
+    finish(&mut node, run);
+    assert_eq!(result_of(&mut node, sent).0, FINISHED);
+    node.run_for(200);
+    assert_eq!(node.stored(&a), Some("new".into()));
+}
+
+#[test]
 fn a_silent_executor_loses_its_keys_and_its_late_answer_is_ignored() {
     let (mut node, a) = (node(), key(0, 0));
     let (sent, run) = start(&mut node, &a, CALL);

@@ -86,7 +86,7 @@ impl Primary {
             awaits_executor: true,
             bytes: 0,
             transaction: 0,
-            has_new_rows: false,
+            may_have_expired: false,
         }));
         ctx.effect(WorkerEffect::ToExecutor { run, message });
     }
@@ -152,15 +152,22 @@ impl Primary {
         {
             return Err(DeclineReason::Limit.into());
         }
+        // The wait for an executor must not shorten the TTLs that the script sets.
+        let is_first = batch.steps.is_empty();
+        if is_first {
+            progress.start.clock = ctx.clock;
+        }
         if boundary == StepBoundary::Transaction {
-            rows.end_transaction(script.transaction, |key| state.watch_interest(ctx.now, key));
+            progress.bytes +=
+                rows.end_transaction(script.transaction, |key| state.watch_interest(ctx.now, key));
             script.transaction += 1;
         }
         if boundary != StepBoundary::None && progress.start.records_events {
             rows.end_command();
         }
         batch.steps.extend(added.steps);
-        (script.awaits_executor, script.has_new_rows) = (false, !new_keys.is_empty());
+        (script.awaits_executor, script.may_have_expired) =
+            (false, is_first || !new_keys.is_empty());
         let records_events = progress.start.records_events;
         if new_keys.is_empty() {
             return Ok(());

@@ -2,7 +2,8 @@
 //!
 //! Each executor is a child process that runs one script at a time, so a crash affects one script.
 //! Executors start when they are first needed, and the one that has finished last gets the next
-//! script, because its caches are warm. A task carries the messages of each run.
+//! script, because its caches are warm. A task carries the messages of each run. An executor exits
+//! when its socket is closed, so none outlives its server.
 
 mod process;
 
@@ -17,7 +18,7 @@ use tandem_protocol::types::Value;
 use tandem_replication::effect::{ScriptRun, WorkerInput};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::process::ExecutorProcess;
 use super::access::Authorizer;
@@ -25,6 +26,9 @@ use super::thread::WorkerDriver;
 
 /// An executor is killed if it has had one script for this long. The primary has given up earlier.
 const RUN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A script holds its latches while it waits for an executor, so it does not wait for long.
+const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The most scripts that run or wait for an executor, and the total size of their programs.
 const RUNS_MAX: usize = 4_096;
@@ -89,16 +93,6 @@ impl ScriptExecutors {
             let _ = task.send(message);
         }
     }
-
-    /// Ends the idle executors. A server that restarts in place would not wait for them.
-    pub fn shut_down(&mut self) -> impl Future<Output = ()> + use<> {
-        let idle = self.pool.take().map(|pool| pool.idle.take()).unwrap_or_default();
-        async move {
-            for process in idle {
-                process.end().await;
-            }
-        }
-    }
 }
 
 impl ExecutorPool {
@@ -125,6 +119,10 @@ impl RunTask {
             biased;
             _ = self.inbox.recv() => return,
             permit = pool.permits.acquire() => permit,
+            () = sleep(WAIT_TIMEOUT) => {
+                let declined = ScriptResult::Declined(DeclineReason::Unavailable);
+                return self.report(FromExecutor::Ended(declined));
+            }
         };
         match timeout(RUN_TIMEOUT, self.execute(program)).await {
             Ok(result) => self.report(FromExecutor::Ended(result)),
@@ -151,8 +149,7 @@ impl RunTask {
                 result
             }
             Err(error) => {
-                let status = process.end().await;
-                tracing::warn!("a script executor has failed ({status}): {error}");
+                tracing::warn!("a script executor has failed: {error}");
                 ScriptResult::Declined(DeclineReason::Crashed)
             }
         }
@@ -163,7 +160,7 @@ impl RunTask {
         loop {
             let message = match process.receive().await? {
                 FromExecutor::Ended(result) => return Ok(result),
-                FromExecutor::Steps { steps, .. } if !self.authorizer.allows_steps(&steps) => {
+                FromExecutor::Steps { steps, .. } if !self.authorizer.admit_steps(&steps) => {
                     FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Refused))
                 }
                 steps => steps,

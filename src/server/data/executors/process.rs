@@ -5,8 +5,9 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::de::DeserializeOwned;
 use tandem_protocol::message::{FromExecutor, ToExecutor};
 use tandem_protocol::wire::executor::{self, EXECUTOR_ARGUMENT, MESSAGE_BYTES_MAX, Started};
@@ -20,7 +21,8 @@ const OWN_BINARY: &str = "/proc/self/exe";
 /// Dropping this kills the process.
 pub struct ExecutorProcess {
     socket: BufReader<UnixStream>,
-    child: Option<Child>,
+    /// `reap_children` reaps the process, after which another one may get its PID.
+    pidfd: OwnedFd,
 }
 
 impl ExecutorProcess {
@@ -35,8 +37,10 @@ impl ExecutorProcess {
         command.process_group(0);
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null());
         // Loading the binary may wait for the disk.
-        let child = spawn_blocking(move || command.spawn()).await??;
-        let mut process = ExecutorProcess { socket, child: Some(child) };
+        let spawn = move || -> io::Result<OwnedFd> {
+            Ok(pidfd_open(Pid::from_child(&command.spawn()?), PidfdFlags::empty())?)
+        };
+        let mut process = ExecutorProcess { socket, pidfd: spawn_blocking(spawn).await?? };
         process.read::<Started>().await?.map_err(io::Error::other)?;
         Ok(process)
     }
@@ -61,27 +65,11 @@ impl ExecutorProcess {
         self.socket.read_exact(&mut body).await?;
         executor::decode(&body).ok_or_else(invalid)
     }
-
-    /// Kills the process, and describes how it has ended.
-    pub async fn end(mut self) -> String {
-        let child = self.child.take().expect("only this takes the child");
-        match spawn_blocking(move || kill(child)).await {
-            Ok(Ok(status)) => status.to_string(),
-            Ok(Err(error)) => error.to_string(),
-            Err(error) => error.to_string(),
-        }
-    }
 }
 
 impl Drop for ExecutorProcess {
     fn drop(&mut self) {
-        if let Some(child) = self.child.take() {
-            spawn_blocking(move || kill(child));
-        }
+        // The process may have exited.
+        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
     }
-}
-
-fn kill(mut child: Child) -> io::Result<std::process::ExitStatus> {
-    child.kill()?;
-    child.wait()
 }

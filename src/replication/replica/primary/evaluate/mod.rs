@@ -398,7 +398,7 @@ impl Primary {
     }
 
     /// Runs further steps of a suspended batch. Returns true if it is suspended again. Otherwise
-    /// the batch has an `end`, unless it is a script that has added an expired key.
+    /// the batch has an `end`, unless it is a script with an expired key.
     pub(super) fn advance_batch(
         &mut self,
         state: &ReplicaState,
@@ -418,9 +418,10 @@ impl Primary {
         progress.start.is_full &= full_server.is_some();
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
-        let has_new_rows = progress.script.as_mut().is_some_and(|it| take(&mut it.has_new_rows));
+        let may_have_expired =
+            progress.script.as_mut().is_some_and(|it| take(&mut it.may_have_expired));
         let is_expired = |row: &TaskRow| !row.is_changed() && row.is_expired(ctx.ttl_time());
-        if has_new_rows && rows.as_slice().iter().any(is_expired) {
+        if may_have_expired && rows.as_slice().iter().any(is_expired) {
             ctx.clock = clock;
             return false;
         }

@@ -370,17 +370,24 @@ impl TaskRows {
         }
     }
 
-    /// Ends one of the transactions of a script that share a commit (rule 24).
-    pub fn end_transaction(&mut self, transaction: u32, interest: impl Fn(&Key) -> WatchInterest) {
+    /// Ends one of the transactions of a script that share a commit (rule 24). Returns the bytes
+    /// of the versions that this has kept.
+    pub fn end_transaction(
+        &mut self,
+        transaction: u32,
+        interest: impl Fn(&Key) -> WatchInterest,
+    ) -> usize {
+        let mut bytes = 0;
         for row in self.0.iter_mut().filter(|row| row.is_changed) {
             let mut versions = row.versions.take().unwrap_or_else(|| {
                 let mut versions = Box::new(KeyVersions::new(&[], interest(&row.key)));
                 versions.on_change();
                 versions
             });
-            versions.end_transaction(transaction, 0, || row.change());
+            bytes += versions.end_transaction(transaction, 0, || row.change());
             row.versions = Some(versions);
         }
+        bytes
     }
 
     fn index_of(&self, key: &Key) -> Option<usize> {

@@ -20,8 +20,8 @@ pub struct ScriptProgress {
     pub bytes: usize,
     /// The number of the current one among the transactions that share the commit.
     pub transaction: u32,
-    /// Rows were added, and have not been checked for expiry.
-    pub has_new_rows: bool,
+    /// The rows or the time have changed since the rows were checked for expiry.
+    pub may_have_expired: bool,
 }
 
 impl ScriptProgress {
