@@ -213,6 +213,20 @@ fn an_undeclared_key_needs_its_own_permission() {
 }
 
 #[test]
+fn the_writes_of_a_script_count_against_the_rate_limit() {
+    let access = format!("\n[access]\n{CLIENT} = {{ write = [\"\"], bytes = \"1KiB\" }}");
+    let (cluster, port) = start(ClusterSpec { settings: vec![access], ..small_spec(1) });
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let mut redis = sidecar.connect();
+    let script = "return redis.call('set', KEYS[1], string.rep('x', 2^19))";
+    assert_eq!(redis.ask(&["EVAL", script, "1", "k"]), ok());
+    assert_eq!(scripts(port, "finished"), 1);
+    // The client has used its allowance of eight minutes.
+    let impatient = Sidecar::start_named(&cluster, "impatient", &["--timeout", "1s"]);
+    assert_error(&impatient.connect().ask(&["EXISTS", "k"]), "TRYAGAIN");
+}
+
+#[test]
 fn a_server_without_executors_starts_no_process() {
     let settings = vec!["script_executors = 0".to_owned()];
     let (cluster, port) = start(ClusterSpec { settings, ..small_spec(1) });
