@@ -11,8 +11,8 @@ use super::time::Span;
 /// clocks, CLOCK_BOOTTIME too, by at most 10 % and 0.05 % (adjtimex); the rest is for the hardware.
 pub const DRIFT_PPM: u64 = 110_000;
 
-/// The additional delay between the heartbeats of an idle worker (rule 27). They are still frequent
-/// enough to keep its link alive.
+/// The longest additional delay between the heartbeats of an idle worker (rule 27). They are still
+/// frequent enough to keep its link alive.
 pub const IDLE_PAUSE: Span = Span::from_millis(900);
 
 /// With several metaservers, a server dials all of them again after this much silence. The active

@@ -3,12 +3,14 @@
 
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Span;
+use tandem_protocol::timing::{DRIFT_PPM, Timing};
 use tandem_protocol::types::{Configuration, ServerId};
 use tandem_session::session::SessionCallOutcome;
 use tandem_session::watch::{WatchScope, WatchStart};
 use tandem_sim::clients::watchers::Consumer;
-use tandem_sim::invariants::healed;
+use tandem_sim::invariants::{calm, healed};
 use tandem_sim::trace::Trace;
+use tandem_sim::world::clock::Rates;
 use tandem_sim::{Node, World, WorldSettings};
 
 const SECOND: Span = Span::from_millis(1_000);
@@ -88,6 +90,23 @@ fn a_key_expires_in_an_idle_cluster() {
     let servers = (1..=3).filter_map(|id| world.running(ServerId(id)));
     let ops = servers.flat_map(|it| it.worker.replicas()).map(|it| it.log().committed().0);
     assert_eq!(ops.max(), Some(2), "the put and its delete");
+}
+
+#[test]
+fn clock_drift_causes_no_failover_in_an_idle_cluster() {
+    for seed in 1..=8 {
+        let (idle_after, rates) = (Some(SECOND), Rates::Extreme(DRIFT_PPM));
+        let mut settings = WorldSettings { idle_after, rates, ..WorldSettings::quiet(3, 2, 6) };
+        let [heartbeat, lease, grace] = [20, 60, 80].map(Span::from_millis);
+        settings.timing = Timing::new(heartbeat, lease, grace);
+        let mut world = World::new(settings, seed, Trace::default());
+        world.start_all();
+        world.run(SECOND);
+        let epochs = calm::epochs(&world.truth);
+        world.run(LONG);
+        assert!(is_idle(&world));
+        assert_eq!(calm::epochs(&world.truth), epochs, "seed {seed}");
+    }
 }
 
 #[test]

@@ -49,16 +49,25 @@ fn worlds_with_drawn_features_hold_every_invariant() {
 
 #[test]
 fn worlds_with_all_features_exercise_each_of_them() {
+    let options = SimulationOptions { with: Features::ALL, ..SimulationOptions::default() };
     let mut counts = Counts::default();
-    for report in run(10, SimulationOptions { with: Features::ALL, ..SimulationOptions::default() })
-    {
+    for report in run(10, options) {
         counts.merge(&report.counts);
     }
     let expected = Count::ALL.into_iter().filter(|it| *it != Count::WatchRestartsWithAmpleHistory);
     // The tests of `tandem-simulate` check the counters of the sidecars, which it links.
     let expected = expected.take_while(|count| *count != Count::RedisReplies);
+    // The rarest situations occur in one of several worlds, and any change moves them to others.
+    let mut further_seeds = 11..=50;
     for count in expected {
-        assert!(counts.of(count) > 0, "no {} in any world", count.name());
+        while counts.of(count) == 0 {
+            let Some(seed) = further_seeds.next() else {
+                panic!("no {} in any world", count.name())
+            };
+            let report = simulate(seed, SimulationOptions { hash: false, ..options });
+            assert!(report.violation.is_none(), "{report}");
+            counts.merge(&report.counts);
+        }
     }
 }
 

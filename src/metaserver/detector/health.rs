@@ -6,7 +6,7 @@ use tandem_protocol::lateness::LagEstimator;
 use tandem_protocol::message::ReplicaHeartbeat;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::timing::Timing;
+use tandem_protocol::timing::{DRIFT_PPM, Timing};
 use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
 
 use crate::context::saturating_u16;
@@ -53,6 +53,8 @@ struct LastHeartbeat {
     link: LinkId,
     sequence: u64,
     started_pause: bool,
+    /// How much later the pause ends if the worker's clock is slower than this one.
+    drift: Span,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -88,7 +90,8 @@ impl ServerHealth {
     pub(super) fn record(&mut self, now: Time, heartbeat: HeartbeatHeader, interval: Span) {
         let HeartbeatHeader { link, worker, sequence, .. } = heartbeat;
         self.is_refused = false;
-        let latest = LastHeartbeat { at: now, link, sequence, started_pause: false };
+        let latest =
+            LastHeartbeat { at: now, link, sequence, started_pause: false, drift: Span::ZERO };
         let previous = self.workers.insert(worker, latest);
         let is_consecutive =
             |it: &LastHeartbeat| it.link == link && it.sequence.checked_add(1) == Some(sequence);
@@ -100,10 +103,11 @@ impl ServerHealth {
         }
     }
 
-    /// Lets a worker whose heartbeat was just recorded pause until `until`.
-    pub(super) fn pause(&mut self, worker: WorkerId, until: Time) {
+    /// Lets a worker whose heartbeat was just recorded pause for `pause`.
+    pub(super) fn pause(&mut self, worker: WorkerId, pause: Span) {
         if let Some(last) = self.workers.get_mut(&worker) {
-            (last.at, last.started_pause) = (until, true);
+            (last.at, last.started_pause) = (last.at + pause, true);
+            last.drift = pause.scaled(2 * DRIFT_PPM, 1_000_000 - DRIFT_PPM);
         }
     }
 
@@ -144,7 +148,7 @@ impl ServerHealth {
         let deadline = |worker| match self.workers.get(&worker) {
             // In a graceful shutdown, the workers exit one at a time.
             _ if self.left.contains(&worker) => Time(u64::MAX - 1),
-            Some(last) => last.at + timeout,
+            Some(last) => last.at + last.drift + timeout,
             None if planted(Mutant::SuspectsAtOnce) => Time(0),
             None => self.tracked_since + timeout + timing.reconnect,
         };

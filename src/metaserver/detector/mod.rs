@@ -186,7 +186,7 @@ impl FailureDetector {
         let mut until = now;
         if is_cluster_idle && pause <= IDLE_PAUSE {
             until += pause;
-            health.pause(heartbeat.worker, until);
+            health.pause(heartbeat.worker, pause);
             echo(outbox, heartbeat);
         }
         health.renew_reports(heartbeat.link, previous, self.timing.suspect, until, |report| {

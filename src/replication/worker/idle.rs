@@ -14,7 +14,7 @@
 
 use tandem_protocol::message::{PeerMessage, ToServer};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::timing::IDLE_PAUSE;
+use tandem_protocol::timing::{DRIFT_PPM, IDLE_PAUSE};
 
 use super::Worker;
 use crate::effect::{WorkerEffect, WorkerInput};
@@ -82,7 +82,9 @@ impl IdleState {
         // While a primary depends on this worker's leases, its failure must be detected quickly.
         let grants_leases = now.since(self.last_beacon) < lease;
         let keeps_interval = grants_leases || self.short_period_end.is_some();
-        let pause = if keeps_interval { Span::ZERO } else { IDLE_PAUSE };
+        // The metaserver adds the drift back, so it waits for `IDLE_PAUSE`.
+        let longest = IDLE_PAUSE.scaled(1_000_000 - DRIFT_PPM, 1_000_000 + DRIFT_PPM);
+        let pause = if keeps_interval { Span::ZERO } else { longest };
         let sequence = meta.send_idle_heartbeat(pause, effects);
         self.proposal = Some(IdleProposal { sequence, pause });
     }

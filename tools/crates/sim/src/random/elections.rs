@@ -133,9 +133,7 @@ impl RandomDriver<'_> {
             self.report_violation(MAJORITY, format!("{node} is isolated, and has stayed active"));
         }
         self.wait_for((began + FAULT_DURATION).since(self.world.now()));
-        if !self.may_suspect_idle_servers() {
-            self.check_suspicions(suspected, outage);
-        }
+        self.check_suspicions(suspected, outage);
         self.world.counts.add(Count::IdleTakeovers, is_idle.into());
     }
 

@@ -7,7 +7,6 @@ use tandem_protocol::time::{Span, Time};
 use super::driver::RandomDriver;
 use crate::rng::Rng;
 use crate::stats::counts::Count;
-use crate::world::clock::Rates;
 
 /// Long enough for a recovery, the workload's longest TTL and `idle_after`, in most worlds.
 const PERIOD_MIN: Span = Span::from_millis(1_500);
@@ -46,12 +45,6 @@ impl IdlePeriods {
 impl RandomDriver<'_> {
     pub(super) fn are_faults_paused(&self) -> bool {
         self.idle.as_ref().is_some_and(|it| it.phase != IdlePhase::Busy)
-    }
-
-    /// The metaserver allows for no drift in the pause of an idle worker's heartbeats. So a worker
-    /// with a slower clock can time out without any fault.
-    pub(super) fn may_suspect_idle_servers(&self) -> bool {
-        self.idle.is_some() && self.world.settings.rates != Rates::Exact
     }
 
     /// Starts or ends an idle period, if that is due.
