@@ -33,7 +33,7 @@ pub use connection::error::{CloseReason, HandshakeError};
 pub use connection::handle::{FrameHandler, QuicConnection, SendError, StreamLane};
 pub use connection::quic_config::IDLE_TIMEOUT;
 pub use endpoint::{BindError, ConnectionHandler, EndpointOptions, QuicEndpoint};
-pub use name_cache::look_up;
+pub use name_cache::{LookupPolicy, NameCache};
 pub use resolve::dial_names;
 #[cfg(feature = "hooks")]
 pub use socket::memory;

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tandem_config::CredentialFiles;
+use tandem_net::NameCache;
 use ureq::Agent;
 use ureq::config::Config;
 use ureq::unversioned::transport::DefaultConnector;
@@ -22,7 +23,7 @@ type TlsFileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 #[derive(Debug)]
 pub struct EtcdHttpClient {
     files: TlsFiles,
-    resolver: CachingResolver,
+    names: NameCache,
     current: Mutex<HttpConnectionPool>,
 }
 
@@ -43,22 +44,22 @@ impl EtcdHttpClient {
     /// # Errors
     /// A certificate or key file cannot be used.
     pub fn new(ca: PathBuf, own: Option<CredentialFiles>) -> Result<EtcdHttpClient, String> {
-        EtcdHttpClient::with_resolver(TlsFiles { ca, own }, CachingResolver::new())
+        EtcdHttpClient::with_names(TlsFiles { ca, own }, NameCache::default())
     }
 
-    fn with_resolver(files: TlsFiles, resolver: CachingResolver) -> Result<EtcdHttpClient, String> {
+    fn with_names(files: TlsFiles, names: NameCache) -> Result<EtcdHttpClient, String> {
         let versions = files.versions();
-        let agent = agent(files.config()?, resolver.clone());
+        let agent = agent(files.config()?, &names, 0);
         Ok(EtcdHttpClient {
             files,
-            resolver,
+            names,
             current: Mutex::new(HttpConnectionPool { versions, round: 0, agent }),
         })
     }
 
     /// The number of rounds that try every known address of every host.
     pub fn rounds(&self) -> usize {
-        self.resolver.addresses_max().max(1)
+        self.names.addresses_max().max(1)
     }
 
     /// Posts JSON, and returns the status and body of the response. Each new `round` prefers the
@@ -86,7 +87,7 @@ impl EtcdHttpClient {
         if round > current.round {
             // Pooled connections lead to the addresses of the last round.
             current.round = round;
-            current.agent = agent(current.agent.config().clone(), self.resolver.rotated(round));
+            current.agent = agent(current.agent.config().clone(), &self.names, round);
         }
         let versions = self.files.versions();
         if versions != current.versions {
@@ -94,7 +95,7 @@ impl EtcdHttpClient {
             match self.files.config() {
                 Ok(config) => {
                     tracing::info!("reloaded the etcd TLS certificates");
-                    current.agent = agent(config, self.resolver.rotated(current.round));
+                    current.agent = agent(config, &self.names, current.round);
                 }
                 // A renewal may have replaced only one of the files so far.
                 Err(error) => tracing::warn!(
@@ -107,7 +108,8 @@ impl EtcdHttpClient {
     }
 }
 
-fn agent(config: Config, resolver: CachingResolver) -> Agent {
+fn agent(config: Config, names: &NameCache, rotation: usize) -> Agent {
+    let resolver = CachingResolver { names: names.clone(), rotation };
     Agent::with_parts(config, DefaultConnector::new(), resolver)
 }
 
@@ -164,12 +166,12 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
         let first = silent.local_addr().expect("an address");
         ADDRESSES.get_or_init(|| [first, member(404), member(200)]);
-        let resolver = CachingResolver::with_lookup(|_| Ok(ADDRESSES.wait().to_vec()));
+        let names = NameCache::with_resolver(|_| Ok(ADDRESSES.wait().to_vec()));
         let ca = tempfile::NamedTempFile::new().expect("a file");
         let issued = rcgen::generate_simple_self_signed(["ca".to_owned()]).expect("a certificate");
         fs::write(&ca, issued.cert.pem()).expect("a file");
         let files = TlsFiles { ca: ca.path().to_owned(), own: None };
-        let http = EtcdHttpClient::with_resolver(files, resolver).expect("usable files");
+        let http = EtcdHttpClient::with_names(files, names).expect("usable files");
         let status = |round, millis| {
             let timeout = Duration::from_millis(millis);
             http.post("http://etcd.test:2379/", round, None, "", timeout).map(|it| it.0).ok()
