@@ -284,6 +284,38 @@ fn a_rolling_restart_includes_the_standbys_and_fails_no_request() {
     finish_without_failures(load, &client);
 }
 
+#[test]
+fn a_rolling_restart_names_the_metaservers_that_it_restarts_and_skips() {
+    let mut cluster = TestCluster::create(&ClusterSpec { standbys: 4, ..plan() });
+    HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
+    for id in [4, 5] {
+        cluster.start_metaserver(id, None).expect("the process starts");
+    }
+    until_healthy(&client(&cluster));
+    let until_standbys = |cluster: &TestCluster, count| {
+        wait::until("the standbys", RECOVERY_TIMEOUT, || {
+            let status = status(cluster)?;
+            let all = status["metaservers"].as_array().into_iter().flatten();
+            let standbys = all.filter(|it| it["state"] == "standby");
+            let ids = Vec::from_iter(standbys.filter_map(|it| it["metaserver"].as_u64()));
+            let is_complete = ids.len() == count && status["voters"] == json!([1, 2, 3, 4, 5]);
+            if is_complete { Ok(ids) } else { Err(status["metaservers"].to_string()) }
+        })
+    };
+    let down = until_standbys(&cluster, 4)[0];
+    cluster.kill(role(down as u16)).expect("it runs");
+    until_standbys(&cluster, 3);
+
+    let output = cluster.client(ADMIN).args(["admin", "restart", "--rolling"]).output();
+    let output = output.expect("the binary starts");
+    let [result, notes] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{notes}");
+    assert!(notes.contains(&format!("skipping metaserver {down}: ")), "{notes}");
+    for id in 1..=5 {
+        assert_eq!(result.contains(&format!("metaserver {id}")), id != down, "{result}");
+    }
+}
+
 fn start_hosts() -> (TestCluster, Client) {
     let mut cluster = TestCluster::create(&plan());
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState};
 use tandem_protocol::status::{ServerState, ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Member, ServerId};
@@ -79,7 +79,9 @@ impl ClientTask for Args {
             return Err(CommandError::refused(format!("nothing was restarted: {reason}")));
         }
         if dry_run {
-            return print_result(context, &chosen, has_meta, true);
+            let metaservers =
+                has_meta.then(|| choose_metaservers(context, deadline)).transpose()?;
+            return print_result(context, &chosen, metaservers, true);
         }
         // A metaserver that cannot restart itself refuses before any server is restarted.
         let run = match metaserver::request(context, ClusterRequest::QUERY_RUN, REQUEST_TIMEOUT)? {
@@ -95,10 +97,12 @@ impl ClientTask for Args {
             );
             restart_server(context, member, deadline)?;
         }
+        let mut metaservers = None;
         if has_meta {
             check_writable(context, deadline)?;
             wait_for_voters(context, deadline)?;
-            announce(context, "restarting the metaserver");
+            let names = metaservers.insert(choose_metaservers(context, deadline)?);
+            announce(context, &format!("restarting {names}"));
             restart_metaserver(context, run, deadline)?;
             wait_for_voters(context, deadline)?;
         }
@@ -107,7 +111,7 @@ impl ClientTask for Args {
             deadline,
             "the restart finished, but replicas are still missing",
         )?;
-        print_result(context, &chosen, has_meta, false)
+        print_result(context, &chosen, metaservers, false)
     }
 }
 
@@ -122,6 +126,26 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Comman
         return Err(CommandError::refused(message));
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
+}
+
+/// Names the metaservers that a restart includes, and reports the voters that it skips.
+fn choose_metaservers(context: &CommandContext, deadline: Time) -> Result<String, CommandError> {
+    let timeout_message = || "the metaserver does not answer".to_owned();
+    let overview =
+        poll(deadline, timeout_message, || block_on(fetch(context, REQUEST_TIMEOUT)).map(Some))?;
+    let (mut standbys, mut active) = (Vec::new(), None);
+    for metaserver in overview.metaservers.iter().filter(|_| overview.majority.is_some()) {
+        let name = format!("metaserver {}", metaserver.id);
+        match metaserver.state {
+            MetaserverState::Active => active = Some(name),
+            MetaserverState::Standby => standbys.push(name),
+            state => print_stderr(format_args!("skipping {name}: its state is {:?}", state.name())),
+        }
+    }
+    Ok(match active.filter(|_| !standbys.is_empty()) {
+        Some(active) => format!("{}, {active}", standbys.join(", ")),
+        None => "the metaserver".to_owned(),
+    })
 }
 
 /// Fails if the metaserver cannot write its state: no key set could move, and its own restart could
@@ -311,17 +335,17 @@ fn announce(context: &CommandContext, message: &str) {
 fn print_result(
     context: &CommandContext,
     servers: &[ServerId],
-    has_meta: bool,
+    metaservers: Option<String>,
     dry_run: bool,
 ) -> Result<Exit, CommandError> {
     let servers: Vec<u16> = servers.iter().map(|it| it.0).collect();
     if context.format == OutputFormat::Json {
         let name = if dry_run { "would_restart" } else { "restarted" };
-        output::json(&json!({ name: servers, "metaserver": has_meta }))?;
+        output::json(&json!({ name: servers, "metaserver": metaservers.is_some() }))?;
         return Ok(Exit::Success);
     }
     let mut names: Vec<String> = servers.iter().map(|it| format!("server {it}")).collect();
-    names.extend(has_meta.then(|| "the metaserver".to_owned()));
+    names.extend(metaservers);
     let names = names.join(", ");
     if dry_run {
         output::line(format_args!("would restart, one at a time: {names}"))?;
