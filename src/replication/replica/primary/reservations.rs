@@ -149,6 +149,21 @@ impl Reservations {
         Some(queued)
     }
 
+    /// Makes a prepare that has waited for its keys conflict, if one was reserved meanwhile. Its
+    /// commit would probably wait for the same transaction, which waits behind this prepare.
+    pub fn check_after_wait(&self, queued: &mut QueuedRequest) {
+        let is_plain_prepare = |command: &BatchCommand| {
+            matches!(command.role, BatchRole::Prepare { .. })
+                && command.batch.reservation().is_none()
+        };
+        if !self.holders.is_empty()
+            && queued.batch().is_some_and(is_plain_prepare)
+            && any_claimed_key(queued, |key| self.has(key))
+        {
+            queued.yields.get_or_insert(ReservationConflict::Lock);
+        }
+    }
+
     /// How a write without a reservation fails, unless it may wait for one.
     fn conflict_of(
         &self,

@@ -53,8 +53,11 @@ impl Primary {
         while self.requests.tasks.has_woken()
             && let can_append = self.can_append(state, ctx)
             && let locks = self.tables.transactions.locks()
-            && let Some(task) = self.requests.tasks.pop_runnable(state, ctx, can_append, locks)
+            && let Some(mut task) = self.requests.tasks.pop_runnable(state, ctx, can_append, locks)
         {
+            if let Job::Request(queued) = &mut task.job {
+                self.requests.reservations.check_after_wait(queued);
+            }
             self.load(state, ctx, task);
         }
         // A task that has just been evaluated may have ended a reservation.
