@@ -54,6 +54,8 @@ pub struct Availability {
     pub starved: u64,
     /// Faults blocked everything.
     pub exempt: u64,
+    /// The start of the first second in which no operation succeeded.
+    pub first_starved: Option<Time>,
 }
 
 /// A period in which a key set accepted no write.
@@ -97,10 +99,13 @@ pub fn analyze(trace: &RunTrace, failure_log: &FailureLog) -> Analysis {
             "only {chaos_per_s:.0} operations per second against a baseline of {baseline_per_s:.0}"
         ));
     }
-    if trace.cuts.is_none() && served.starved > 0 {
+    if let Some(first) = served.first_starved.filter(|_| trace.cuts.is_none()) {
         failure_log.record(format!(
-            "in {} of {} seconds nothing was served on key sets that no fault blocked",
-            served.starved, served.demanded
+            "in {} of {} seconds nothing was served on key sets that no fault blocked, first at \
+             {:.1} s",
+            served.starved,
+            served.demanded,
+            crate::summary::seconds(first.since(trace.begin))
         ));
     }
     analysis
@@ -155,7 +160,10 @@ fn served(trace: &RunTrace) -> Availability {
                     && (second..end).contains(&it.answered)
                     && free.contains(&(it.client, usize::from(it.set.0)))
             });
-            served.starved += u64::from(!success);
+            if !success {
+                served.starved += 1;
+                served.first_starved.get_or_insert(second);
+            }
         }
         second = end;
     }
@@ -355,7 +363,7 @@ mod tests {
     fn an_available_run_passes() {
         let (analysis, failures) = analyzed(&run(Vec::new(), |_| true));
         assert_eq!(failures, Vec::<String>::new());
-        assert_eq!(analysis.served, Availability { demanded: 10, starved: 0, exempt: 0 });
+        assert_eq!(analysis.served, Availability { demanded: 10, ..Availability::default() });
         assert!((analysis.baseline_per_s - 50.0).abs() < 1.0);
         assert_eq!(analysis.outages, []);
     }
@@ -386,6 +394,15 @@ mod tests {
         assert_eq!(starved(vec![fault(vec![], vec![far], 13_000, 15_000)]), 1);
         let slow = fault(vec![], vec![Edge::new(one, two)], 13_000, 15_000);
         assert_eq!(starved(vec![FaultRecord { kind: FaultKind::Delay, ..slow }]), 1);
+        // The repair of an earlier fault waits while the metaservers lose packets.
+        let lossy = FaultRecord {
+            kind: FaultKind::Loss,
+            ..fault(vec![Node::Meta], vec![], 10_000, 12_000)
+        };
+        assert_eq!(starved(vec![lossy.clone()]), 1);
+        assert_eq!(starved(vec![fault(vec![two], vec![], 9_000, 10_500), lossy]), 0);
+        let failures = analyzed(&run(Vec::new(), silent)).1;
+        assert!(failures[0].ends_with("first at 14.0 s"), "{failures:?}");
     }
 
     #[test]

@@ -188,8 +188,9 @@ impl Nemesis {
             }
             FaultAction::Restart => bail!("a restart is a step of its own"),
         }
-        // Any fault of a host may affect the active metaserver.
-        if self.cluster.has_shared_hosts() && planned.kind.blocks() {
+        // Any fault of a host may affect the active metaserver, and lost packets delay an election.
+        let loses_packets = matches!(planned.kind, FaultKind::Loss | FaultKind::Corrupt);
+        if self.cluster.has_shared_hosts() && (planned.kind.blocks() || loses_packets) {
             nodes.push(Node::Meta);
         }
         self.print_fault(planned);
