@@ -83,21 +83,25 @@ fn a_first_attempt_conflicts_at_once_and_a_prepare_waits_briefly() {
     assert!((100..250).contains(&waited_ms), "{waited_ms} ms");
 }
 
-/// Otherwise each would hold the key while its commit waits for the same transaction elsewhere.
+/// Otherwise each might hold the key while its commit waits for the same transaction elsewhere.
 #[test]
-fn the_prepares_that_wait_for_a_lock_yield_to_a_later_reservation() {
+fn waiting_prepares_delay_a_later_reservation_only_briefly() {
     let (mut node, a) = (node(), key(0, 0));
-    let ids = [(); 3].map(|()| node.begin());
-    let [holder, first, second] = ids.map(|id| {
+    let ids = [(); 4].map(|()| node.begin());
+    let [holder, early, late, last] = ids.map(|id| {
         let role = BatchRole::Prepare { id, may_wait: true, timeout_ms: 0 };
         node.send(in_role(batch([put(&a, "x")]), role))
     });
     let reserving = node.send(read(OLDER, &a));
     assert!(node.reply(holder).is_some());
-    assert_eq!([first, second, reserving].map(|sent| node.reply(sent)), [None, None, None]);
 
     node.call(resolve(ids[0].nonce, Decision::Abort));
-    for prepare in [first, second] {
+    assert!(matches!(node.reply(early).map(outcome), Some(Outcome::Results(_))));
+    node.run_for(150);
+    assert_eq!([late, last, reserving].map(|sent| node.reply(sent)), [None, None, None]);
+
+    node.call(resolve(ids[1].nonce, Decision::Abort));
+    for prepare in [late, last] {
         assert_eq!(node.reply(prepare).map(outcome), Some(Outcome::LockConflict));
     }
     assert_eq!(value_of(node.reply(reserving)), None);

@@ -64,8 +64,8 @@ struct ReservedKey {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct Holder {
     reservation: Reservation,
+    since: Time,
     until: Time,
-    refuses_writes_from: Time,
     /// Includes the keys that older transactions have taken since.
     keys: Vec<Key>,
     has_deferred_expiry: bool,
@@ -76,7 +76,7 @@ impl Holder {
         let is_plain = |command: &BatchCommand| {
             !is_two_phase(command) && command.batch.reservation().is_none()
         };
-        self.refuses_writes_from <= now
+        self.since + WRITES_WAIT_FOR <= now
             && queued.request.command.is_write()
             && queued.batch().is_none_or(is_plain)
     }
@@ -149,16 +149,21 @@ impl Reservations {
         Some(queued)
     }
 
-    /// Makes a prepare that has waited for its keys conflict, if one was reserved meanwhile. Its
-    /// commit would probably wait for the same transaction, which waits behind this prepare.
-    pub fn check_after_wait(&self, queued: &mut QueuedRequest) {
+    /// Makes a prepare that has waited for its keys conflict, if a reservation behind it has waited
+    /// for long. The commits of such prepares may each wait for that same transaction. The first
+    /// prepares pass, so that a sequence of reservations cannot starve them.
+    pub fn check_after_wait(&self, now: Time, queued: &mut QueuedRequest) {
         let is_plain_prepare = |command: &BatchCommand| {
             matches!(command.role, BatchRole::Prepare { .. })
                 && command.batch.reservation().is_none()
         };
+        let has_overdue_holder = |key: &Key| {
+            let holder = self.holder_of(key).map(|(id, _)| &self.holders[&id]);
+            holder.is_some_and(|holder| holder.since + TWO_PHASE_WAIT_MAX <= now)
+        };
         if !self.holders.is_empty()
             && queued.batch().is_some_and(is_plain_prepare)
-            && any_claimed_key(queued, |key| self.has(key))
+            && any_claimed_key(queued, has_overdue_holder)
         {
             queued.yields.get_or_insert(ReservationConflict::Lock);
         }
@@ -198,8 +203,8 @@ impl Reservations {
         self.next_id.0 += u64::from(is_new);
         let holder = self.holders.entry(id).or_insert_with(|| Holder {
             reservation,
+            since: ctx.now,
             until: ctx.now,
-            refuses_writes_from: ctx.now + WRITES_WAIT_FOR,
             keys: Vec::new(),
             has_deferred_expiry: false,
         });

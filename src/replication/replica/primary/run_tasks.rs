@@ -56,7 +56,7 @@ impl Primary {
             && let Some(mut task) = self.requests.tasks.pop_runnable(state, ctx, can_append, locks)
         {
             if let Job::Request(queued) = &mut task.job {
-                self.requests.reservations.check_after_wait(queued);
+                self.requests.reservations.check_after_wait(ctx.now, queued);
             }
             self.load(state, ctx, task);
         }
