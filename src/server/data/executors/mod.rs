@@ -13,7 +13,9 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tandem_os::clock;
 use tandem_protocol::message::{DeclineReason, FromExecutor, ScriptResult, ToExecutor};
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Value;
 use tandem_replication::effect::{ScriptRun, WorkerInput};
 use tokio::sync::{Semaphore, mpsc};
@@ -30,6 +32,9 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A script holds its latches while it waits for an executor, so it does not wait for long.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// After an executor has failed to start, no other one is started for this long.
+const START_RETRY_DELAY: Span = Span::from_millis(1_000);
+
 /// The most scripts that run or wait for an executor, and the total size of their programs.
 const RUNS_MAX: usize = 4_096;
 const PROGRAM_BYTES_MAX: usize = 64 << 20;
@@ -45,7 +50,8 @@ struct ExecutorPool {
     /// A run holds a permit while it has an executor.
     permits: Semaphore,
     idle: RefCell<Vec<ExecutorProcess>>,
-    is_failure_logged: Cell<bool>,
+    /// When the latest start failed, unless a later one has succeeded.
+    start_failed_at: Cell<Option<Time>>,
 }
 
 /// The task of one run.
@@ -62,8 +68,8 @@ impl ScriptExecutors {
     /// With a `count` of zero, every script is declined.
     pub fn new(count: usize) -> ScriptExecutors {
         let pool = (count > 0).then(|| {
-            let (idle, is_failure_logged) = Default::default();
-            Rc::new(ExecutorPool { permits: Semaphore::new(count), idle, is_failure_logged })
+            let (idle, start_failed_at) = Default::default();
+            Rc::new(ExecutorPool { permits: Semaphore::new(count), idle, start_failed_at })
         });
         ScriptExecutors { pool, runs: BTreeMap::new(), program_bytes: 0 }
     }
@@ -96,19 +102,32 @@ impl ScriptExecutors {
 }
 
 impl ExecutorPool {
-    /// Returns an executor that has received the program.
-    async fn begin(&self, program: Value) -> io::Result<ExecutorProcess> {
+    /// Returns an executor that has received the program, or `None` if none can start.
+    async fn begin(&self, program: Value) -> Option<ExecutorProcess> {
         let message = ToExecutor::Run(program);
         loop {
             let Some(mut process) = self.idle.borrow_mut().pop() else { break };
             // Otherwise it has exited while it was idle, which is not this script's fault.
             if process.send(&message).await.is_ok() {
-                return Ok(process);
+                return Some(process);
             }
         }
-        let mut process = ExecutorProcess::start().await?;
-        process.send(&message).await?;
-        Ok(process)
+        if self.start_failed_at.get().is_some_and(|at| clock::now() < at + START_RETRY_DELAY) {
+            return None;
+        }
+        let start = async {
+            let mut process = ExecutorProcess::start().await?;
+            process.send(&message).await.map(|()| process)
+        };
+        let started = start.await;
+        let earlier_failure = self.start_failed_at.replace(started.is_err().then(clock::now));
+        if let (Err(error), None) = (&started, earlier_failure) {
+            tracing::warn!(
+                "cannot start a script executor, so scripts run in the sidecars, which is slower: \
+                 {error}"
+            );
+        }
+        started.ok()
     }
 }
 
@@ -131,17 +150,8 @@ impl RunTask {
     }
 
     async fn execute(&mut self, program: Value) -> ScriptResult {
-        let mut process = match self.pool.begin(program).await {
-            Ok(process) => process,
-            Err(error) => {
-                if !self.pool.is_failure_logged.replace(true) {
-                    tracing::warn!(
-                        "cannot start a script executor, so scripts run in the sidecars, which is \
-                         slower: {error}"
-                    );
-                }
-                return ScriptResult::Declined(DeclineReason::Unavailable);
-            }
+        let Some(mut process) = self.pool.begin(program).await else {
+            return ScriptResult::Declined(DeclineReason::Unavailable);
         };
         match self.converse(&mut process).await {
             Ok(result) => {
