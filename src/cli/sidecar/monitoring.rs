@@ -77,6 +77,11 @@ async fn snapshot(source: &SidecarMetricsSource) -> MetricsSnapshot {
             "Commands at or above the SLOWLOG threshold",
             counters.slow_commands,
         ),
+        (
+            "sidecar_two_phase_commits",
+            "Transactions that write and span key sets",
+            counters.two_phase_commits,
+        ),
         ("sidecar_keyspace_hits", "Reads of keys that exist", counters.hits),
         ("sidecar_keyspace_misses", "Reads of keys that do not exist", counters.misses),
     ] {

@@ -78,6 +78,13 @@ impl Client {
         self.open(SessionPurpose::Operations)
     }
 
+    /// The transactions that have started a write in several key sets since the previous call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_two_phase_commits(&self) -> u64 {
+        self.shared.mailbox.two_phase_commits.swap(0, Ordering::Relaxed)
+    }
+
     fn open(&self, used_for: SessionPurpose) -> Session {
         self.handle_to(self.open_slot(used_for))
     }

@@ -98,6 +98,9 @@ impl Session {
             self.recipients().iter().any(Recipient::is_waiting) && takes_data(&transaction);
         let limits = forced_limits().unwrap_or(SegmentLimits::USUAL);
         let segments = segments::split(transaction, self.spread().await?, limits);
+        if segments.len() > 1 {
+            self.mailbox().count_two_phase_commit();
+        }
         let mut attempts = 0;
         let outcome = loop {
             let attempt = StagedAttempt { session: self, claims: Claims::new(self), is_removal };

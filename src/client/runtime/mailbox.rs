@@ -156,6 +156,8 @@ pub(crate) struct EventLoopMailbox {
     pub(crate) format: FormatCache,
     /// No later reservation of this client is older (rule 62).
     pub(crate) newest_reservation_us: AtomicU64,
+    /// See `Client::take_two_phase_commits`.
+    pub(crate) two_phase_commits: AtomicU64,
     /// From the options, until a metaserver reports them.
     key_bytes_max: AtomicU32,
     value_bytes_max: AtomicU32,
@@ -178,6 +180,7 @@ impl Default for EventLoopMailbox {
             value_bytes_max: AtomicU32::new(0),
             paged_bytes_max: AtomicU32::new(0),
             newest_reservation_us: AtomicU64::new(0),
+            two_phase_commits: AtomicU64::new(0),
         }
     }
 }
@@ -196,6 +199,10 @@ impl Drop for MailboxCloseGuard {
 }
 
 impl EventLoopMailbox {
+    pub(crate) fn count_two_phase_commit(&self) {
+        self.two_phase_commits.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn post(&self, command: EventLoopMessage) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(queue) = &mut *commands else {

@@ -77,9 +77,7 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
         [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => set(server, pairs),
         [arg] if is_keyword(arg, "resetstat") => {
             let threads = &server.shared.threads;
-            threads
-                .call_all(|it| it.stats.borrow_mut().counters = SidecarCounters::default())
-                .await;
+            threads.call_all(|it| *it.counters() = SidecarCounters::default()).await;
             Ok(RespReply::OK)
         }
         [arg] if is_keyword(arg, "rewrite") => {

@@ -162,6 +162,7 @@ fn stats(info: &mut InfoWriter) {
     info.field("keyspace_hits", counters.hits);
     info.field("keyspace_misses", counters.misses);
     info.field("total_error_replies", counters.error_replies);
+    info.field("two_phase_commits", counters.two_phase_commits);
 }
 
 fn replication(info: &mut InfoWriter) {

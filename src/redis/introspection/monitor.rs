@@ -29,7 +29,7 @@ pub struct SidecarClientCounts {
 impl SharedSidecar {
     /// The sums over all threads.
     pub async fn counters(&self) -> SidecarCounters {
-        let all = self.threads.call_all(|server| server.stats.borrow().counters.clone()).await;
+        let all = self.threads.call_all(|server| server.counters().clone()).await;
         all.into_iter().fold(SidecarCounters::default(), SidecarCounters::merge)
     }
 

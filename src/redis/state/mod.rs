@@ -9,7 +9,7 @@ pub mod stats;
 pub mod threads;
 pub mod tracked_stream;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -31,7 +31,7 @@ use clients::ClientRegistry;
 use cluster_usage::ClusterUsageCache;
 use drain::DrainState;
 use shared::SharedSidecar;
-use stats::SidecarStats;
+use stats::{SidecarCounters, SidecarStats};
 
 /// The size of the shared read buffer.
 const READ_BYTES: usize = 64 << 10;
@@ -87,6 +87,13 @@ impl RespServer {
             spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
         })
+    }
+
+    /// This thread's counters, including those that its cluster client keeps.
+    pub(crate) fn counters(&self) -> RefMut<'_, SidecarCounters> {
+        let mut counters = RefMut::map(self.stats.borrow_mut(), |stats| &mut stats.counters);
+        counters.two_phase_commits += self.cluster.client.take_two_phase_commits();
+        counters
     }
 
     /// Reads from a client through the shared buffer, so that idle connections need no buffer.

@@ -41,6 +41,7 @@ pub struct SidecarCounters {
     pub failed_handshakes: u64,
     pub commands: u64,
     pub slow_commands: u64,
+    pub two_phase_commits: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
     pub hits: u64,
@@ -67,6 +68,7 @@ impl SidecarCounters {
         self.failed_handshakes += other.failed_handshakes;
         self.commands += other.commands;
         self.slow_commands += other.slow_commands;
+        self.two_phase_commits += other.two_phase_commits;
         self.input_bytes += other.input_bytes;
         self.output_bytes += other.output_bytes;
         self.hits += other.hits;
