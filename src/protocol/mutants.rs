@@ -260,6 +260,8 @@ mutants! {
         "a participant confirms before the resolution has committed";
     ValidationSkipped "validation-skipped"
         "a read-only transaction does not validate its reads";
+    NewerKeyNotValidated "newer-key-not-validated"
+        "a read-only transaction skips its validation if the keys of one key set are old";
     CutNotAdjusted "cut-not-adjusted"
         "a cut is used without making it consistent";
     HoldNotValidated "hold-not-validated"

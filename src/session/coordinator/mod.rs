@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   one key set:  Batch ------------------------------------------------------> outcome
-//!   read-only:    Read all key sets --> Validate -----------------------------> outcome
+//!   read-only:    Read all key sets --> Validate, unless all keys are old ----> outcome
 //!                                          | failed twice
 //!   otherwise:    Prepare the participants <+--> Commit --> Resolve, and the outcome
 //!                    ^-------- conflict, or aborted by recovery ---+
@@ -18,6 +18,8 @@
 mod limit_tests;
 mod parts;
 mod read_only;
+#[cfg(test)]
+mod read_only_tests;
 mod two_phase;
 
 pub use parts::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
@@ -164,16 +166,17 @@ impl Coordinator {
     pub fn new(
         transaction: Batch,
         settings: TransactionSettings,
-        base: impl FnOnce(KeySet) -> Revision,
+        base: impl Fn(KeySet) -> Revision,
     ) -> Coordinator {
         let is_read_only = transaction.is_read_only();
-        let (parts, refusal) = match parts::split(transaction, &settings) {
+        let (mut parts, refusal) = match parts::split(transaction, &settings) {
             Ok(parts) => (parts, None),
             Err(refusal) => (Vec::new(), Some(refusal)),
         };
+        parts.iter_mut().for_each(|part| part.base = Some(base(part.set)));
         Coordinator {
             settings,
-            record_revision: parts.last().map(|part| base(part.set)).unwrap_or_default(),
+            record_revision: parts.last().and_then(|part| part.base).unwrap_or_default(),
             parts,
             refusal,
             is_read_only,

@@ -21,6 +21,9 @@ pub(super) struct TransactionPart {
     /// The indexes of the batch's conditions and steps in the transaction.
     condition_indexes: Vec<usize>,
     step_indexes: Vec<usize>,
+    /// The newest committed revision that the session had seen when the transaction began. `None`
+    /// once a read has come from another loss epoch.
+    pub base: Option<Revision>,
     /// An attempt had a lock conflict in this key set.
     pub is_contended: bool,
     /// A read has needed more than one reply.

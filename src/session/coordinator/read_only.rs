@@ -101,7 +101,12 @@ impl Coordinator {
             return;
         }
         let is_one_batch = self.parts.len() == 1 && !part.is_split;
+        let are_old = match planted(Mutant::NewerKeyNotValidated) {
+            true => self.parts.iter().any(TransactionPart::was_current_at_start),
+            false => self.parts.iter().all(TransactionPart::was_current_at_start),
+        };
         if is_one_batch
+            || are_old
             || self.parts.iter().all(TransactionPart::is_validation)
             || planted(Mutant::ValidationSkipped)
         {
@@ -146,6 +151,15 @@ impl TransactionPart {
         self.batch.steps.is_empty() && !self.batch.conditions.iter().any(is_absent)
     }
 
+    /// Whether everything that was read was already current when the transaction began.
+    fn was_current_at_start(&self) -> bool {
+        let Some(base) = self.base else { return false };
+        self.validation.iter().all(|condition| {
+            matches!(condition.requires,
+                Requirement::Key(Only::Revision(since) | Only::AbsentSince(since)) if since <= base)
+        })
+    }
+
     /// Records the next results, which were read at `read_at`.
     fn add_results(
         &mut self,
@@ -157,6 +171,8 @@ impl TransactionPart {
         if results.len() > steps.len() || results.is_empty() && !steps.is_empty() {
             return Err(NotDoneReason::UnexpectedReply);
         }
+        // A loss may have brought an older value back.
+        self.base = self.base.filter(|base| base.loss_epoch == read_at.loss_epoch);
         self.is_split |= results.len() < steps.len();
         if self.is_split && !self.can_validate() {
             return Err(NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }));

@@ -18,6 +18,7 @@ mod outages;
 mod paged_values;
 mod pipelines;
 mod revocation;
+mod round_trips;
 mod scan;
 mod scripts;
 mod slowlog;

@@ -139,6 +139,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::ReadOfUncommitted => Found("txn-get"),
         Mutant::BatchIgnoresLaterIntent => Found("txn-read-batch"),
         Mutant::ValidationSkipped => Found("txn-read-only"),
+        Mutant::NewerKeyNotValidated => Out("a reader here knows no revisions"),
         Mutant::WaitsOutOfOrder => Found("txn-retry"),
         Mutant::FollowerChecksOnArrival => Found("txn-follower"),
         Mutant::ScanMissesNewKey => Found("txn-scan"),
