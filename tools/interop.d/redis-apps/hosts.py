@@ -5,17 +5,16 @@ applications and their sidecar. All settings are the defaults.
 """
 
 import json
-import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from launcher import ENVIRONMENT, Cluster, background, until
+from namespaces import Namespace, ip
 from resp import Connection
 from stores import PORT, Store
 
@@ -25,14 +24,6 @@ FAULTS = ("killed", "frozen", "cut off")
 RECOVERY_SECONDS = 3
 # Enough keys to reach all key sets.
 PROBE_KEYS = [b"probe:%d" % number for number in range(1000)]
-IS_ISOLATED = "TANDEM_INTEROP_ISOLATED"
-
-
-def enter_private_network() -> None:
-    """Restarts this program in a network namespace of its own, unless it already has one."""
-    if IS_ISOLATED not in os.environ:
-        command = ["unshare", "--map-root-user", "--net", sys.executable, "-B", *sys.argv]
-        os.execvpe(command[0], command, os.environ | {IS_ISOLATED: "1"})
 
 
 def configuration() -> str:
@@ -48,10 +39,6 @@ def configuration() -> str:
     return text
 
 
-def ip(arguments: str, *prefix: str) -> None:
-    subprocess.run([*prefix, "ip", *arguments.split()], check=True)
-
-
 class Host(ExitStack):
     """A network namespace. The host's processes end when the stack is closed."""
 
@@ -59,13 +46,11 @@ class Host(ExitStack):
         super().__init__()
         self.cluster, self.number = cluster, number
         self.processes: list[subprocess.Popen[bytes]] = []
-        holder = cluster.spawn(f"network-{number}", ["unshare", "--net", "sleep", "infinity"])
-        namespace = f"/proc/{holder.pid}/ns/net"
-        until("a namespace", 30, lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
-        self.enter = ["nsenter", f"--net={namespace}"]
-        ip(f"link add port{number} type veth peer name eth0 netns {holder.pid}")
+        namespace = Namespace(cluster, f"network-{number}")
+        self.enter = namespace.enter
+        ip(f"link add port{number} type veth peer name eth0 netns {namespace.pid}")
         ip(f"link set port{number} master switch up")
-        for step in ("link set lo up", "link set eth0 up", f"address add 10.0.0.{number}/24 dev eth0"):
+        for step in ("link set eth0 up", f"address add 10.0.0.{number}/24 dev eth0"):
             ip(step, *self.enter)
 
     def start(self) -> None:

@@ -13,6 +13,7 @@ import hosts
 import stores
 from applications import APPLICATIONS, FAILOVER_APPLICATIONS, install
 from installer import Unavailable
+from namespaces import enter_private_network
 
 # A run ends if no job has run for this long. Sidekiq retries a job after up to a minute.
 STALL_SECONDS = 90
@@ -147,7 +148,7 @@ def main() -> int:
         print(f"skipped: {error}")
         return 3
     if options.hosts:
-        hosts.enter_private_network()
+        enter_private_network()
     start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
     start_tandem = hosts.three_hosts if options.hosts else stores.tandem
     failures = 0
