@@ -1,0 +1,78 @@
+"""Starts the stores that the benchmark compares."""
+
+import shutil
+import subprocess
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import stores
+from launcher import Cluster
+from resp import Command, Connection
+
+APPS = Path(__file__).resolve().with_name("apps")
+PLAIN_PORT, FAIR_PORT, FAIR_TLS_PORT, PROXY_PORT, KVROCKS_PORT = 14920, 14922, 14924, 14926, 14927
+
+
+@dataclass
+class Target:
+    name: str
+    # One for each application host.
+    ports: list[int]
+    database: int = 0
+    # If set, valkey-benchmark connects with these options instead, and sends its own `WAIT`.
+    waiting_options: list[str] = field(default_factory=list)
+
+    def run(self, *commands: Command) -> None:
+        with closing(Connection(self.ports[0], timeout=180)) as connection:
+            for command in ([b"SELECT", b"%d" % self.database], *commands):
+                if (reply := connection.ask(*command)).startswith(b"-"):
+                    raise RuntimeError(f"{self.name}: {command[0]!r} has failed: {reply!r}")
+
+
+def start_tandem(cluster: Cluster, hosts: int) -> list[Target]:
+    cluster.configure("queue-bench", stores.CLUSTER_PORT, [])
+    cluster.start()
+    ports = [stores.PORT + host for host in range(hosts)]
+    for port in ports:
+        cluster.start_sidecar(port, "--resp-flush", name=f"sidecar-{port}")
+    return [Target(f"database {database}", ports, database) for database in (0, 1)]
+
+
+def start_valkey(cluster: Cluster, port: int, primary: list[str], replica: list[str]) -> None:
+    """Starts a primary on `port`, and its replica on the next port."""
+    for own, options in ((port, primary), (port + 1, replica)):
+        (directory := cluster.folder / f"valkey-{own}").mkdir()
+        command = [*stores.VALKEY, "--port", str(own), "--dir", str(directory), *options]
+        cluster.serve(directory.name, own, command)
+    stores.until_replicated(lambda: port, 1)
+
+
+def start_plain_peer(cluster: Cluster, hosts: int) -> Target:
+    start_valkey(cluster, PLAIN_PORT, [], ["--replicaof", "127.0.0.1", str(PLAIN_PORT)])
+    return Target("plain Valkey", [PLAIN_PORT] * hosts)
+
+
+def start_fair_peer(cluster: Cluster, hosts: int) -> Target:
+    cert, key = str(cluster.folder / "valkey.pem"), str(cluster.folder / "valkey.key")
+    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=bench"
+    request += " -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run(["openssl", *request.split(), "-keyout", key, "-out", cert], check=True, capture_output=True)
+    tls = ["--tls-cert-file", cert, "--tls-key-file", key, "--tls-ca-cert-file", cert]
+    tls += ["--tls-replication", "yes", "--tls-port"]
+    replica = [*tls, str(FAIR_TLS_PORT + 1), "--replicaof", "127.0.0.1", str(FAIR_TLS_PORT)]
+    start_valkey(cluster, FAIR_PORT, [*tls, str(FAIR_TLS_PORT)], replica)
+    proxy = ["node", str(APPS / "wait_proxy.mjs"), str(PROXY_PORT), str(FAIR_TLS_PORT), cert, key]
+    cluster.serve("proxy", PROXY_PORT, proxy)
+    direct = ["-p", str(FAIR_TLS_PORT), "--tls", "--cert", cert, "--key", key, "--cacert", cert]
+    return Target("fair Valkey", [PROXY_PORT] * hosts, waiting_options=direct)
+
+
+def start_kvrocks(cluster: Cluster, hosts: int) -> list[Target]:
+    """One server that syncs every write, if Kvrocks is installed."""
+    if not shutil.which("kvrocks"):
+        return []
+    options = f"--bind 127.0.0.1 --port {KVROCKS_PORT} --dir kvrocks --log-dir stdout --resp3-enabled yes"
+    options += " --rocksdb.write_options.sync yes --lua-strict-key-accessing no"
+    cluster.serve("kvrocks", KVROCKS_PORT, ["kvrocks", *options.split()])
+    return [Target("Kvrocks", [KVROCKS_PORT] * hosts)]
