@@ -94,7 +94,8 @@ fn close_inherited_files() -> io::Result<()> {
 fn serve() -> io::Result<()> {
     close_inherited_files()?;
     let mut socket = ServerSocket(BufReader::new(io::stdin().as_fd().try_clone_to_owned()?.into()));
-    let started: Started = enter_sandbox().map_err(|error| format!("{error:#}"));
+    let thread = rustix::thread::gettid().as_raw_nonzero().get();
+    let started: Started = enter_sandbox().map(|()| thread).map_err(|error| format!("{error:#}"));
     socket.send(&started)?;
     started.map_err(io::Error::other)?;
     let shared = Arc::new(Mutex::new(socket));

@@ -13,8 +13,9 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 pub const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// An executor's first message. It fails if it cannot enter its sandbox.
-pub type Started = Result<(), String>;
+/// An executor's first message: the ID of the thread that runs scripts, or why it cannot enter its
+/// sandbox.
+pub type Started = Result<i32, String>;
 
 /// Returns the frame of a message.
 ///

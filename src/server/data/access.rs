@@ -167,15 +167,16 @@ impl Authorizer {
     pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
         self.refresh();
         let Some(grant) = &self.grant else { return true };
-        if let Some(per_second) = grant.bytes {
-            let bytes: usize = steps.iter().filter(|it| it.is_write()).map(Step::bytes).sum();
-            self.used.bytes.add(clock::now(), bytes as u64, per_second);
-        }
-        steps.iter().all(|step| {
+        let is_admitted = steps.iter().all(|step| {
             let Step { key, .. } = step;
             let is_permitted = if step.is_write() { grant.writes(key) } else { grant.reads(key) };
             is_permitted && !(self.is_over_quota && step.stores())
-        })
+        });
+        if let Some(per_second) = grant.bytes.filter(|_| is_admitted) {
+            let bytes: usize = steps.iter().filter(|it| it.is_write()).map(Step::bytes).sum();
+            self.used.bytes.add(clock::now(), bytes as u64, per_second);
+        }
+        is_admitted
     }
 
     /// Whether the client may read every key.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame::{Array, Integer};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use tandem_local::{CLIENT, ClusterSpec, Role, key_in};
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -238,4 +239,31 @@ fn a_server_without_executors_starts_no_process() {
         (scripts(port, "unavailable") > 0).then_some(()).ok_or("none".into())
     });
     assert_eq!(executors(&cluster), [0; 0]);
+}
+
+#[test]
+fn scripts_keep_the_cpu_affinity_that_an_operator_sets() {
+    let (cluster, _) = start(small_spec(1));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let mut redis = sidecar.connect();
+    let server = cluster.process(Role::Server(ServerId(1))).expect("the server runs").pid;
+    let threads = || {
+        let all = fs::read_dir(format!("/proc/{server}/task")).expect("it runs").flatten();
+        all.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+    };
+    let (all, mut one) = (sched_getaffinity(None).expect("a mask"), CpuSet::new());
+    one.set(sched_getcpu());
+    let script = "for _ = 1, 200 do redis.call('get', KEYS[1]) end return 0";
+    for cpus in [one, all].iter().cycle().take(20) {
+        redis.send(&["EVAL", script, "1", "k"]);
+        // As with `taskset -a`, the main thread comes first. A thread may have exited.
+        threads().for_each(|thread| sched_setaffinity(Some(thread), cpus).unwrap_or(()));
+        assert_eq!(redis.receive(), Integer(0));
+        let differs = |thread| sched_getaffinity(Some(thread)).is_ok_and(|own| own != *cpus);
+        // A change between the worker's check and its pinning is repaired by its unpinning.
+        wait::until("the operator's mask", TIMEOUT, || match threads().find(|&it| differs(it)) {
+            Some(thread) => Err(format!("{thread:?} has another mask")),
+            None => Ok(()),
+        });
+    }
 }

@@ -5,6 +5,7 @@
 //! script, because its caches are warm. A task carries the messages of each run. An executor exits
 //! when its socket is closed, so none outlives its server.
 
+mod affinity;
 mod process;
 
 use std::cell::{Cell, RefCell};
@@ -31,6 +32,9 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A script holds its latches while it waits for an executor, so it does not wait for long.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Less than `RUN_TIMEOUT`, so that a start that hangs counts as a failure.
+const START_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// After an executor has failed to start, no other one is started for this long.
 const START_RETRY_DELAY: Span = Span::from_millis(1_000);
@@ -119,7 +123,7 @@ impl ExecutorPool {
             let mut process = ExecutorProcess::start().await?;
             process.send(&message).await.map(|()| process)
         };
-        let started = start.await;
+        let started = timeout(START_TIMEOUT, start).await.unwrap_or_else(|late| Err(late.into()));
         let earlier_failure = self.start_failed_at.replace(started.is_err().then(clock::now));
         if let (Err(error), None) = (&started, earlier_failure) {
             tracing::warn!(

@@ -15,6 +15,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
 
+use super::affinity::ExecutorThread;
+
 /// After an upgrade, this is still the binary that the server runs.
 const OWN_BINARY: &str = "/proc/self/exe";
 
@@ -23,6 +25,8 @@ pub struct ExecutorProcess {
     socket: BufReader<UnixStream>,
     /// `reap_children` reaps the process, after which another one may get its PID.
     pidfd: OwnedFd,
+    /// `None` until the process has started.
+    thread: Option<ExecutorThread>,
 }
 
 impl ExecutorProcess {
@@ -40,13 +44,24 @@ impl ExecutorProcess {
         let spawn = move || -> io::Result<OwnedFd> {
             Ok(pidfd_open(Pid::from_child(&command.spawn()?), PidfdFlags::empty())?)
         };
-        let mut process = ExecutorProcess { socket, pidfd: spawn_blocking(spawn).await?? };
-        process.read::<Started>().await?.map_err(io::Error::other)?;
+        let pidfd = spawn_blocking(spawn).await??;
+        let mut process = ExecutorProcess { socket, pidfd, thread: None };
+        let thread = process.read::<Started>().await?.map_err(io::Error::other)?;
+        process.thread = Pid::from_raw(thread.max(0)).map(ExecutorThread::new);
         Ok(process)
     }
 
     pub async fn send(&mut self, message: &ToExecutor) -> io::Result<()> {
-        self.socket.write_all(&executor::encode(message)).await
+        let (frame, mut sent) = (executor::encode(message), 0);
+        if let Some(thread) = &mut self.thread {
+            let socket = self.socket.get_ref();
+            thread.take_turn(&self.pidfd, socket, || {
+                // `write_all` reports an error.
+                sent = socket.try_write(&frame).unwrap_or(0);
+                sent == frame.len()
+            });
+        }
+        self.socket.write_all(&frame[sent..]).await
     }
 
     pub async fn receive(&mut self) -> io::Result<FromExecutor> {
