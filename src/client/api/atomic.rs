@@ -248,14 +248,6 @@ impl SubmittedTransaction {
         limits: TransactionLimits,
         by: Time,
     ) -> SubmittedTransaction {
-        if let Some(partitioner) = session.mailbox().partitioner.get()
-            && !batch.is_read_only()
-            && let mut sets = batch.keys().map(|key| partitioner.key_set(key))
-            && let Some(first) = sets.next()
-            && sets.any(|set| set != first)
-        {
-            session.mailbox().count_two_phase_commit();
-        }
         let ((reply, outcome), slot) = (oneshot::channel(), session.slot());
         session.mailbox().post(EventLoopMessage::Transact {
             slot,

@@ -99,7 +99,7 @@ impl Session {
         let limits = forced_limits().unwrap_or(SegmentLimits::USUAL);
         let segments = segments::split(transaction, self.spread().await?, limits);
         if segments.len() > 1 {
-            self.mailbox().count_two_phase_commit();
+            self.mailbox().count_two_phase_commits(1);
         }
         let mut attempts = 0;
         let outcome = loop {

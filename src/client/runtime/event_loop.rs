@@ -124,6 +124,8 @@ pub(crate) struct EventLoop<T: Transport> {
     sessions_due: Option<Time>,
     /// A reusable buffer for `SessionEffectExecutor::follow_ups`.
     follow_ups: Vec<SessionInput>,
+    /// Those that have started since the mailbox was last told.
+    two_phase_commits: u64,
 }
 
 /// Fails all pending operations, because the client is closed.
@@ -169,6 +171,7 @@ impl<T: Transport> EventLoop<T> {
             tasks: JoinSet::new(),
             sessions_due: None,
             follow_ups: Vec::new(),
+            two_phase_commits: 0,
         }
     }
 
@@ -185,6 +188,9 @@ impl<T: Transport> EventLoop<T> {
         // Most turns do not change the deadline, and resetting a timer may cost a system call.
         let (mut timer, mut timer_due) = (pin!(sleep(Duration::ZERO)), None);
         loop {
+            if self.two_phase_commits > 0 {
+                mailbox.count_two_phase_commits(std::mem::take(&mut self.two_phase_commits));
+            }
             mailbox.take(&mut posted);
             events.take(&mut reported);
             let turn = now();
@@ -425,6 +431,7 @@ impl<T: Transport> EventLoop<T> {
         let nonce = transactions.next_nonce();
         let settings = TransactionSettings { nonce, partitioner, sizes, deadline };
         let coordinator = configure(Coordinator::new(batch, settings, |set| machine.base(set)));
+        self.two_phase_commits += u64::from(coordinator.needs_two_phase_commit());
         self.with_transactions(now, slot, |it| it.add(coordinator, key_sets, deadline, reply));
     }
 

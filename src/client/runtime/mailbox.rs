@@ -199,8 +199,8 @@ impl Drop for MailboxCloseGuard {
 }
 
 impl EventLoopMailbox {
-    pub(crate) fn count_two_phase_commit(&self) {
-        self.two_phase_commits.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_two_phase_commits(&self, count: u64) {
+        self.two_phase_commits.fetch_add(count, Ordering::Relaxed);
     }
 
     pub(crate) fn post(&self, command: EventLoopMessage) {

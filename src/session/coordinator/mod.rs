@@ -210,6 +210,12 @@ impl Coordinator {
         Coordinator { script, refusal, is_read_only: false, ..self }
     }
 
+    /// Whether the transaction writes, is within the limits, and spans key sets.
+    #[must_use]
+    pub fn needs_two_phase_commit(&self) -> bool {
+        !self.is_read_only && self.refusal.is_none() && self.parts.len() > 1
+    }
+
     /// Whether the transaction has neither sent a commit that writes, nor ended.
     fn can_abort(&self) -> bool {
         match self.phase {
