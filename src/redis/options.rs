@@ -11,6 +11,8 @@ pub struct SidecarOptions {
     pub password: Option<Vec<u8>>,
     /// The database of a new connection.
     pub database: Database,
+    /// Channels are stored with the prefix of this database, which places them in its key set.
+    pub channel_database: Database,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
     /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or

@@ -72,6 +72,13 @@ pub struct Args {
     #[arg(help_heading = HEADING)]
     resp_database: Database,
 
+    /// Database whose key set carries all channels, so that a transaction in it can PUBLISH without
+    /// two-phase commit. With 0, channels are spread over all key sets. Sidecars exchange messages
+    /// only if this is the same.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = database)]
+    #[arg(help_heading = HEADING)]
+    resp_channel_database: Database,
+
     /// Allow FLUSHALL and FLUSHDB, which delete all keys or those of one database.
     #[arg(long, help_heading = HEADING)]
     resp_flush: bool,
@@ -153,6 +160,7 @@ impl Args {
             metrics: metrics.transpose()?,
             password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
             database: self.resp_database,
+            channel_database: self.resp_channel_database,
             may_flush: self.resp_flush,
             may_split: self.resp_split,
             is_unordered: self.resp_unordered,
@@ -229,6 +237,7 @@ pub struct RunSidecarTask {
     metrics: Option<String>,
     password_file: Option<PathBuf>,
     database: Database,
+    channel_database: Database,
     may_flush: bool,
     may_split: bool,
     is_unordered: bool,
@@ -282,6 +291,7 @@ impl RunSidecarTask {
         let serving = SidecarOptions {
             password,
             database: self.database,
+            channel_database: self.channel_database,
             may_flush: self.may_flush,
             allow_split: self.may_split,
             is_unordered: self.is_unordered,

@@ -44,10 +44,12 @@ const KEPT_BYTES_MIN: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub struct CommandScope {
     pub database: Database,
+    /// See `SidecarOptions::channel_database`.
+    pub channel_database: Database,
     pub subscribers: Arc<SubscriberCounts>,
 }
 
-/// All scopes of a sidecar have the same subscribers.
+/// All scopes of a sidecar have the same channels and subscribers.
 impl PartialEq for CommandScope {
     fn eq(&self, other: &CommandScope) -> bool {
         self.database == other.database
@@ -237,6 +239,7 @@ impl CommandScope {
     fn bind_operation(&self, KeyCommand { key, op, format }: &mut KeyCommand) {
         if let KeyOp::Publish { is_sharded, .. } = *op {
             *format = ReplyFormat::Receivers(self.subscribers.receivers(is_sharded, key));
+            *key = self.channel_database.key_prefix(key);
         } else if self.database != Database::DEFAULT || key.is_empty() {
             *key = self.database.key(key);
         }

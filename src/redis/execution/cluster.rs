@@ -90,7 +90,11 @@ impl ClusterAccess {
         client: Client,
     ) -> Rc<ClusterAccess> {
         let session = client.session().with_timeout(options.timeout);
-        let scope = |database| CommandScope { database, subscribers: shared.subscribers.clone() };
+        let scope = |database| CommandScope {
+            database,
+            channel_database: options.channel_database,
+            subscribers: shared.subscribers.clone(),
+        };
         Rc::new(ClusterAccess {
             blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
             pipelines: PipelineRunner::spawn(

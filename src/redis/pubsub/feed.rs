@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_client::{Error, ErrorKind};
 use tandem_protocol::collections::glob;
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::system::{MessageAssembler, NotificationKind};
@@ -178,6 +179,7 @@ impl Feed {
     }
 
     fn deliver_page(&self, pubsub: &PubSub, set: KeySet, events: &[ChangeEvent]) {
+        let channel_database = pubsub.cluster.options.channel_database;
         for entry in events.chunk_by(|one, next| one.revision == next.revision) {
             let revision = entry[0].revision;
             if self.scope.has_key_events() {
@@ -192,6 +194,11 @@ impl Feed {
                 else {
                     continue;
                 };
+                let (database, name) = Database::split(channel);
+                if database != channel_database {
+                    continue;
+                }
+                let channel = if database == Database::DEFAULT { channel } else { name };
                 if *kind != ValueKind::MessagePart {
                     // A slice would keep the whole page in memory.
                     self.deliver(set, revision, channel, || Bytes::copy_from_slice(value));

@@ -99,7 +99,8 @@ impl PreparedSubscription {
         }
         pubsub.cluster.fetch_format_2().await?;
         let mut starts = Vec::new();
-        for source in topic.sources(pubsub.cluster.partitioner().await?) {
+        let channels = pubsub.cluster.options.channel_database;
+        for source in topic.sources(pubsub.cluster.partitioner().await?, channels) {
             match start_of(pubsub, session, &source).await {
                 Ok(start) => starts.push(start),
                 Err(error) if source.is_optional && is_denied(&error) => {}

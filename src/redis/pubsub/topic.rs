@@ -63,12 +63,14 @@ impl FeedScope {
 
 impl Topic {
     #[must_use]
-    pub(super) fn sources(&self, partitioner: Partitioner) -> Vec<TopicSource> {
+    pub(super) fn sources(&self, partitioner: Partitioner, channels: Database) -> Vec<TopicSource> {
         let is_pattern = self.kind == SubscriptionKind::Pattern;
         let literal = if is_pattern { glob::prefix(&self.name).into() } else { self.name.clone() };
         let source = |kind, prefix: Key, is_whole_name: bool, is_optional| {
-            let is_in_database =
-                kind == NotificationKind::KeyEvents && Database::is_numbered(&prefix);
+            let (is_in_database, prefix) = match kind {
+                NotificationKind::KeyEvents => (Database::is_numbered(&prefix), prefix),
+                _ => (channels != Database::DEFAULT, channels.key_prefix(&prefix)),
+            };
             let sets = match is_whole_name || is_in_database {
                 true => vec![partitioner.key_set(&prefix)],
                 false => (0..partitioner.count).map(KeySet).collect(),
@@ -129,7 +131,8 @@ mod tests {
             (Pattern, "__keyspace@1*", Some(("", 8))),
             (Pattern, "*", Some(("", 8))),
         ] {
-            let sources = Topic { kind, name: name.into() }.sources(Partitioner::from(8));
+            let sources =
+                Topic { kind, name: name.into() }.sources(Partitioner::from(8), Database::DEFAULT);
             let keys = sources.iter().find(|it| it.scope.has_key_events());
             let keys = keys.map(|it| (it.scope.prefix.clone(), it.sets.len()));
             assert_eq!(keys, expected.map(|(prefix, sets)| (Key::from(prefix), sets)), "{name}");

@@ -55,6 +55,7 @@ impl Sidecar {
         let options = SidecarOptions {
             password: None,
             database: Default::default(),
+            channel_database: Default::default(),
             may_flush: false,
             allow_split: false,
             is_unordered: false,
