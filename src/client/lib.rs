@@ -96,6 +96,8 @@ pub use api::transaction::retry::TransactionAttempts;
 pub use api::transaction::steps::{MissingData, WrittenKey};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
+pub use api::transaction::{guesses::CachedKey, hints::PageHint};
+#[doc(hidden)]
 pub use api::update::update_answer;
 pub use api::update::{KeyDescription, ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]

@@ -28,6 +28,7 @@ mod operation;
 mod part;
 mod random;
 pub mod raw;
+mod rehearsal;
 pub mod set;
 pub mod sorted_set;
 mod split;
@@ -47,4 +48,7 @@ pub use header::{CollectionId, CollectionSummary, ValueKind};
 pub use memory::MemoryCollection;
 pub use operation::{EncodedOperation, EncodedReply, Operation, OperationAccess, OperationReply};
 pub use random::{REPEATED_ELEMENTS_MAX, RandomPick};
+pub use rehearsal::{
+    REHEARSED_OPERATION_BYTES_MAX, REHEARSED_OPERATIONS_MAX, Rehearsal, RehearsalPause,
+};
 pub use tree::node::{PageNumber, Subtree, TreeEntry};

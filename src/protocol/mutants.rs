@@ -254,6 +254,8 @@ mutants! {
         "a query reports a commit before the record has committed";
     RecordDeletedEarly "record-deleted-early"
         "a record is deleted before its participants have confirmed it";
+    ResolvedBeforeCommit "resolved-before-commit"
+        "a record key set resolves the intents of a record that has not committed";
     ConfirmedByAbsence "confirmed-by-absence"
         "a participant confirms an intent that its log has not reached";
     ConfirmedUncommitted "confirmed-uncommitted"
@@ -288,6 +290,8 @@ mutants! {
         "a Redis connection runs further commands after a write with an unknown outcome";
     ScriptsShareRecordSet "scripts-share-record-set"
         "a script shares a commit in a key set that its connection does not use";
+    CachedKeyNotRead "cached-key-not-read"
+        "a script commits what it has computed from the sidecar's cache";
     BacklogRuns "backlog-runs"
         "the commands that had arrived when an earlier one timed out still run";
     RemovalTimesOut "removal-times-out"

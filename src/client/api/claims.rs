@@ -48,6 +48,12 @@ impl Claims {
         self.sets().remove(&set);
     }
 
+    /// Ends the claims in the key sets that match `predicate`.
+    pub(crate) fn release(&self, predicate: impl FnMut(&KeySet) -> bool) {
+        let released = Vec::from_iter(self.sets().extract_if(.., predicate));
+        self.send(released.into_iter().map(|set| self.resolution(set, Decision::Abort)).collect());
+    }
+
     /// Keeps the claims from timing out until they are dropped.
     pub(crate) fn keep_alive(self: &Arc<Claims>) {
         self.session.spawn(send_heartbeats(self.session.clone(), Arc::downgrade(self)));
@@ -58,9 +64,8 @@ impl Claims {
         Command::Resolve(Box::new(ResolveCommand { set, resolutions }))
     }
 
-    /// Sends a command to each key set, and waits for none: a timeout makes up for a loss.
-    fn broadcast(&self, command: impl Fn(KeySet) -> Command) {
-        let commands = Vec::from_iter(self.sets().iter().copied().map(command));
+    /// Sends commands, and waits for none: a timeout makes up for a loss.
+    fn send(&self, commands: Vec<Command>) {
         if commands.is_empty() {
             return;
         }
@@ -73,7 +78,7 @@ impl Claims {
 
 impl Drop for Claims {
     fn drop(&mut self) {
-        self.broadcast(|set| self.resolution(set, Decision::Abort));
+        self.release(|_| true);
     }
 }
 
@@ -81,6 +86,8 @@ async fn send_heartbeats(session: Session, claims: Weak<Claims>) {
     while session.sleep_until(tandem_os::clock::now() + HEARTBEAT_INTERVAL).await
         && let Some(claims) = claims.upgrade()
     {
-        claims.broadcast(|set| Command::KeepAlive { set, nonce: claims.nonce });
+        let heartbeat = |&set: &KeySet| Command::KeepAlive { set, nonce: claims.nonce };
+        let heartbeats = claims.sets().iter().map(heartbeat).collect();
+        claims.send(heartbeats);
     }
 }

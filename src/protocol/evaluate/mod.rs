@@ -147,6 +147,7 @@ impl StepEvaluator {
             }
             StepAction::PutWithLease { .. }
             | StepAction::Pages(_)
+            | StepAction::Rehearse(_)
             | StepAction::Publish { .. }
             | StepAction::MoveOut
             | StepAction::MoveIn

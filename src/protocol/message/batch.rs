@@ -10,6 +10,7 @@ use super::{
 };
 use crate::collections::{
     EncodedOperation, EncodedReply, KeyEvent, Operation, OperationAccess, PageNumber,
+    REHEARSED_OPERATIONS_MAX,
 };
 use crate::row::{LeaseId, RowChange, ValueKind};
 use crate::system::NotificationKind;
@@ -118,6 +119,12 @@ pub enum StepAction {
     /// Continues the `payload` of the preceding step, which has the same key. Only in an upload
     /// (rule 63).
     Extend(Value),
+    /// Returns pages that these operations would read, and changes nothing (rule 53). Needs
+    /// format 3.
+    Rehearse(
+        #[serde(deserialize_with = "bounded::list::<_, _, REHEARSED_OPERATIONS_MAX>")]
+        Vec<EncodedOperation>,
+    ),
 }
 
 /// The result of a `Step`.
@@ -144,6 +151,8 @@ pub enum StepResult {
     Pages(Vec<Value>),
     /// The stored collection is invalid.
     Corrupt,
+    /// The pages of a `StepAction::Rehearse`, by number.
+    Rehearsed(Vec<(PageNumber, Value)>),
 }
 
 /// Everything about an existing key except its value.
@@ -278,7 +287,11 @@ impl Step {
     #[must_use]
     pub fn is_write(&self) -> bool {
         match &self.action {
-            StepAction::Get | StepAction::Stat | StepAction::Fetch | StepAction::Pages(_) => false,
+            StepAction::Get
+            | StepAction::Stat
+            | StepAction::Fetch
+            | StepAction::Pages(_)
+            | StepAction::Rehearse(_) => false,
             StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
                 !update.action.is_read_only()
             }
@@ -303,7 +316,11 @@ impl Step {
     #[must_use]
     pub fn stores(&self) -> bool {
         match &self.action {
-            StepAction::Get | StepAction::Stat | StepAction::Fetch | StepAction::Pages(_) => false,
+            StepAction::Get
+            | StepAction::Stat
+            | StepAction::Fetch
+            | StepAction::Pages(_)
+            | StepAction::Rehearse(_) => false,
             StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
                 update.action.stores()
             }
@@ -330,6 +347,7 @@ impl Step {
         let operation = match &self.action {
             StepAction::Collection(operation) => operation.bytes(),
             StepAction::Extend(bytes) => bytes.len(),
+            StepAction::Rehearse(all) => all.iter().map(|it| 8 + it.bytes()).sum(),
             StepAction::Pages(numbers) => 10 * numbers.len(),
             StepAction::Describe(events) => events.len(),
             StepAction::Merged(transactions) => 5 * transactions.len(),
@@ -349,6 +367,7 @@ impl Step {
             | StepAction::MoveOut
             | StepAction::MoveIn
             | StepAction::Extend(_)
+            | StepAction::Rehearse(_)
             | StepAction::Pages(_) => (None, None),
             StepAction::Update { update, operand }
             | StepAction::UpdateString { update, operand } => (Some(operand), update.only.value()),
@@ -376,6 +395,7 @@ impl StepAction {
             | StepAction::Merged(_)
             | StepAction::MoveOut
             | StepAction::MoveIn
+            | StepAction::Rehearse(_)
             | StepAction::Pages(_) => false,
         }
     }
@@ -442,6 +462,9 @@ impl StepResult {
             StepResult::Stat(_) | StepResult::WrongKind(_) => STEP_OVERHEAD_BYTES,
             StepResult::Collection(reply, _) => STEP_OVERHEAD_BYTES / 2 + reply.bytes(),
             StepResult::Pages(pages) => 4 + pages.iter().map(|it| 4 + it.len()).sum::<usize>(),
+            StepResult::Rehearsed(pages) => {
+                4 + pages.iter().map(|it| 14 + it.1.len()).sum::<usize>()
+            }
             StepResult::Written(_)
             | StepResult::Unchanged
             | StepResult::Unmet

@@ -1,4 +1,4 @@
-//! Reservations: how the retry of an optimistic transaction keeps writers off its keys (rule 62).
+//! Reservations: how a contended optimistic transaction keeps writers off its keys (rule 62).
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,8 @@ pub struct Reservation {
     /// When the transaction first reserved a key, in Unix microseconds on its client's clock.
     pub since_us: u64,
     pub nonce: TransactionNonce,
+    /// The transaction has not had a conflict yet, so it yields to two-phase commits.
+    pub is_first_attempt: bool,
 }
 
 /// What a batch does to the reservation of its transaction.

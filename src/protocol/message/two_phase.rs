@@ -144,7 +144,13 @@ impl BatchCommand {
     #[must_use]
     pub fn needs_format_3(&self) -> bool {
         let is_new = |step: &Step| {
-            matches!(step.action, StepAction::MoveOut | StepAction::MoveIn | StepAction::Extend(_))
+            matches!(
+                step.action,
+                StepAction::MoveOut
+                    | StepAction::MoveIn
+                    | StepAction::Extend(_)
+                    | StepAction::Rehearse(_)
+            )
         };
         let is_reserved = |it: &Condition| matches!(it.requires, Requirement::Reserved(..));
         let commits_own_intent = matches!(&self.role, BatchRole::Commit { id, intents }

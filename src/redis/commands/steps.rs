@@ -128,7 +128,7 @@ impl KeyOp {
             }
             StepResult::Rejected(reason) => return Err(rejected(reason)),
             StepResult::Corrupt => return Err(corrupt()),
-            StepResult::Pages(_) => return Err(unexpected_result()),
+            StepResult::Pages(_) | StepResult::Rehearsed(_) => return Err(unexpected_result()),
         })
     }
 }

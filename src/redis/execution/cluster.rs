@@ -18,6 +18,7 @@ use tokio::task::spawn_local;
 use super::at_primary::DeclinedScripts;
 use super::blocked_clients::{BlockedClients, SharedWaitQueues};
 use super::cursors::ScanCursorTable;
+use super::key_cache::KeyCache;
 use super::key_locks::KeyLocks;
 use super::offload::{ELEMENTS_MIN, offload};
 use super::pipelines::PipelineRunner;
@@ -44,6 +45,7 @@ const EVALUATIONS_MAX: usize = 1_024;
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
     pub(super) declined_scripts: DeclinedScripts,
+    pub(super) key_cache: KeyCache,
     pub(super) key_locks: KeyLocks,
     pub(super) waiting_scripts: WaitingScripts,
     /// Each evaluation holds a permit and a thread.
@@ -57,6 +59,7 @@ impl SharedExecution {
         Arc::new(SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
             declined_scripts: DeclinedScripts::default(),
+            key_cache: KeyCache::default(),
             key_locks: KeyLocks::default(),
             waiting_scripts: WaitingScripts::default(),
             evaluation_permits: Arc::new(Semaphore::new(EVALUATIONS_MAX)),

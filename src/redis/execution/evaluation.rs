@@ -19,10 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_client::Transaction;
-use tandem_os::clock::{self, LentClock};
+use tandem_os::clock::LentClock;
 use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
-use tokio::sync::Notify;
 
 use super::buffered_keys::{
     BufferLimits, BufferedKeys, ClusterAnswer, ClusterLink, ClusterRequest, EvaluationSignals,
@@ -60,7 +59,6 @@ type EvaluationResult = Result<Vec<ParsedCommand>, Abort>;
 enum Message {
     Request(Box<Transaction>, ClusterRequest),
     Done(Box<Transaction>, EvaluationResult),
-    Panicked,
 }
 
 /// Reads keys in parallel. The commit validates only those that a command then uses.
@@ -92,7 +90,7 @@ pub async fn apply_all(
     let permit = cluster.shared.evaluation_permits.clone().acquire_owned();
     let permit =
         tokio::time::timeout(cluster.options.timeout, permit).await.map_err(|_| contended())?;
-    let (outbox, inbox) = message_channel();
+    let (outbox, inbox) = thread_pool::channel();
     let (answers, received_answers) = mpsc::channel();
     let requests = outbox.clone();
     let link: ClusterLink = Box::new(move |transaction, request| {
@@ -135,7 +133,6 @@ pub async fn apply_all(
                         .expect("the evaluation waits for its answer");
                 }
                 Message::Done(returned, result) => return (returned, result),
-                Message::Panicked => panic!("the evaluation of a script or procedure has panicked"),
             }
         }
     });
@@ -266,46 +263,5 @@ struct CancelOnDrop(Arc<EvaluationSignals>);
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.is_cancelled.store(true, Relaxed);
-    }
-}
-
-#[derive(Clone)]
-struct Outbox(mpsc::Sender<Message>, Arc<Notify>);
-
-struct Inbox(mpsc::Receiver<Message>, Arc<Notify>);
-
-fn message_channel() -> (Outbox, Inbox) {
-    let ((sender, receiver), arrival) = (mpsc::channel(), Arc::new(Notify::new()));
-    (Outbox(sender, arrival.clone()), Inbox(receiver, arrival))
-}
-
-impl Outbox {
-    fn send(&self, message: Message) {
-        // The connection may have ended.
-        let _ = self.0.send(message);
-        self.1.notify_one();
-    }
-}
-
-impl Drop for Outbox {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.send(Message::Panicked);
-        }
-    }
-}
-
-impl Inbox {
-    async fn receive(&self) -> Message {
-        // Work takes no virtual time, so the simulator must not run anything else meanwhile.
-        if clock::is_virtual() {
-            return self.0.recv().unwrap_or(Message::Panicked);
-        }
-        loop {
-            if let Ok(message) = self.0.try_recv() {
-                return message;
-            }
-            self.1.notified().await;
-        }
     }
 }

@@ -8,6 +8,7 @@
 //! | `Steps` | `pipelines.rs`, `coalescing.rs`, `executor.rs`, `per_key_set.rs`, by strategy |
 //! | `Procedure`, in one key set | `at_primary.rs` |
 //! | Other `Procedure` | `optimistic.rs`, `evaluation.rs`, `buffered_keys.rs`, `script_groups.rs` |
+//! | Its prediction of keys and pages | `dry_run.rs`, `key_cache.rs` |
 //! | `Blocking` | `attempt.rs`, `blocked_clients.rs`, `push_back.rs` |
 //! | `Keyspace` | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
@@ -21,8 +22,10 @@ pub mod cluster;
 pub mod coalescing;
 mod cursors;
 pub mod database_range;
+mod dry_run;
 pub mod evaluation;
 pub mod executor;
+mod key_cache;
 mod key_locks;
 mod keyspace;
 pub mod lease_ttls;

@@ -22,6 +22,7 @@ use super::at_primary;
 use super::cluster::ClusterAccess;
 use super::evaluation::{Unit, apply_all, read_in_advance};
 use super::executor::Executor;
+use super::key_cache::Contention;
 use super::key_locks::KeyLock;
 use super::multi::parse_all;
 use super::offload::offload;
@@ -72,12 +73,14 @@ pub async fn run_calls(
     is_read.retain(|_, is_read| *is_read);
     let read_keys = Vec::from_iter(is_read.into_keys());
     let apply = async |transaction: &mut Transaction| {
+        cluster.shared.key_cache.add_hints(&read_keys, transaction);
         read_in_advance(cluster, read_keys.clone(), transaction).await?;
         let databases = calls.iter().map(|call| call.database);
         let commands = parse_all(cluster, calls).await.into_iter().zip(databases).collect();
         apply_all(executor, commands, Unit::AllCommands, transaction).await
     };
-    held.commit_with_retries(session, guards, apply).await
+    let may_write = calls.iter().any(|call| call.spec.is_write);
+    held.commit_with_retries(session, guards, may_write, apply).await
 }
 
 /// The sidecar's locks on the keys of a transaction, and the end of its last attempt.
@@ -118,11 +121,12 @@ impl<'a> HeldKeys<'a> {
         !self.locks.is_empty()
     }
 
-    /// Commits what `apply` does to a transaction.
+    /// Commits what `apply` does to a transaction. One that `may_write` queues for contended keys.
     pub async fn commit_with_retries(
         &mut self,
         session: &Session,
         guards: &BTreeMap<Bytes, Only>,
+        may_write: bool,
         apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, Abort>,
     ) -> Result<TransactionResults, RespReply> {
         let cluster = self.cluster;
@@ -132,8 +136,18 @@ impl<'a> HeldKeys<'a> {
         };
         let mut attempts = session.transaction_attempts().kept_alive();
         let mut conflicts = 0;
+        let cache = &cluster.shared.key_cache;
+        let mut contention = cache.contention(self.locks.iter().map(KeyLock::key));
+        let first_key = self.locks.first().map(|lock| lock.key().clone());
         loop {
             let evaluate = async {
+                // Hints and reservations are used only once format 3 is known.
+                if let Some(key) = first_key.as_ref().filter(|_| conflicts == 0) {
+                    session.supports_format_3(key).await.map_err(|error| error_reply(&error))?;
+                }
+                if conflicts == 0 && may_write && contention.is_expected() {
+                    attempts.expect_contention().await.map_err(|error| error_reply(&error))?;
+                }
                 // A retry queues for its keys at their primaries (rules 37 and 62).
                 // Without that queue, a backoff would only let another sidecar win every race.
                 let mut transaction = guarded(match cluster.is_format_2() {
@@ -154,7 +168,11 @@ impl<'a> HeldKeys<'a> {
                     Ok(results) => Ok((transaction, Ok(results))),
                 }
             };
-            let (transaction, results) = self.release_on_stall(Box::pin(evaluate)).await?;
+            let evaluated = self.release_on_stall(Box::pin(evaluate)).await;
+            let locked = || self.locks.iter().map(KeyLock::key);
+            // The next transaction must not repeat a prediction that may have caused the error.
+            let (transaction, results) = evaluated.inspect_err(|_| cache.remove(locked()))?;
+            cache.insert(&transaction, locked(), contention);
             let mut keys: BTreeSet<Bytes> =
                 transaction.keys().take(LOCKED_KEYS_MAX + 1).cloned().collect();
             let is_large =
@@ -173,7 +191,7 @@ impl<'a> HeldKeys<'a> {
             if !is_committed(self.release_on_stall(check_guards).await)? {
                 return Ok(None);
             }
-            conflicts += 1;
+            (conflicts, contention) = (conflicts + 1, Contention::AFTER_CONFLICT);
             let is_overdue = clock::now() >= self.deadline;
             if is_overdue && conflicts >= ATTEMPTS_MIN {
                 return Err(contended());

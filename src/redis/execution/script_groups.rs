@@ -6,6 +6,7 @@
 //!                                     or runs its scripts itself if that group is disbanded
 //! ```
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_client::Transaction;
@@ -13,6 +14,7 @@ use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
 use super::at_primary::{self, ParsedCall};
+use super::dry_run;
 use super::evaluation::{BoundCommand, Unit, apply_all, read_in_advance};
 use super::executor::{CommandResult, Executor};
 use super::optimistic::{HeldKeys, LOCKED_KEYS_MAX};
@@ -175,10 +177,18 @@ impl GroupRunner<'_> {
         let keys = BTreeSet::from_iter(parts.iter().flat_map(|part| &part.keys));
         let keys = Vec::from_iter(keys.into_iter().cloned());
         let is_foreign = |set: &KeySet| parts.iter().any(|part| !part.may_depend_on(*set));
+        let commands = || parts.iter().flat_map(|part| &part.commands).cloned().collect();
+        let prediction = dry_run::predict(executor, &keys, commands()).await;
+        let mut all = parts.iter().flat_map(|part| &part.commands);
+        let may_write = prediction.writes || all.any(|(command, _)| is_writing_script(command));
+        // A retry reads the keys of the previous attempt instead.
+        let prediction = Cell::new(Some(prediction));
         let apply = async |transaction: &mut Transaction| {
+            if let Some(prediction) = prediction.take() {
+                prediction.read(executor, &keys, transaction).await;
+            }
             read_in_advance(cluster, keys.clone(), transaction).await?;
-            let commands = parts.iter().flat_map(|part| &part.commands).cloned().collect();
-            let results = apply_all(executor, commands, Unit::EachCommand, transaction).await?;
+            let results = apply_all(executor, commands(), Unit::EachCommand, transaction).await?;
             // A script may have used keys that it did not declare.
             let sets = cluster.sets_of(transaction.committed_keys());
             if !is_shared {
@@ -195,8 +205,13 @@ impl GroupRunner<'_> {
                 .with_commit_timeout(cluster.options.timeout)
                 .with_recipients(parts.iter().flat_map(|part| part.recipients.clone()));
         }
-        let results = self.held.commit_with_retries(&session, &BTreeMap::new(), apply).await?;
+        let results =
+            self.held.commit_with_retries(&session, &BTreeMap::new(), may_write, apply).await?;
         let results = results.expect("no key is watched").into_iter();
         Ok(results.map(|result| result.reply(&mut std::iter::empty())).collect())
     }
+}
+
+fn is_writing_script(command: &ParsedCommand) -> bool {
+    matches!(command, ParsedCommand::Eval(script) if !script.is_read_only)
 }

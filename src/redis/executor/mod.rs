@@ -63,10 +63,10 @@ impl ScriptExecutor {
     fn evaluate(&mut self, program: Program, link: PrimaryLink) -> Result<Vec<u8>, DeclineReason> {
         let limits = EvaluationLimits {
             key_bytes_max: program.key_bytes_max,
-            script: ScriptLimits {
-                time_max: program.script_time_max.min(SCRIPT_LIMITS.time_max),
-                bytes_max: program.script_bytes_max.min(SCRIPT_LIMITS.bytes_max),
-            },
+            script: SCRIPT_LIMITS.min(ScriptLimits {
+                time_max: program.script_time_max,
+                bytes_max: program.script_bytes_max,
+            }),
         };
         let parse = |command| self.parse(command, limits.key_bytes_max);
         let commands: Result<Vec<_>, _> = program.commands.into_iter().map(parse).collect();

@@ -206,3 +206,19 @@ fn a_removal_is_not_retried_for_a_client_that_has_left() {
     assert_error(&consumer.receive(), "UNCERTAIN");
     outage.end();
 }
+
+#[test]
+fn a_script_does_not_depend_on_a_key_that_only_the_cache_names() {
+    let outage = Outage::prepare();
+    let sidecar = outage.sidecar("10s");
+    let (name, count) = (outage.healthy_key(0, "name"), outage.healthy_key(1, "count"));
+    let script = "return redis.call('incr', redis.call('get', KEYS[1]))";
+    let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["SET", &name, &stalled_key("count")]), ok());
+    assert_eq!(redis.ask(&["EVAL", script, "2", &name, &count]), Integer(1));
+    assert_eq!(redis.ask(&["MSET", &name, &count, &count, "7"]), ok());
+    assert_eq!(redis.ask(&["EXISTS", &name, &count]), Integer(2));
+    outage.start();
+    assert_eq!(redis.ask(&["EVAL", script, "2", &name, &count]), Integer(8));
+    outage.end();
+}

@@ -10,13 +10,21 @@ use super::*;
 const OLDEST: u64 = 1;
 const OLDER: u64 = 2;
 const YOUNGER: u64 = 3;
+const FIRST_ATTEMPT: u64 = 1_000;
 
 fn nonce(since_us: u64) -> TransactionNonce {
     TransactionNonce(u128::MAX - u128::from(since_us))
 }
 
 fn reserved(since_us: u64, usage: ReservationUse, step: Step) -> Command {
-    let requires = Requirement::Reserved(Reservation { since_us, nonce: nonce(since_us) }, usage);
+    let requires = Requirement::Reserved(
+        Reservation {
+            since_us,
+            nonce: nonce(since_us),
+            is_first_attempt: since_us == FIRST_ATTEMPT,
+        },
+        usage,
+    );
     standalone(Batch {
         conditions: vec![Condition { key: step.key.clone(), requires }],
         steps: vec![step],
@@ -157,4 +165,34 @@ fn a_long_reservation_refuses_plain_writes_before_they_time_out() {
     assert_eq!([waiting, later, younger].map(|sent| node.reply(sent)), [busy.clone(), busy, None]);
     node.call(write(OLDER, &a, "older"));
     assert_eq!(value_of(node.reply(younger)), Some("older".into()));
+}
+
+#[test]
+fn a_first_attempt_stops_no_prepare_and_waits_for_no_slow_transaction() {
+    let (mut node, a, b) = (node(), key(0, 0), key(0, 1));
+    node.call(read(FIRST_ATTEMPT, &a));
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+    let prepared = outcome(node.call(in_role(batch([put(&a, "x")]), role)));
+    assert!(matches!(prepared, Outcome::Results(_)), "{prepared:?}");
+
+    node.call(read(OLDEST, &b));
+    let waiting = node.send(read(FIRST_ATTEMPT, &b));
+    node.run_for(RESERVATION_TIMEOUT.as_millis() / 2);
+    node.call(keep_alive(nonce(OLDEST)));
+    assert_eq!(node.reply(waiting), None);
+    node.run_for(RESERVATION_TIMEOUT.as_millis() * 3 / 4);
+    assert!(node.reply(waiting).is_some());
+    let conflict = outcome(node.call(write(FIRST_ATTEMPT, &b, "first")));
+    assert_eq!(conflict, Outcome::ConditionFailed { index: 0 });
+}
+
+#[test]
+fn a_waiting_read_reserves_nothing_after_its_release() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(OLDER, &a));
+    let abandoned = node.send(read(YOUNGER, &a));
+    node.call(resolve(nonce(YOUNGER), Decision::Abort));
+    assert_eq!(node.reply(abandoned).map(outcome), Some(Outcome::LockConflict));
+    node.call(write(OLDER, &a, "older"));
+    assert_eq!(held_bytes(&node), 0);
 }

@@ -14,10 +14,12 @@ use tandem_protocol::evaluate::{
 use tandem_protocol::message::{
     Action, KeyMetadata, Only, Refusal, StepAction, StepResult, Ttl, Update, UpdateOutcome, When,
 };
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::events::BufferedEvents;
+use super::hints::PageHint;
 use crate::api::answers::Item;
 
 /// The loss epoch in the IDs of collections that exist only in a transaction.
@@ -72,7 +74,13 @@ impl KeyRead {
     }
 
     pub(super) fn add_pages(&mut self, pages: impl Iterator<Item = (PageNumber, Value)>) {
-        Arc::make_mut(&mut self.pages).extend(pages.inspect(|it| self.page_bytes += it.1.len()));
+        let known = Arc::make_mut(&mut self.pages);
+        for (number, page) in pages {
+            known.entry(number).or_insert_with(|| {
+                self.page_bytes += page.len();
+                page
+            });
+        }
     }
 
     /// Drops a string, and returns its length.
@@ -126,6 +134,8 @@ pub(super) struct BufferedKey {
     ended: Vec<(u32, StepAction)>,
     /// The events of the writes that were steps.
     pub(super) events: BufferedEvents,
+    /// The operations that have run, including those that only read.
+    pub(super) hint: PageHint,
     /// The key's steps up to its latest move are in `Transaction::moves`.
     has_moved: bool,
     /// The stored key whose pages the latest collection that was moved in has.
@@ -231,6 +241,35 @@ impl BufferedKey {
 
     pub(super) fn discard_write(&mut self) {
         *self = BufferedKey { read: self.read.take(), ..BufferedKey::default() };
+    }
+
+    pub(super) fn has_pages(&self) -> bool {
+        self.collection_id().is_some()
+    }
+
+    fn collection_id(&self) -> Option<CollectionId> {
+        CollectionId::of(self.view().filter(|view| view.kind.is_collection())?.value)
+    }
+
+    /// A copy of the current state. `None` if its value is unknown, or above `bytes_max`.
+    pub(super) fn to_guess(&self, bytes_max: usize) -> Option<KeyRead> {
+        let mut guess = KeyRead::new(None, ReadSource::Guess);
+        let Some(view) = self.view() else { return Some(guess) };
+        if self.lacks_value() || view.value.len() > bytes_max {
+            return None;
+        }
+        let value = Value::copy_from_slice(view.value);
+        guess.item = Some(Item { value, revision: Revision::default() });
+        (guess.kind, guess.expiry) = (view.kind, view.expiry);
+        let read = self.read.as_ref().filter(|read| read.bytes() <= bytes_max);
+        if let Some((id, read)) = self.collection_id().zip(read) {
+            let pages = read.pages.keys().filter_map(|&it| Some((it, self.page(id, it)?)));
+            let pages = Vec::from_iter(pages);
+            if pages.iter().map(|(_, page)| page.len()).sum::<usize>() <= bytes_max {
+                guess.add_pages(pages.iter().map(|(it, page)| (*it, Value::copy_from_slice(page))));
+            }
+        }
+        Some(guess)
     }
 
     /// The stored key that has the pages of the collection at `key`, and its read.
@@ -439,6 +478,9 @@ impl BufferedKey {
     /// have stayed absent in between.
     pub(super) fn condition(&self, is_continuous: bool) -> Option<Only> {
         let read = self.read.as_ref()?;
+        if read.source == ReadSource::Guess && planted(Mutant::CachedKeyNotRead) {
+            return None;
+        }
         Some(match (read.revision(), read.source) {
             (Some(revision), _) => Only::Revision(revision),
             (None, ReadSource::Position(at)) if is_continuous => Only::AbsentSince(at.revision()),

@@ -1,12 +1,29 @@
-//! Lets an evaluation continue past keys that it has not read, as if they were absent, and reads
-//! them together later (rule 58).
+//! Lets an evaluation continue past keys that it has not read, as if they were absent or as an
+//! earlier transaction has left them, and reads them together later (rule 58).
 //!
 //! Invariant: a transaction with guesses does not commit.
 
+use tandem_protocol::message::{Step, StepAction, StepResult};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::Key;
 
 use super::Transaction;
-use super::buffer::{KeyRead, ReadSource};
+use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, KeyRead, ReadSource};
+use super::hints::PageHint;
+
+/// A key as a transaction has left it, and the operations of that transaction.
+#[derive(Clone, Debug)]
+pub struct CachedKey {
+    state: KeyRead,
+    hint: PageHint,
+}
+
+impl CachedKey {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        4 * ITEM_OVERHEAD_BYTES + self.state.bytes() + self.hint.memory_bytes()
+    }
+}
 
 impl Transaction {
     /// Treats a key that was not read as absent, until `take_guesses`.
@@ -14,6 +31,65 @@ impl Transaction {
     pub fn guess_absent(&mut self, key: Key) {
         self.read_ahead.insert(key.clone(), KeyRead::new(None, ReadSource::Guess));
         self.guesses.push(key);
+    }
+
+    /// Treats a key that was not read as it is cached. The transaction can then never commit.
+    #[doc(hidden)]
+    pub fn guess_cached(&mut self, key: Key, cached: &CachedKey) {
+        self.read_ahead.insert(key.clone(), cached.state.clone());
+        self.stale = Some(key);
+    }
+
+    /// Expects the operations of the transaction that has cached a key.
+    #[doc(hidden)]
+    pub fn expect_cached(&mut self, key: &Key, cached: &CachedKey) {
+        self.expect(key, cached.hint.clone());
+        if planted(Mutant::CachedKeyNotRead) {
+            self.read_ahead.entry(key.clone()).or_insert_with(|| cached.state.clone());
+        }
+    }
+
+    /// The keys that were read or written, as the commit would leave them. They share no memory
+    /// with a reply. Those above `bytes_max` lack their pages, or are `None`.
+    #[doc(hidden)]
+    pub fn cached_keys(&self, bytes_max: usize) -> impl Iterator<Item = (Key, Option<CachedKey>)> {
+        let cached = move |key: &Key, buffered: &BufferedKey| {
+            let hint = self.hint(key).cloned().unwrap_or_default();
+            let cached = buffered.to_guess(bytes_max).map(|state| CachedKey { state, hint });
+            (Key::copy_from_slice(key), cached)
+        };
+        let unused = self.read_ahead.iter().filter(|(key, _)| !self.has(key));
+        let unused = unused.map(move |(key, read)| cached(key, &read.clone().into()));
+        self.keys.iter().map(move |(key, buffered)| cached(key, buffered)).chain(unused)
+    }
+
+    /// Evaluates a step on guesses. Returns `None` if it needs pages that are not cached.
+    #[doc(hidden)]
+    pub fn guess_step(&mut self, step: &Step) -> Option<StepResult> {
+        match self.try_step(step) {
+            Ok(StepResult::Corrupt) => None,
+            Ok(result) => Some(result),
+            Err(_) => {
+                self.note_operation(step);
+                None
+            }
+        }
+    }
+
+    /// The result of an operation on an empty collection. Other steps have none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn result_if_empty(&self, step: &Step) -> Option<StepResult> {
+        let bytes_max = self.session.value_bytes_max();
+        let is_operation = matches!(step.action, StepAction::Collection(_));
+        is_operation.then(|| BufferedKey::default().step(&step.action, bytes_max).ok())?
+    }
+
+    /// Forgets the keys that were read in advance, and not used yet.
+    #[doc(hidden)]
+    pub fn discard_read_ahead(&mut self) {
+        let bytes = self.read_ahead.drain().map(|(_, read)| read.bytes());
+        self.read_bytes = self.read_bytes.saturating_sub(bytes.sum());
     }
 
     #[doc(hidden)]

@@ -10,7 +10,8 @@
 
 mod buffer;
 mod events;
-mod guesses;
+pub(crate) mod guesses;
+pub(crate) mod hints;
 mod reads;
 mod reservation;
 pub(crate) mod retry;
@@ -31,7 +32,8 @@ use tandem_protocol::types::{Key, Position, Value};
 use tandem_session::session::NotDoneReason;
 
 use self::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, KeyRead, ReadSource};
-use self::reads::KeyReads;
+use self::hints::PageHint;
+use self::reads::{KeyReader, KeyReads};
 use self::reservation::KeyReservation;
 use super::atomic::BatchOutcome;
 use super::error::{Error, Result, describe};
@@ -56,6 +58,8 @@ pub struct Transaction {
     /// Keys that were read in advance. They join the transaction when it uses them.
     read_ahead: HashMap<Key, KeyRead>,
     read_ahead_bytes_max: usize,
+    /// The operations that are expected on keys when they are read.
+    expected: HashMap<Key, PageHint>,
     /// Keys whose reads are guesses.
     guesses: Vec<Key>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
@@ -67,7 +71,7 @@ pub struct Transaction {
     /// The moves of collections, each after the earlier steps on its two keys. Each step has the
     /// number of its merged transaction.
     moves: Vec<(u32, Step)>,
-    /// Set for a retry at format 3.
+    /// Set for a retry at format 3, and for a first attempt on contended keys.
     reservation: Option<KeyReservation>,
     /// The memory of what `steps` has read, and of what it has written.
     read_bytes: usize,
@@ -145,8 +149,9 @@ enum Attempt {
     /// The application retries. A small commit in one key set is a `Command::Transaction`, which
     /// honours the session's acknowledgement mode.
     Manual,
-    /// The first of `TransactionAttempts`. It yields to the transactions that queue for its keys.
-    /// Its commit is a batch if the cluster supports it, whose reply names the key that conflicts.
+    /// The first of `TransactionAttempts`. Without a reservation, it yields to the transactions
+    /// that queue for its keys. Its commit is a batch if the cluster supports it, whose reply names
+    /// the key that conflicts.
     First,
     /// A later one, whose commit is a batch too.
     Retry,
@@ -180,6 +185,7 @@ impl Session {
             guards: BTreeMap::new(),
             read_ahead: HashMap::new(),
             read_ahead_bytes_max: READ_AHEAD_BYTES_MAX,
+            expected: HashMap::new(),
             guesses: Vec::new(),
             lost_lock: None,
             stale: None,
@@ -318,8 +324,12 @@ impl Transaction {
         Ok(())
     }
 
+    fn reader(&self) -> KeyReader<'_> {
+        KeyReader { session: &self.session, transaction: Some(self) }
+    }
+
     async fn read_keys(&mut self, keys: Vec<Key>) -> Result<KeyReads> {
-        let reads = reads::read_in_parallel(&self.session, self.reservation.as_ref(), keys).await?;
+        let reads = self.reader().read_in_parallel(keys).await?;
         let bytes = reads.iter().map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
         self.read_bytes += bytes.sum::<usize>();
         Ok(reads)
@@ -450,7 +460,12 @@ impl Transaction {
             && batch.bytes() <= session.inline_bytes_max();
         if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
             match &self.reservation {
-                Some(reservation) => reservation.end_with(&mut batch),
+                Some(reservation) => {
+                    reservation.end_with(&mut batch);
+                    if attempt == Attempt::First {
+                        reservation.release_unused(&batch);
+                    }
+                }
                 None if attempt == Attempt::First => self.yield_to_retries(&mut batch),
                 None => {}
             }

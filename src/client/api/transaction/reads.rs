@@ -10,7 +10,7 @@ use tandem_protocol::message::{
 use tandem_protocol::types::{Key, KeySet};
 
 use super::buffer::{KeyRead, ReadSource};
-use super::reservation::{self, KeyReservation};
+use super::{Transaction, reservation};
 use crate::api::answers::{ErrorContext, Item};
 use crate::api::atomic::found_item;
 use crate::api::error::{ErrorKind, Result};
@@ -21,11 +21,21 @@ const PARALLEL_REQUESTS_MAX: usize = 256;
 const REQUEST_KEYS_MAX: usize = 256;
 const REQUEST_KEY_BYTES_MAX: usize = 2 << 20;
 
+/// The size of the hints in one request.
+const REQUEST_HINT_BYTES_MAX: usize = 256 << 10;
+
 /// The requests of `find_changed` that are in flight.
 const PARALLEL_CHECKS: usize = 4;
 
 /// Keys, and what was read for each.
 pub(super) type KeyReads = Vec<(Key, KeyRead)>;
+
+/// Reads keys, with the reservation and the hints of a transaction if it has one.
+#[derive(Clone, Copy)]
+pub(super) struct KeyReader<'a> {
+    pub session: &'a Session,
+    pub transaction: Option<&'a Transaction>,
+}
 
 /// Executes a `GetWithTtl` or a `GetForUpdate`. A collection or a paged string takes a second
 /// request.
@@ -33,7 +43,7 @@ pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyR
     let (subject, key) = (ErrorContext::of(&command), command.key().cloned());
     let reply = match subject.answer(session.submit(command).await) {
         Err(error) if error.kind() == ErrorKind::WrongType || error.is_oversized() => {
-            let read = fetch(session, None, key.as_slice()).await?.pop();
+            let read = KeyReader::plain(session).fetch(key.as_slice()).await?.pop();
             return read.map_or_else(|| subject.unexpected_reply(), |(_, read)| Ok(read));
         }
         reply => reply?,
@@ -48,28 +58,81 @@ pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyR
     }
 }
 
-/// Reads distinct keys in parallel: one batch per key set, or at format 1 one request per key.
-pub(super) async fn read_in_parallel(
-    session: &Session,
-    reservation: Option<&KeyReservation>,
-    keys: Vec<Key>,
-) -> Result<KeyReads> {
-    let requests: Vec<Vec<Key>> = if keys.len() > 1 && session.supports_format_2().await? {
-        let partitioner = session.spread().await?;
-        let mut by_set: BTreeMap<KeySet, Vec<Key>> = BTreeMap::new();
-        keys.into_iter()
-            .for_each(|it| by_set.entry(partitioner.key_set(&it)).or_default().push(it));
-        by_set
-            .values()
-            .flat_map(|it| it.chunks(keys_per_request(it.iter())))
-            .map(<[Key]>::to_vec)
-            .collect()
-    } else {
-        keys.into_iter().map(|it| vec![it]).collect()
-    };
-    let reads: Vec<_> =
-        requests.into_iter().map(|keys| read_key_set(session, reservation, keys)).collect();
-    stream::iter(reads).buffer_unordered(parallel_requests(session)).try_concat().await
+impl<'a> KeyReader<'a> {
+    pub(super) fn plain(session: &'a Session) -> KeyReader<'a> {
+        KeyReader { session, transaction: None }
+    }
+
+    /// Reads distinct keys in parallel: one batch per key set, or at format 1 one request per key.
+    pub(super) async fn read_in_parallel(self, keys: Vec<Key>) -> Result<KeyReads> {
+        let session = self.session;
+        let requests: Vec<Vec<Key>> = if keys.len() > 1 && session.supports_format_2().await? {
+            let partitioner = session.spread().await?;
+            let mut by_set: BTreeMap<KeySet, Vec<Key>> = BTreeMap::new();
+            keys.into_iter()
+                .for_each(|it| by_set.entry(partitioner.key_set(&it)).or_default().push(it));
+            by_set
+                .values()
+                .flat_map(|it| it.chunks(keys_per_request(it.iter())))
+                .map(<[Key]>::to_vec)
+                .collect()
+        } else {
+            keys.into_iter().map(|it| vec![it]).collect()
+        };
+        let reads: Vec<_> = requests.into_iter().map(|keys| self.read_key_set(keys)).collect();
+        stream::iter(reads).buffer_unordered(parallel_requests(session)).try_concat().await
+    }
+
+    /// Reads keys of one key set. Large values take several replies.
+    async fn read_key_set(self, keys: Vec<Key>) -> Result<KeyReads> {
+        let mut reads = Vec::with_capacity(keys.len());
+        while let rest @ [first, others @ ..] = &keys[reads.len()..] {
+            if others.is_empty() && !self.session.format().is_format_2() {
+                let read = read_one(self.session, Command::GetWithTtl { key: first.clone() });
+                reads.push((first.clone(), read.await?));
+                break;
+            }
+            reads.extend(self.fetch(rest).await?);
+        }
+        Ok(reads)
+    }
+
+    /// Reads at least the first of some keys of one key set, whatever their types. Needs format 2.
+    async fn fetch(self, keys: &[Key]) -> Result<KeyReads> {
+        let mut batch = fetches(keys);
+        let subject = ErrorContext::of_batch(&batch);
+        // These come last, because a reply that is too large omits its last results.
+        let (hinted, rehearsals): (Vec<usize>, Vec<Step>) = self.rehearsals(keys).unzip();
+        batch.steps.extend(rehearsals);
+        let reservation = self.transaction.and_then(|it| it.reservation.as_ref());
+        match reservation::read(self.session, reservation, batch).await? {
+            Reply::Executed { position, outcome: Outcome::Results(mut results) }
+                if !results.is_empty() =>
+            {
+                let rehearsed = results.split_off(keys.len().min(results.len()));
+                let mut reads = key_reads(&subject, keys, results, ReadSource::Position(position))?;
+                for (index, result) in hinted.into_iter().zip(rehearsed) {
+                    let StepResult::Rehearsed(pages) = result else {
+                        return subject.unexpected_reply();
+                    };
+                    reads[index].1.add_pages(pages.into_iter());
+                }
+                Ok(reads)
+            }
+            _ => subject.unexpected_reply(),
+        }
+    }
+
+    /// The steps for the keys that have hints, each with the index of its key.
+    fn rehearsals(self, keys: &[Key]) -> impl Iterator<Item = (usize, Step)> {
+        let transaction = self.transaction.filter(|_| self.session.format().is_format_3());
+        let mut bytes = 0;
+        keys.iter().enumerate().filter_map(move |(index, key)| {
+            let step = transaction?.hint(key)?.step(key);
+            bytes += step.bytes();
+            (bytes <= REQUEST_HINT_BYTES_MAX).then_some((index, step))
+        })
+    }
 }
 
 /// Even the longest keys must fit in a request.
@@ -108,40 +171,6 @@ async fn check(session: &Session, conditions: &[Condition]) -> Result<Option<Key
             if let Some(failed) = conditions.get(index as usize) =>
         {
             Ok(Some(failed.key.clone()))
-        }
-        _ => subject.unexpected_reply(),
-    }
-}
-
-/// Reads keys of one key set. Large values take several replies.
-async fn read_key_set(
-    session: &Session,
-    reservation: Option<&KeyReservation>,
-    keys: Vec<Key>,
-) -> Result<KeyReads> {
-    let mut reads = Vec::with_capacity(keys.len());
-    while let rest @ [first, others @ ..] = &keys[reads.len()..] {
-        if others.is_empty() && !session.format().is_format_2() {
-            let read = read_one(session, Command::GetWithTtl { key: first.clone() }).await?;
-            reads.push((first.clone(), read));
-            break;
-        }
-        reads.extend(fetch(session, reservation, rest).await?);
-    }
-    Ok(reads)
-}
-
-/// Reads at least the first of some keys of one key set, whatever their types. Needs format 2.
-async fn fetch(
-    session: &Session,
-    reservation: Option<&KeyReservation>,
-    keys: &[Key],
-) -> Result<KeyReads> {
-    let batch = fetches(keys);
-    let subject = ErrorContext::of_batch(&batch);
-    match reservation::read(session, reservation, batch).await? {
-        Reply::Executed { position, outcome: Outcome::Results(results) } if !results.is_empty() => {
-            key_reads(&subject, keys, results, ReadSource::Position(position))
         }
         _ => subject.unexpected_reply(),
     }

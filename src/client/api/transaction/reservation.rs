@@ -1,6 +1,6 @@
-//! The reservation that keeps writers off the keys of a transaction's retries (rule 62).
+//! The reservation that keeps writers off the keys of a contended transaction (rule 62).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -26,18 +26,30 @@ pub(super) struct KeyReservation {
 }
 
 impl KeyReservation {
-    pub(super) async fn new(session: &Session) -> Result<KeyReservation> {
+    pub(super) async fn new(session: &Session, is_first_attempt: bool) -> Result<KeyReservation> {
         let (partitioner, claims) = (session.spread().await?, Claims::new(session));
         // The transactions of one client are as old as their order, so that they wound no other.
         let newest = &session.mailbox().newest_reservation_us;
         newest.fetch_max(1_000 * clock::wall_ahead_ms() + clock::now().0 / 1_000, Relaxed);
         let since_us = newest.fetch_add(1, Relaxed);
         Ok(KeyReservation {
-            reservation: Reservation { since_us, nonce: claims.nonce },
+            reservation: Reservation { since_us, nonce: claims.nonce, is_first_attempt },
             partitioner,
             claims,
             is_denied: Arc::default(),
         })
+    }
+
+    /// The reservation for the retries after this one's first attempt. It is as old.
+    pub(super) fn renewed(self, session: &Session) -> KeyReservation {
+        let claims = Claims::new(session);
+        let reservation =
+            Reservation { nonce: claims.nonce, is_first_attempt: false, ..self.reservation };
+        KeyReservation { reservation, claims, ..self }
+    }
+
+    pub(super) fn is_first_attempt(&self) -> bool {
+        self.reservation.is_first_attempt
     }
 
     /// False once the client has read a key that it may not reserve.
@@ -62,6 +74,12 @@ impl KeyReservation {
                 .map(|key| Condition { key: key.clone(), requires: requires.clone() }),
         );
         commit.conditions.splice(..0, marks);
+    }
+
+    /// Releases the key sets that a commit does not use, so that nobody waits for its reply there.
+    pub(super) fn release_unused(&self, commit: &Batch) {
+        let used = BTreeSet::from_iter(commit.keys().map(|key| self.partitioner.key_set(key)));
+        self.claims.release(|set| !used.contains(set));
     }
 
     /// A batch that `end_with` has marked has committed, so its key sets need no release.

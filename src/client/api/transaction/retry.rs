@@ -18,6 +18,8 @@ use tandem_protocol::time::{self, Span, Time};
 use tandem_protocol::types::Key;
 use tandem_session::session::{NotDoneReason, Waiting};
 
+use super::hints::PageHint;
+use super::reads::KeyReader;
 use super::reservation::KeyReservation;
 use super::{Attempt, Commit, CommitError, CommitOutcome, Transaction, reads};
 use crate::api::error::{Error, ErrorKind, Result, describe};
@@ -127,7 +129,7 @@ pub struct TransactionAttempts {
 
 /// An attempt that ended in a conflict.
 struct ConflictedAttempt {
-    read: Vec<Key>,
+    read: Vec<(Key, PageHint)>,
     is_read_only: bool,
     /// The key to queue for.
     contended: Option<Key>,
@@ -146,29 +148,52 @@ impl TransactionAttempts {
         self.reservation.as_ref().is_some_and(KeyReservation::is_complete)
     }
 
+    /// Makes the first attempt reserve its keys too, if the cluster is known to have format 3.
+    /// That reservation is not kept alive, so a stalled transaction soon blocks no other.
+    ///
+    /// # Errors
+    /// The key sets of the cluster are not known.
+    pub async fn expect_contention(&mut self) -> Result<()> {
+        if self.session.format().is_format_3() {
+            self.reservation = Some(KeyReservation::new(&self.session, true).await?);
+        }
+        Ok(())
+    }
+
     /// Begins the next attempt.
     ///
     /// # Errors
     /// A key of the previous attempt could not be read.
     pub async fn begin(&mut self) -> Result<Transaction> {
         let mut transaction = self.session.transaction();
-        let Some(ConflictedAttempt { mut read, is_read_only, contended }) = self.last.take() else {
+        let Some(ConflictedAttempt { read, is_read_only, contended }) = self.last.take() else {
+            transaction.reservation.clone_from(&self.reservation);
             return Ok(transaction);
         };
-        if self.reservation.is_none()
+        let expect = |(key, hint)| {
+            transaction.expect(&key, hint);
+            key
+        };
+        let mut read = Vec::from_iter(read.into_iter().map(expect));
+        if self.reservation.as_ref().is_none_or(KeyReservation::is_first_attempt)
             && let Some(key) = read.first()
             && self.session.supports_format_3(key).await?
         {
-            let reservation = self.reservation.insert(KeyReservation::new(&self.session).await?);
+            let reservation = match self.reservation.take() {
+                Some(first) => first.renewed(&self.session),
+                None => KeyReservation::new(&self.session, false).await?,
+            };
             if self.is_kept_alive {
                 reservation.claims.keep_alive();
             }
+            self.reservation = Some(reservation);
         }
         if self.has_reservation() {
             transaction.reservation.clone_from(&self.reservation);
             transaction.read_in_advance(&read).await?;
             return Ok(transaction);
         }
+        let reader = KeyReader::plain(&self.session);
         if is_read_only && self.session.supports_format_2().await? {
             match reads::read_atomically(&self.session, read.clone()).await {
                 Ok(reads) => {
@@ -186,8 +211,7 @@ impl TransactionAttempts {
             // Reading the other keys in advance shortens the turn, unless they are contended too.
             let early = read.extract_if(.., |_| self.conflicts_by_key.len() == 1).collect();
             let turn = reads::read_one(&self.session, command);
-            let (turn, early) =
-                try_join(turn, reads::read_in_parallel(&self.session, None, early)).await?;
+            let (turn, early) = try_join(turn, reader.read_in_parallel(early)).await?;
             // A condition on the key ends the turn, also if this attempt writes nothing.
             transaction.guard(key.clone(), Only::Always);
             transaction.read_ahead.extend(early.into_iter().chain([(key, turn)]));
@@ -197,7 +221,7 @@ impl TransactionAttempts {
             self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
         }
         // Parallel reads shorten the time in which the attempt can conflict.
-        transaction.read_ahead.extend(reads::read_in_parallel(&self.session, None, read).await?);
+        transaction.read_ahead.extend(reader.read_in_parallel(read).await?);
         Ok(transaction)
     }
 
@@ -207,9 +231,14 @@ impl TransactionAttempts {
     /// See [`Transaction::commit`].
     pub async fn commit(
         &mut self,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> std::result::Result<Commit, CommitError> {
         let attempt = if self.conflicts == 0 { Attempt::First } else { Attempt::Retry };
+        let is_read_only = transaction.keys.values().all(|it| !it.is_written());
+        if attempt == Attempt::First && is_read_only {
+            // The validation arrives before the next transaction can write.
+            (self.reservation, transaction.reservation) = (None, None);
+        }
         let key = match transaction.try_commit(attempt, &mut self.is_large).await? {
             CommitOutcome::Done { position } => return Ok(Commit::Done { position }),
             CommitOutcome::Conflict { key } => key,
@@ -224,11 +253,10 @@ impl TransactionAttempts {
             keys.get(*key).is_some_and(|it| it.is_written())
                 || transaction.stale.as_ref() == Some(*key)
         };
-        let read = keys.iter().filter(|(_, it)| it.read.is_some());
         let is_format_2 = self.session.format().is_format_2();
         self.last = Some(ConflictedAttempt {
-            read: read.map(|(key, _)| key.clone()).collect(),
-            is_read_only: keys.values().all(|it| !it.is_written()) && !transaction.is_stale(),
+            read: transaction.used_keys().collect(),
+            is_read_only: is_read_only && !transaction.is_stale(),
             contended: self.most_contended().filter(needs_turn).filter(|_| is_format_2).cloned(),
         });
         Ok(Commit::Conflict)

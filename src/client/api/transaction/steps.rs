@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tandem_protocol::collections::{PageNumber, ValueKind};
+use tandem_protocol::collections::{OperationAccess, PageNumber, ValueKind};
 use tandem_protocol::evaluate::WorkingKey;
 use tandem_protocol::message::{
     Action, Batch, Condition, KeyMetadata, Only, Outcome, Refusal, Reply, STEP_PAGES_MAX, Step,
@@ -16,6 +16,7 @@ use tandem_protocol::types::{Key, Position, Revision, Value};
 use tandem_session::session::NotDoneReason;
 
 use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource};
+use super::hints::{HINTED_KEYS_MAX, PageHint};
 use super::reservation::{self, KeyReservation};
 use super::{Transaction, reads};
 use crate::api::answers::ErrorContext;
@@ -31,7 +32,8 @@ pub enum MissingData {
     Key(Key),
     /// A string whose metadata the transaction has.
     Value(Key),
-    Pages(Key, Vec<PageNumber>),
+    /// Pages, and the operation that may then need further ones.
+    Pages(Key, Vec<PageNumber>, PageHint),
 }
 
 /// A key that a transaction has written.
@@ -105,7 +107,31 @@ impl Transaction {
         buffered.events.enter_command(self.command);
         let result = buffered.step(action, bytes_max);
         self.written_bytes = (self.written_bytes + size(buffered)).saturating_sub(size_before);
-        result.map_err(|pages| MissingData::Pages(key.clone(), pages))
+        match result {
+            Ok(result) => {
+                self.note_operation(step);
+                Ok(result)
+            }
+            Err(pages) => {
+                let mut hint = PageHint::default();
+                // An operation that lacks several pages reads a range, and has found its leaves.
+                if let (StepAction::Collection(operation), [_]) = (action, &pages[..]) {
+                    hint.note(operation);
+                }
+                Err(MissingData::Pages(key.clone(), pages, hint))
+            }
+        }
+    }
+
+    pub(super) fn note_operation(&mut self, Step { key, action }: &Step) {
+        if let StepAction::Collection(operation) = action
+            && self.keys.len() <= HINTED_KEYS_MAX
+            && let Some(buffered) = self.keys.get_mut(key)
+            // The elements that are added to a small collection are not worth sending twice.
+            && (operation.access() != OperationAccess::Store || buffered.has_pages())
+        {
+            buffered.hint.note(operation);
+        }
     }
 
     /// Whether `try_step` would lack the step's key.
@@ -122,12 +148,12 @@ impl Transaction {
     /// second case the transaction `is_stale`, and its commit is a conflict.
     #[doc(hidden)]
     pub async fn fetch(&mut self, missing: &MissingData) -> Result<()> {
-        let (key, numbers) = match missing {
+        let (key, numbers, hint) = match missing {
             MissingData::Key(key) => {
                 return self.read_in_advance(std::slice::from_ref(key)).await;
             }
             MissingData::Value(key) => return self.read_again(key).await,
-            MissingData::Pages(key, numbers) => (key, numbers),
+            MissingData::Pages(key, numbers, hint) => (key, numbers, hint),
         };
         let Some((key, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) else {
             return Ok(());
@@ -136,14 +162,14 @@ impl Transaction {
         let reservation = self.reservation.as_ref();
         let reads = numbers
             .chunks(STEP_PAGES_MAX)
-            .map(|it| read_pages(&self.session, reservation, key, revision, it));
+            .map(|it| read_pages(&self.session, reservation, key, revision, it, hint));
         let reads = stream::iter(Vec::from_iter(reads)).buffered(PARALLEL_PAGE_READS);
-        let pages: Vec<Option<Vec<Value>>> = reads.try_collect().await?;
+        let pages: Vec<Option<_>> = reads.try_collect().await?;
         if pages.iter().any(Option::is_none) {
             return Err(conflict(self.stale.insert(key.clone())));
         }
         let bytes_before = read.bytes();
-        read.add_pages(numbers.iter().copied().zip(pages.into_iter().flatten().flatten()));
+        read.add_pages(pages.into_iter().flatten().flatten());
         self.read_bytes += read.bytes() - bytes_before;
         Ok(())
     }
@@ -168,10 +194,11 @@ impl Transaction {
     }
 
     /// Checks whether a key has changed since it was read, which makes the transaction `is_stale`.
-    /// A reservation makes that unnecessary.
+    /// The reservation of a retry makes that unnecessary.
     #[doc(hidden)]
     pub async fn check_reads(&mut self) -> Result<()> {
-        if self.reservation.is_none() && self.is_format_2() && !self.is_stale() {
+        let is_reserved = self.reservation.as_ref().is_some_and(|it| !it.is_first_attempt());
+        if !is_reserved && self.is_format_2() && !self.is_stale() {
             let condition = |(key, buffered): (&Key, &BufferedKey)| {
                 let only = buffered.condition(false).filter(|_| !self.has_guessed(key))?;
                 Some(Condition::new(key.clone(), only))
@@ -296,29 +323,40 @@ fn written_key<'a>((key, buffered): (&'a Key, &'a BufferedKey)) -> Option<Writte
     buffered.is_written().then_some(WrittenKey { key, kind, existed })
 }
 
-/// Reads pages of a collection, or returns `None` if its header no longer has `revision`.
+/// Reads pages of a collection, and those for `hint`. Returns `None` if its header no longer has
+/// `revision`.
 async fn read_pages(
     session: &Session,
     reservation: Option<&KeyReservation>,
     key: &Key,
     revision: Revision,
-    numbers: &[PageNumber],
-) -> Result<Option<Vec<Value>>> {
+    mut numbers: &[PageNumber],
+    hint: &PageHint,
+) -> Result<Option<Vec<(PageNumber, Value)>>> {
     let (mut pages, mut count) = (Vec::with_capacity(numbers.len()), numbers.len());
-    while pages.len() < numbers.len() {
-        let next: Vec<PageNumber> = numbers[pages.len()..].iter().copied().take(count).collect();
-        count = next.len();
-        let batch = Batch {
+    let has_hint = !hint.is_empty() && session.format().is_format_3();
+    while !numbers.is_empty() {
+        count = count.min(numbers.len());
+        let (next, rest) = numbers.split_at(count);
+        let mut batch = Batch {
             conditions: vec![Condition::new(key.clone(), Only::Revision(revision))],
-            steps: vec![Step { key: key.clone(), action: StepAction::Pages(next) }],
+            steps: vec![Step { key: key.clone(), action: StepAction::Pages(next.to_vec()) }],
         };
+        batch.steps.extend(has_hint.then(|| hint.step(key)));
         let subject = ErrorContext::of_batch(&batch);
         match reservation::read(session, reservation, batch).await {
-            Ok(Reply::Executed { outcome: Outcome::Results(mut results), .. }) => {
-                match results.pop() {
-                    Some(StepResult::Pages(read)) if read.len() == count => pages.extend(read),
+            Ok(Reply::Executed { outcome: Outcome::Results(results), .. }) => {
+                let mut results = results.into_iter();
+                match results.next() {
+                    Some(StepResult::Pages(read)) if read.len() == count => {
+                        pages.extend(next.iter().copied().zip(read));
+                    }
                     _ => return subject.unexpected_reply(),
                 }
+                if let Some(StepResult::Rehearsed(further)) = results.next() {
+                    pages.extend(further);
+                }
+                numbers = rest;
             }
             Ok(Reply::Executed { outcome: Outcome::ConditionFailed { .. }, .. }) => {
                 return Ok(None);

@@ -19,6 +19,13 @@ static LIMITS: Mutex<ScriptLimits> =
     Mutex::new(ScriptLimits { time_max: DEFAULT_SCRIPT_TIME, bytes_max: 1 << 30 });
 
 impl ScriptLimits {
+    /// The stricter of each limit.
+    #[must_use]
+    pub fn min(self, other: ScriptLimits) -> ScriptLimits {
+        let time_max = self.time_max.min(other.time_max);
+        ScriptLimits { time_max, bytes_max: self.bytes_max.min(other.bytes_max) }
+    }
+
     pub fn current() -> ScriptLimits {
         *LIMITS.lock()
     }

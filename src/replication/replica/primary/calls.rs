@@ -14,13 +14,15 @@ use crate::replica::ReplicaContext;
 
 const CALL_TIMEOUT: Span = Span::from_millis(1_000);
 
-/// Why a call was made. At most one call is in flight for each purpose.
+/// Why a call was made. Only the latest call of each purpose gets its reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum CallPurpose {
     /// The outcome of an intent's transaction (rule 39).
     Query(TransactionNonce),
     /// The confirmation of records by this participant (rule 40).
     Resolve(KeySet),
+    /// The resolution of one record by this participant, without waiting for a round (rule 62).
+    ResolveNow(KeySet),
     /// The deletion of a revoked lease's keys in this key set (rule 45).
     DeleteLeaseKeys(KeySet),
     /// Whether a lease in the index still exists (rule 45).

@@ -136,6 +136,7 @@ impl Primary {
                 entry.changes().for_each(|change| key_polls.wake(ctx, change.key, queue));
             }
         }
+        self.tables.transactions.resolve_contended(state, ctx, &mut self.calls);
         self.try_open(state, ctx);
         if state.log.committed() > before {
             state.drop_tombstones_if_due(ctx);

@@ -1,4 +1,4 @@
-//! Reservations: the retry of an optimistic transaction keeps writers off its keys (rule 62).
+//! Reservations: a contended optimistic transaction keeps writers off its keys (rule 62).
 //!
 //! Transactions are ordered by age, as in wound-wait. A younger one waits for the keys of an older
 //! one, and an older one takes the keys of a younger one, so the oldest always commits. This is
@@ -72,6 +72,13 @@ struct Holder {
 }
 
 impl Holder {
+    /// A first attempt may turn out to only read, so it does not wait for a slow transaction.
+    fn is_ignored_by(&self, now: Time, queued: &QueuedRequest) -> bool {
+        let own = queued.batch().and_then(|command| command.batch.reservation());
+        matches!(own, Some((own, ReservationUse::Extend)) if own.is_first_attempt)
+            && self.since + RESERVATION_TIMEOUT <= now
+    }
+
     fn refuses(&self, now: Time, queued: &QueuedRequest) -> bool {
         let is_plain = |command: &BatchCommand| {
             !is_two_phase(command) && command.batch.reservation().is_none()
@@ -115,10 +122,10 @@ impl Reservations {
         mut queued: QueuedRequest,
     ) -> Option<QueuedRequest> {
         let own = queued.batch().and_then(|command| command.batch.reservation());
-        let takes_precedence = |other: Reservation| {
-            own.is_none_or(|(own, _)| {
-                other < own || other != own && planted(Mutant::ReservationNotTaken)
-            })
+        let takes_precedence = |other: Reservation| match own {
+            Some((own, _)) => other < own || other != own && planted(Mutant::ReservationNotTaken),
+            // The next first attempt always has one of its keys, and waits for its intents.
+            None => !(other.is_first_attempt && queued.batch().is_some_and(is_plain_two_phase)),
         };
         let mut obstacle = None;
         any_claimed_key(&queued, |key| {
@@ -141,6 +148,7 @@ impl Reservations {
                 ctx.refuse(queued.handle, Refusal::Busy);
                 return None;
             }
+            (_, Some((holder, _))) if self.holders[&holder].is_ignored_by(ctx.now, &queued) => None,
             (_, Some((holder, _))) => {
                 self.waiters.push(ctx, holder, queued);
                 return None;
@@ -159,7 +167,9 @@ impl Reservations {
         };
         let has_overdue_holder = |key: &Key| {
             let holder = self.holder_of(key).map(|(id, _)| &self.holders[&id]);
-            holder.is_some_and(|holder| holder.since + TWO_PHASE_WAIT_MAX <= now)
+            holder.is_some_and(|holder| {
+                !holder.reservation.is_first_attempt && holder.since + TWO_PHASE_WAIT_MAX <= now
+            })
         };
         if !self.holders.is_empty()
             && queued.batch().is_some_and(is_plain_prepare)
@@ -256,7 +266,9 @@ impl Reservations {
         }
         let overdue = self.waiters.extract(|id, queued| {
             has_waited_too_long(ctx, queued)
-                || self.holders.get(id).is_some_and(|holder| holder.refuses(ctx.now, queued))
+                || self.holders.get(id).is_some_and(|holder| {
+                    holder.refuses(ctx.now, queued) || holder.is_ignored_by(ctx.now, queued)
+                })
         });
         self.woken.extend(overdue.into_iter().map(|(_, queued)| queued));
     }
@@ -309,4 +321,10 @@ fn has_waited_too_long(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool
 
 fn is_two_phase(command: &BatchCommand) -> bool {
     !matches!(command.role, BatchRole::Standalone | BatchRole::Script(_))
+}
+
+/// Whether a batch of two-phase commit belongs to no first attempt, which must yield.
+fn is_plain_two_phase(command: &BatchCommand) -> bool {
+    let yields = |condition: &Condition| matches!(condition.requires, Requirement::Uncontended(_));
+    is_two_phase(command) && !command.batch.conditions.iter().any(yields)
 }

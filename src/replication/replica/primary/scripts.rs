@@ -382,6 +382,7 @@ fn check_steps(
         | StepAction::MoveIn => !is_reserved(&step.key) && (may_write || !step.is_write()),
         StepAction::PutWithLease { .. }
         | StepAction::Pages(_)
+        | StepAction::Rehearse(_)
         | StepAction::Publish { .. }
         | StepAction::Merged(_)
         | StepAction::Extend(_) => false,

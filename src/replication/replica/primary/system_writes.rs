@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    BatchRole, Decision, Outcome, Reply, Resolution, TransactionId, TransactionNonce,
+    BatchCommand, BatchRole, Decision, Outcome, Reply, ReservationUse, Resolution, TransactionId,
+    TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -68,7 +69,7 @@ impl Primary {
             (CallPurpose::FindLease, Outcome::Lease(lease)) => {
                 self.orphans.on_lease_found(state.set, lease.as_deref(), &mut self.revocations)
             }
-            // The call has failed, and housekeeping repeats it.
+            // Housekeeping repeats a call that has failed, and confirms a `ResolveNow`.
             _ => {}
         }
         self.run_tasks(state, ctx);
@@ -84,7 +85,7 @@ impl Primary {
     ) {
         let end = state.revision_at(state.log.prepared());
         let mut is_behind = false;
-        self.cancel_prepares(state, ctx, resolutions);
+        self.cancel_waiting(state, ctx, resolutions);
         for &Resolution { nonce, decision } in resolutions {
             let record = match decision {
                 Decision::Commit { record, intent } => {
@@ -111,7 +112,8 @@ impl Primary {
 
     /// Answers the prepares of aborted attempts that still wait. Each would otherwise lock its keys
     /// until its intent times out, and so make the next waiter's coordinator time out too.
-    fn cancel_prepares(
+    /// Likewise answers the reads of a released reservation, which would reserve their keys again.
+    fn cancel_waiting(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
@@ -125,8 +127,12 @@ impl Primary {
             return;
         }
         let handles = self.requests.extract(|queued| {
-            let role = queued.batch().map(|command| &command.role);
-            matches!(role, Some(BatchRole::Prepare { id, .. }) if unprepared.contains(&id.nonce))
+            let Some(BatchCommand { batch, role }) = queued.batch() else { return false };
+            match (role, batch.reservation()) {
+                (BatchRole::Prepare { id, .. }, _) => unprepared.contains(&id.nonce),
+                (_, Some((own, ReservationUse::Extend))) => unprepared.contains(&own.nonce),
+                _ => false,
+            }
         });
         for handle in handles {
             state.reply_executed(ctx, handle, Outcome::LockConflict);

@@ -221,6 +221,8 @@ pub fn reach(mutant: Mutant) -> Reach {
         }
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),
         Mutant::ScriptsShareRecordSet
+        | Mutant::CachedKeyNotRead
+        | Mutant::ResolvedBeforeCommit
         | Mutant::BacklogRuns
         | Mutant::RemovalTimesOut
         | Mutant::AttemptOutlivesClient

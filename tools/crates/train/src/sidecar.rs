@@ -25,6 +25,8 @@ const LOADS: &[(&[&str], usize)] = &[
     (STRINGS, 1),
     (COLLECTIONS, 1),
     (TRANSACTIONS, 1),
+    (&["SELECT 0", ADD_JOB], 1),
+    (&["SELECT 1", ADD_JOB], 1),
 ];
 
 const STRINGS: &[&str] = &[
@@ -61,6 +63,13 @@ const TRANSACTIONS: &[&str] = &[
     "MSET left-# $ right-# $",
     "EVAL return(redis.call('INCR',KEYS[1])) 1 script-#",
 ];
+
+/// Runs in the sidecar on database 0, and next to the primary on database 1.
+const ADD_JOB: &str = "EVAL \
+    redis.call('HSET','job-'..redis.call('INCR',KEYS[1]),'data',cjson.encode(ARGV));\
+    redis.call('HGET',KEYS[2],'paused');redis.call('LPUSH',KEYS[3],ARGV[1]);\
+    redis.call('XADD',KEYS[4],'*','event','added');return(redis.call('ZADD',KEYS[5],0,ARGV[1])) \
+    5 last-job settings waiting events done job-# $";
 
 pub fn run(cluster: &mut TrainedCluster) -> Result<()> {
     run_mode(cluster, "ordered-sidecar", &[])?;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::collections::list::ListOperation;
-use crate::collections::raw::RawReply;
+use crate::collections::raw::{RawOperation, RawReply};
 use crate::collections::{KeyEvent, Operation, OperationReply};
 use crate::database::Database;
 use crate::message::{
@@ -94,6 +94,7 @@ fn requests() -> Vec<(&'static str, Request)> {
                 is_retry: true,
             })),
         ),
+        ("command.rehearse", rehearsal()),
         ("command.keep_alive", Command::KeepAlive { set, nonce: ID.nonce }),
         ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
         (
@@ -118,12 +119,20 @@ fn requests() -> Vec<(&'static str, Request)> {
 }
 
 fn reserved_move() -> Command {
-    let reservation = Reservation { since_us: 9, nonce: ID.nonce };
+    let reservation = Reservation { since_us: 9, nonce: ID.nonce, is_first_attempt: true };
     let requires = Requirement::Reserved(reservation, ReservationUse::End);
     let steps = [StepAction::MoveOut, StepAction::MoveIn, StepAction::Extend(bytes("more"))]
         .map(|action| Step { key: bytes("key"), action });
     let batch =
         Batch { conditions: vec![Condition { key: bytes("key"), requires }], steps: steps.into() };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+}
+
+fn rehearsal() -> Command {
+    let read = RawOperation::Read { from: Default::default(), bytes_max: 9 };
+    let operations = vec![Operation::Raw(read).encode()];
+    let steps = vec![Step { key: bytes("key"), action: StepAction::Rehearse(operations) }];
+    let batch = Batch { conditions: Vec::new(), steps };
     Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
 }
 
@@ -211,6 +220,10 @@ fn replies() -> Vec<(&'static str, Reply)> {
                 result: ScriptResult::Declined(DeclineReason::Crashed),
                 is_logged: false,
             }),
+        ),
+        (
+            "reply.rehearsed",
+            executed(Outcome::Results(vec![StepResult::Rehearsed(vec![(300, bytes("p"))])])),
         ),
         ("reply.applied", executed(Outcome::Applied { revision: Revision::default() })),
         ("reply.resolved", executed(Outcome::Resolved)),

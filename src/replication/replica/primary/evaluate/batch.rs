@@ -303,6 +303,7 @@ impl Evaluator<'_> {
                 Ok(StepResult::Written(Written::Stored))
             }
             StepAction::Pages(numbers) => self.pages(numbers, row, progress, slice),
+            StepAction::Rehearse(operations) => self.rehearse(operations, row, progress, slice),
             action => match self.steps.step(&mut self.working(row), action, |key, operation| {
                 self.execute(key, operation, progress, slice)
             }) {

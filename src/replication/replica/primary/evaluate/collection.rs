@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, EncodedOperation, ExecutionContext,
-    PageNumber, PageSource, Stop, WorkSlice,
+    PageNumber, PageSource, Rehearsal, RehearsalPause, Stop, WorkSlice,
 };
 use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
 use tandem_protocol::limits::LARGE_BYTES;
@@ -130,6 +130,30 @@ impl Evaluator<'_> {
         let result = StepResult::Pages(pages);
         let fits = result.bytes() <= self.ctx.policy.sizes.batch_bytes_max() as usize;
         if fits { Ok(result) } else { Err(self.too_large().into()) }
+    }
+
+    /// Starts or continues a `StepAction::Rehearse`.
+    pub(super) fn rehearse(
+        &self,
+        operations: &[EncodedOperation],
+        row: &TaskRow,
+        progress: &mut BatchProgress,
+        slice: &mut WorkSlice,
+    ) -> Result<StepResult, NoLogEntryReason> {
+        let Some(header) = row.state.as_ref().filter(|it| it.kind.is_collection()) else {
+            return Ok(StepResult::Rehearsed(Vec::new()));
+        };
+        let start = || Box::new(Rehearsal::new(header.kind, header.value.clone()));
+        let mut rehearsal = progress.rehearsal.take().unwrap_or_else(start);
+        let source = NewestPages { evaluator: self, row, loaded: &progress.loaded };
+        let reason =
+            match rehearsal.resume(operations, &source, slice, &mut progress.rehearsal_work) {
+                Ok(pages) => return Ok(StepResult::Rehearsed(pages)),
+                Err(RehearsalPause::MissingPages(id, pages)) => await_pages(id, pages, progress),
+                Err(RehearsalPause::SliceUsedUp) => NoLogEntryReason::Suspended,
+            };
+        progress.rehearsal = Some(rehearsal);
+        Err(reason)
     }
 }
 

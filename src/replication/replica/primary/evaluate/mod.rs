@@ -17,7 +17,8 @@ use std::mem::take;
 
 use tandem_protocol::evaluate::StepEvaluator;
 use tandem_protocol::message::{
-    Batch, BatchRole, Command, Outcome, Refusal, Rejection, Reply, ReservationUse, SizeLimits,
+    Batch, BatchCommand, BatchRole, Command, Outcome, Refusal, Rejection, Reply, ReservationUse,
+    SizeLimits,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
@@ -347,6 +348,12 @@ impl Primary {
             Ok(mutation) => {
                 count_outcome(ctx, command, &mutation);
                 self.append(state, ctx, mutation, Some(WriteRequester::of(&queued)));
+                if let Some(BatchCommand { batch, role: BatchRole::Commit { id, .. } }) =
+                    queued.batch()
+                    && batch.reservation().is_some()
+                {
+                    self.tables.transactions.on_contended_commit(id.nonce);
+                }
             }
             Err(NoLogEntryReason::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
             // These outcomes depend on no key, and need no lease. Their request may need no store

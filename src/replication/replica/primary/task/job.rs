@@ -125,6 +125,7 @@ pub fn step_access(step: &Step) -> (Key, KeyAccess) {
         | StepAction::Collection(_)
         | StepAction::MoveOut
         | StepAction::MoveIn
+        | StepAction::Rehearse(_)
         | StepAction::Pages(_) => RowNeed::Metadata,
         StepAction::UpdateString { update, .. } => update_need(update).max(RowNeed::Metadata),
         StepAction::Update { update, .. } => update_need(update),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::collections::{CollectionId, Execution};
+use tandem_protocol::collections::{CollectionId, Execution, Rehearsal, WorkSlice};
 use tandem_protocol::message::{BatchRole, Refusal, StepResult};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Revision, Value};
@@ -10,6 +10,9 @@ use tandem_protocol::types::{Revision, Value};
 use super::{MovedCollection, ScriptProgress, StagedProgress};
 use crate::replica::TtlClockReading;
 use crate::replica::primary::requests::{QueuedRequest, ReservationConflict};
+
+/// The work of all rehearsals of a batch, which is about that of the largest read.
+const REHEARSAL_WORK_MAX: u64 = 65_536;
 
 /// How far the steps of a batch have run. Their changes are in the rows of the task.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -27,6 +30,9 @@ pub struct BatchProgress {
     pub moved: Option<Box<MovedCollection>>,
     /// The next step, if that is an operation on a collection that has started.
     pub execution: Option<Box<Execution<'static>>>,
+    /// The next step, if that is a rehearsal that has started.
+    pub rehearsal: Option<Box<Rehearsal>>,
+    pub rehearsal_work: WorkSlice,
     /// `Some` once no further step will run.
     pub end: Option<Result<(), Refusal>>,
     /// The size of the results, and the growth of the values.
@@ -77,6 +83,8 @@ impl BatchProgress {
             script: None,
             moved: None,
             execution: None,
+            rehearsal: None,
+            rehearsal_work: WorkSlice::new(REHEARSAL_WORK_MAX),
             end: None,
             bytes: 0,
             read_entries: 0,

@@ -52,6 +52,8 @@ pub struct TransactionTable {
     applied_keys: Option<(TransactionNonce, Op)>,
     locks: KeyLocks,
     records: BTreeMap<TransactionNonce, TransactionRecord>,
+    /// The uncommitted records of transactions with reservations, oldest first.
+    contended: VecDeque<TransactionNonce>,
     watermark: Revision,
     /// The records that the resolution in flight to each participant covers.
     confirming: BTreeMap<KeySet, Vec<TransactionNonce>>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Command, Decision, RESOLUTIONS_MAX, Resolution, ResolveCommand, SetRevision,
+    Command, Decision, RESOLUTIONS_MAX, Resolution, ResolveCommand, SetRevision, TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -75,6 +75,38 @@ impl TransactionTable {
             self.confirming.insert(set, resolutions.iter().map(|it| it.nonce).collect());
             let command = Command::Resolve(Box::new(ResolveCommand { set, resolutions }));
             calls.start(ctx, state.set, CallPurpose::Resolve(set), command);
+        }
+    }
+
+    /// A transaction with a reservation has appended its commit, which may have failed.
+    pub fn on_contended_commit(&mut self, nonce: TransactionNonce) {
+        self.contended.extend(self.records.contains_key(&nonce).then_some(nonce));
+    }
+
+    /// Sends the records of contended transactions to their participants as soon as they have
+    /// committed. The next transaction then does not wait for the coordinator (rule 62).
+    #[inline]
+    pub fn resolve_contended(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        calls: &mut OutgoingCalls,
+    ) {
+        while let Some(&nonce) = self.contended.front() {
+            if let Some(record) = self.records.get(&nonce) {
+                if record.revision.op > state.log.committed()
+                    && !planted(Mutant::ResolvedBeforeCommit)
+                {
+                    return;
+                }
+                for &SetRevision { set, revision: intent } in &record.unconfirmed {
+                    let decision = Decision::Commit { record: record.revision, intent };
+                    let resolutions = vec![Resolution { nonce, decision }];
+                    let command = Command::Resolve(Box::new(ResolveCommand { set, resolutions }));
+                    calls.start(ctx, state.set, CallPurpose::ResolveNow(set), command);
+                }
+            }
+            self.contended.pop_front();
         }
     }
 

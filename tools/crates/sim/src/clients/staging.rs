@@ -87,8 +87,10 @@ impl StagingCoordinator {
         let conditions = transaction.conditions.clone();
         let mut steps = VecDeque::new();
         if let Some(since_us) = plan.reserved_since_us {
-            let requires =
-                Requirement::Reserved(Reservation { since_us, nonce }, ReservationUse::Extend);
+            let requires = Requirement::Reserved(
+                Reservation { since_us, nonce, is_first_attempt: false },
+                ReservationUse::Extend,
+            );
             let mut reads = BTreeMap::<KeySet, Batch>::new();
             for key in transaction.keys() {
                 let read = reads.entry(partitioner.key_set(key)).or_default();

@@ -70,7 +70,11 @@ mod tests {
     use crate::Process;
 
     fn command(since_us: u64, usage: ReservationUse, step: Step) -> Command {
-        let reservation = Reservation { since_us, nonce: TransactionNonce(since_us.into()) };
+        let reservation = Reservation {
+            since_us,
+            nonce: TransactionNonce(since_us.into()),
+            is_first_attempt: false,
+        };
         let requires = Requirement::Reserved(reservation, usage);
         let batch =
             Batch { conditions: vec![Condition { key: "a".into(), requires }], steps: vec![step] };

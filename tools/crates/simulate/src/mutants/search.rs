@@ -60,6 +60,8 @@ const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::ExtensionDropped,
     Mutant::ScriptPassesLock,
     Mutant::ScriptIgnoresUncommitted,
+    Mutant::CachedKeyNotRead,
+    Mutant::ResolvedBeforeCommit,
 ];
 
 /// The limits of a search, and its first seed.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::collections::{CollectionId, PageNumber};
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Condition, Only, Outcome, Requirement, Step, StepAction,
-    StepResult,
+    Batch, BatchCommand, BatchRole, Condition, Only, Outcome, Requirement, ReservationUse, Step,
+    StepAction, StepResult,
 };
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::ResidentKey;
@@ -65,6 +65,9 @@ pub fn execute(
         let changes_before = row.changes;
         results.push(match action {
             StepAction::Pages(numbers) => pages(key, numbers, state),
+            StepAction::Rehearse(_) => {
+                StepResult::Rehearsed(state.pages_of(key).into_iter().collect())
+            }
             StepAction::MoveOut => {
                 moved = row.move_out();
                 StepResult::Written(Written::Deleted)
@@ -130,6 +133,10 @@ impl Execution {
             (StepResult::Pages(expected), StepResult::Pages(actual)) => {
                 expected.len() == actual.len()
                     && expected.iter().zip(actual).all(|it| it.0.is_empty() || it.0 == it.1)
+            }
+            // A rehearsal may return any of the collection's pages.
+            (StepResult::Rehearsed(all), StepResult::Rehearsed(actual)) => {
+                actual.iter().all(|page| all.contains(page))
             }
             _ => comparable(expected) == comparable(actual),
         };
@@ -237,6 +244,10 @@ pub(super) fn fits(
         (Outcome::Staged { parts }, BatchRole::Stage { id, first_part, .. }) => {
             let last_part = entry.and_then(Committed::new_intent_row).map(|(key, _)| key);
             parts > first_part && last_part == Some(ResidentKey::IntentPart(id.nonce, parts - 1))
+        }
+        // The release of a reservation has ended its read (rule 62).
+        (Outcome::LockConflict, BatchRole::Standalone) => {
+            has_no_effect && matches!(batch.reservation(), Some((_, ReservationUse::Extend)))
         }
         (Outcome::Pending, BatchRole::Upload { .. })
         | (Outcome::LockConflict, BatchRole::Prepare { .. })

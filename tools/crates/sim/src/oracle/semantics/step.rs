@@ -87,7 +87,9 @@ impl ModelRow {
                 self.update(&Update { only: Only::Present, action: Action::Append }, operand, now);
                 StepResult::Unchanged
             }
-            (StepAction::Pages(_), _) => unreachable!("a model has no pages"),
+            (StepAction::Pages(_) | StepAction::Rehearse(_), _) => {
+                unreachable!("a model has no pages")
+            }
         }
     }
 

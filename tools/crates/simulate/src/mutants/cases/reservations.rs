@@ -14,7 +14,8 @@ use super::ensure;
 use super::metaserver::{quiet, start_cluster, until};
 
 fn reserve(since_us: u64) -> Command {
-    let reservation = Reservation { since_us, nonce: TransactionNonce(since_us.into()) };
+    let reservation =
+        Reservation { since_us, nonce: TransactionNonce(since_us.into()), is_first_attempt: false };
     let requires = Requirement::Reserved(reservation, ReservationUse::Extend);
     let batch =
         Batch { conditions: vec![Condition { key: "k".into(), requires }], steps: Vec::new() };
