@@ -44,10 +44,11 @@ class CommandLoad:
 
     def measure(self, target: Target) -> float:
         target.run([b"FLUSHALL"], *self.preparation())
-        words, requests = self.command.replace("#", "__rand_int__").split(), self.depth
+        words, requests, repetitions = self.command.replace("#", "__rand_int__").split(), self.depth, self.depth
         if target.waiting_options and words[0] != "GET":
             words, requests = [str(self.depth), *words, ";", "WAIT", "1", "0"], self.depth + 1
-        options = f"-c {CONNECTIONS // len(target.ports)} -P {requests} -r {self.numbers} --csv"
+            repetitions = 1
+        options = f"-c {CONNECTIONS // len(target.ports)} -P {repetitions} -r {self.numbers} --csv"
         options += f" --duration {self.seconds}" + f" --dbnum {target.database}" * bool(target.database)
         program = Path(shutil.which("valkey-server") or "").resolve().with_name("valkey-benchmark")
         start = ["timeout", str(self.seconds + 120), str(program), *options.split()]

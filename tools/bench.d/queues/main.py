@@ -11,6 +11,8 @@ import stores
 from commands import CommandLoad, command_loads
 from installer import Unavailable
 from launcher import Cluster
+from link import FAR, DelayedLink
+from namespaces import enter_private_network, ip
 from peers import Target
 from queues import BULLMQ, CELERY, RQ, SIDEKIQ, QueueLoad
 
@@ -26,10 +28,19 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--jobs", type=int, default=2_000)
     parser.add_argument("--seconds", type=int, default=2, help="of each measurement of a command")
+    parser.add_argument(
+        "--delay",
+        type=float,
+        default=0,
+        metavar="MILLISECONDS",
+        help="adds this round-trip time to every link between hosts, and compares only queues, with the fair Valkey",
+    )
     parser.add_argument("--only", default="", metavar="REGEX", help="selects rows, such as 'bullmq|zadd'")
     options = parser.parse_args()
     if min(options.rounds, options.jobs - 1, options.seconds) < 1:
         parser.error("it needs at least one round, one second and two jobs")
+    if not 0 <= options.delay <= 20:
+        parser.error("--delay must be between 0 and 20")
     return options
 
 
@@ -57,7 +68,8 @@ def main() -> int:
     options = parse_options()
     stores.stop_on_sigterm()
     queues = [QueueLoad(it, count, options.jobs, options.packages) for it, counts in QUEUES for count in counts]
-    loads = [it for it in [*queues, *command_loads(options.seconds)] if re.search(options.only, str(it), re.I)]
+    commands = [] if options.delay else command_loads(options.seconds)
+    loads = [it for it in [*queues, *commands] if re.search(options.only, str(it), re.I)]
     if not loads:
         print(f"no row matches {options.only!r}", file=sys.stderr)
         return 2
@@ -67,11 +79,16 @@ def main() -> int:
     except Unavailable as error:
         print(f"skipped: {error}")
         return 3
-    hosts = options.sidecars
+    hosts, address = options.sidecars, peers.LOOPBACK
+    if options.delay:
+        enter_private_network()
+        ip("link set lo up")
+        DelayedLink.loopback().round_trip_seconds, address = options.delay / 1000, FAR
     with Cluster(options.build / "tandem") as cluster:
-        ours = peers.start_tandem(cluster, hosts)
-        others = [peers.start_fair_peer(cluster, hosts), peers.start_plain_peer(cluster, hosts)]
-        others += peers.start_kvrocks(cluster, hosts)
+        ours = peers.start_tandem(cluster, hosts, address)
+        others = [peers.start_fair_peer(cluster, hosts, address)]
+        if not options.delay:
+            others += [peers.start_plain_peer(cluster, hosts), *peers.start_kvrocks(cluster, hosts)]
         print(f"Sidecars: {hosts}. Rounds: {options.rounds}. Each cell has database 0, then database 1.")
         print("The spread is the largest factor between two rounds of one store.\n")
         print_row("Load", "Per second", *(f"Ratio to {other.name}" for other in others), "Spread")

@@ -11,6 +11,7 @@ from launcher import Cluster
 from resp import Command, Connection
 
 APPS = Path(__file__).resolve().with_name("apps")
+LOOPBACK = "127.0.0.1"
 PLAIN_PORT, FAIR_PORT, FAIR_TLS_PORT, PROXY_PORT, KVROCKS_PORT = 14920, 14922, 14924, 14926, 14927
 
 
@@ -30,13 +31,19 @@ class Target:
                     raise RuntimeError(f"{self.name}: {command[0]!r} has failed: {reply!r}")
 
 
-def start_tandem(cluster: Cluster, hosts: int) -> list[Target]:
+def start_tandem(cluster: Cluster, hosts: int, address: str) -> list[Target]:
     cluster.configure("queue-bench", stores.CLUSTER_PORT, [])
+    config = cluster.folder / "cluster.toml"
+    config.write_text(config.read_text().replace(LOOPBACK, address))
     cluster.start()
     ports = [stores.PORT + host for host in range(hosts)]
     for port in ports:
         cluster.start_sidecar(port, "--resp-flush", name=f"sidecar-{port}")
-    return [Target(f"database {database}", ports, database) for database in (0, 1)]
+    # As the job queue guide recommends, an application on database 1 has its channels there too.
+    own_ports = [port + hosts for port in ports]
+    for port in own_ports:
+        cluster.start_sidecar(port, "--resp-flush", "--resp-channel-database", "1", name=f"sidecar-{port}")
+    return [Target("database 0", ports), Target("database 1", own_ports, 1)]
 
 
 def start_valkey(cluster: Cluster, port: int, primary: list[str], replica: list[str]) -> None:
@@ -49,20 +56,21 @@ def start_valkey(cluster: Cluster, port: int, primary: list[str], replica: list[
 
 
 def start_plain_peer(cluster: Cluster, hosts: int) -> Target:
-    start_valkey(cluster, PLAIN_PORT, [], ["--replicaof", "127.0.0.1", str(PLAIN_PORT)])
+    start_valkey(cluster, PLAIN_PORT, [], ["--replicaof", LOOPBACK, str(PLAIN_PORT)])
     return Target("plain Valkey", [PLAIN_PORT] * hosts)
 
 
-def start_fair_peer(cluster: Cluster, hosts: int) -> Target:
+def start_fair_peer(cluster: Cluster, hosts: int, address: str) -> Target:
     cert, key = str(cluster.folder / "valkey.pem"), str(cluster.folder / "valkey.key")
     request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=bench"
-    request += " -addext subjectAltName=IP:127.0.0.1"
+    request += f" -addext subjectAltName=IP:{address}"
     subprocess.run(["openssl", *request.split(), "-keyout", key, "-out", cert], check=True, capture_output=True)
     tls = ["--tls-cert-file", cert, "--tls-key-file", key, "--tls-ca-cert-file", cert]
+    tls += ["--bind", *{LOOPBACK, address}, "--protected-mode", "no"]
     tls += ["--tls-replication", "yes", "--tls-port"]
-    replica = [*tls, str(FAIR_TLS_PORT + 1), "--replicaof", "127.0.0.1", str(FAIR_TLS_PORT)]
+    replica = [*tls, str(FAIR_TLS_PORT + 1), "--replicaof", address, str(FAIR_TLS_PORT)]
     start_valkey(cluster, FAIR_PORT, [*tls, str(FAIR_TLS_PORT)], replica)
-    proxy = ["node", str(APPS / "wait_proxy.mjs"), str(PROXY_PORT), str(FAIR_TLS_PORT), cert, key]
+    proxy = ["node", str(APPS / "wait_proxy.mjs"), str(PROXY_PORT), address, str(FAIR_TLS_PORT), cert, key]
     cluster.serve("proxy", PROXY_PORT, proxy)
     direct = ["-p", str(FAIR_TLS_PORT), "--tls", "--cert", cert, "--key", key, "--cacert", cert]
     return Target("fair Valkey", [PROXY_PORT] * hosts, waiting_options=direct)

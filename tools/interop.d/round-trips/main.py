@@ -90,7 +90,7 @@ def main() -> int:
     ip("link set lo up")
     with Cluster(options.build / "tandem") as cluster:
         store = Namespace(cluster, "network")
-        link = DelayedLink(store)
+        link = DelayedLink.to(store)
         start_valkey(cluster, store)
         start_tandem(cluster, store)
 

@@ -1,4 +1,4 @@
-// node wait_proxy.mjs PORT VALKEY_PORT CERTIFICATE KEY
+// node wait_proxy.mjs PORT VALKEY_HOST VALKEY_PORT CERTIFICATE KEY
 //
 // Gives an unmodified application Tandem's guarantee on Valkey: it holds the replies to a batch of
 // commands until a `WAIT 1 0` behind them has returned. Like a sidecar, it accepts plain connections
@@ -7,7 +7,7 @@ import { readFileSync } from "node:fs";
 import net from "node:net";
 import tls from "node:tls";
 
-const [port, valkeyPort, certificateFile, keyFile] = process.argv.slice(2);
+const [port, host, valkeyPort, certificateFile, keyFile] = process.argv.slice(2);
 const cert = readFileSync(certificateFile);
 const secureContext = tls.createSecureContext({ ca: cert, cert, key: readFileSync(keyFile) });
 const WAIT = Buffer.from("*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
@@ -54,7 +54,7 @@ class Connection {
 
   constructor(client) {
     this.client = client;
-    this.valkey = tls.connect({ host: "127.0.0.1", port: Number(valkeyPort), secureContext }).setNoDelay(true);
+    this.valkey = tls.connect({ host, port: Number(valkeyPort), secureContext }).setNoDelay(true);
     client.on("data", (data) => this.onCommands(data));
     this.valkey.on("data", (data) => this.onReplies(data));
     for (const socket of [client, this.valkey]) {

@@ -1,4 +1,4 @@
-"""A link between two network namespaces that delays each packet. It needs no netem."""
+"""Network links that delay each packet. They need no netem."""
 
 import fcntl
 import os
@@ -8,6 +8,7 @@ import threading
 import time
 from collections import deque
 from contextlib import suppress
+from pathlib import Path
 
 from namespaces import Namespace, ip
 
@@ -23,19 +24,43 @@ def open_tun(name: str) -> int:
 
 
 class DelayedLink:
-    """Connects this namespace, as NEAR, with another one, as FAR."""
+    """Forwards the packets of TUN devices after half of a round trip."""
 
-    def __init__(self, other: Namespace) -> None:
+    def __init__(self, peers: dict[int, int]) -> None:
         self.round_trip_seconds = 0.0
+        threading.Thread(target=self.forward, args=(peers,), daemon=True).start()
+
+    @classmethod
+    def to(cls, other: Namespace) -> "DelayedLink":
+        """Connects this namespace, as NEAR, with another one, as FAR."""
         near, far = open_tun("near"), open_tun("far")
         ip(f"link set far netns {other.pid}")
         for name, address, prefix in (("near", NEAR, []), ("far", FAR, other.enter)):
             ip(f"address add {address}/24 dev {name}", *prefix)
             ip(f"link set {name} up", *prefix)
-        threading.Thread(target=self.forward, args=({near: far, far: near},), daemon=True).start()
+        return cls({near: far, far: near})
+
+    @classmethod
+    def loopback(cls) -> "DelayedLink":
+        """Gives this namespace, which must be private, the address FAR. Every packet to it is delayed."""
+        device = open_tun("loop")
+        Path("/proc/sys/net/ipv4/conf/loop/accept_local").write_text("1")
+        for name in ("all", "loop"):
+            Path(f"/proc/sys/net/ipv4/conf/{name}/rp_filter").write_text("0")
+        for command in (
+            f"address add {FAR}/32 dev loop",
+            "link set loop txqueuelen 10000 up",
+            f"route add {FAR} dev loop table 100",
+            "rule add pref 1 iif loop lookup local",
+            f"rule add pref 2 to {FAR} lookup 100",
+            "rule add pref 3 lookup local",
+            "rule del pref 0",
+        ):
+            ip(command)
+        return cls({device: device})
 
     def forward(self, peers: dict[int, int]) -> None:
-        """Runs until the other namespace has ended."""
+        """Runs until a device is gone."""
         packets: deque[tuple[float, int, bytes]] = deque()
         with suppress(OSError):
             while True:
