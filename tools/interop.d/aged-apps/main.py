@@ -12,6 +12,7 @@ from pathlib import Path
 from threading import Event
 
 import stores
+import upgrades
 from deployment import Deployment, Failure, check
 from installer import Unavailable, install
 from libraries import LIBRARIES
@@ -88,6 +89,7 @@ def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
     parser.add_argument("--patience", type=float, default=120, metavar="SECONDS")
     for flag in ("--kill", "--quick", "--list"):
         parser.add_argument(flag, action="store_true")
+    upgrades.add_options(parser)
     parser.add_argument("names", nargs="*", metavar="LIBRARY|SCENARIO")
     options = parser.parse_intermixed_args()
     names = set(options.names)
@@ -95,6 +97,8 @@ def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
         parser.error(f"unknown name {min(unknown)}; choose from {', '.join([*LIBRARIES, *SCENARIOS])}")
     if options.kill and options.against == "valkey":
         parser.error("Valkey has no failover, so --kill applies only to Tandem")
+    if options.old and (options.kill or options.against == "valkey"):
+        parser.error("--from cannot be combined with --kill or --against valkey")
     if min(options.scale, options.patience, 1 if options.sample is None else options.sample) <= 0:
         parser.error("--scale, --patience and --sample must be positive")
     everything = {
@@ -137,7 +141,8 @@ def main() -> int:
         return 3
     verdicts: list[bool] = []
     kills: list[int] | None = [] if options.kill else None
-    with stores.tandem(options.build) if is_tandem else stores.valkey() as store:
+    upgrade = upgrades.RollingUpgrade.of(options)
+    with stores.tandem(options.build, upgrade=upgrade) if is_tandem else stores.valkey() as store:
         ports = [store.port()]
         ports += [store.add_sidecar() for _ in range(1, options.sidecars)] if store.add_sidecar else []
         for (name, scenario), database in ((pair, it) for pair in sizes for it in databases(options, pair)):

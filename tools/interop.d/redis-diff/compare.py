@@ -7,6 +7,7 @@ import sys
 import time
 from pathlib import Path
 
+import upgrades
 from generate import Generator
 from groups import Clients, Findings, run_group
 from replies import show
@@ -41,6 +42,7 @@ def parse_options() -> argparse.Namespace:
         default=6,
         help="stage the commits that the sidecar evaluates if they have more conditions and steps",
     )
+    upgrades.add_options(parser)
     options = parser.parse_args()
     if not 1 <= options.concurrency <= 100:
         parser.error("--concurrency must be 1 to 100, so that one SCAN returns the keys of a group")
@@ -85,7 +87,7 @@ def main() -> int:
     os.environ[STAGING_VARIABLE] = str(options.staged_above)
     # An exception stops the servers, which the default action would leave running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with servers(options.build.resolve()) as paths:
+    with servers(options.build.resolve(), upgrades.RollingUpgrade.of(options)) as paths:
         supported, started_at = supported_commands(paths[1]), time.monotonic()
         findings = run_groups(paths, options)
         seconds = time.monotonic() - started_at

@@ -1,6 +1,5 @@
 """A rolling upgrade, while clients of an old and of a new sidecar check every reply."""
 
-import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -8,6 +7,7 @@ from tempfile import TemporaryDirectory
 
 import stores
 from resp import Connection, Reply
+from upgrades import install
 
 CLIENTS_PER_SIDECAR = 2
 # Every client completes this many rounds before the upgrade, and as many after it.
@@ -59,12 +59,6 @@ class Client:
                 (["xack", stream, "group", f"{n}-0"], [1]),
             )
             self.rounds = n
-
-
-def install(build: Path, directory: Path) -> None:
-    for name in ("tandem", "tandem-certs"):
-        (directory / name).unlink(missing_ok=True)
-        shutil.copy(build / name, directory)
 
 
 def run(old: Path, new: Path) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from launcher import Cluster, background, until
+from upgrades import RollingUpgrade
 
 CLUSTER_PORT = 14900
 PORT = 14910
@@ -62,7 +63,9 @@ def ask(command: bytes, port: int = PORT) -> bytes:
 
 
 @contextmanager
-def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterator[Store]:
+def tandem(
+    build: Path, engine: str = "durable", port_offset: int = 0, upgrade: RollingUpgrade | None = None
+) -> Iterator[Store]:
     """Clusters that run at the same time need port offsets that are more than 10 apart."""
     port = PORT + port_offset
     sidecar_ports = count(port)
@@ -81,8 +84,12 @@ def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterat
             cluster.start_sidecar(own, "--resp-flush", name=f"sidecar-{own}")
             return own
 
+        if upgrade:
+            upgrade.prepare(cluster)
         cluster.configure("redis-interop", CLUSTER_PORT + port_offset, [f'cluster.engine="{engine}"'])
         cluster.start()
+        if upgrade:
+            cluster.enter_context(upgrade.run(cluster, build))
         add_sidecar()
         yield Store(servers, kill, lambda: port, cli=cluster.run, add_sidecar=add_sidecar, folder=cluster.folder)
 

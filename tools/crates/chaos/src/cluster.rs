@@ -53,6 +53,14 @@ struct Processes {
     /// The expected processes that the last check did not find. One miss is tolerated, because a
     /// new process briefly has no command line.
     missed: BTreeSet<Role>,
+    upgrade: Option<Upgrade>,
+}
+
+/// The binaries of a cluster that is being upgraded.
+struct Upgrade {
+    old: PathBuf,
+    new: PathBuf,
+    started: BTreeSet<Role>,
 }
 
 impl ChaosCluster {
@@ -74,8 +82,20 @@ impl ChaosCluster {
         let cluster = Cluster::create(binary, directory, &plan)?;
         let config = cluster.config().clone();
         let (expected, missed) = (BTreeSet::new(), BTreeSet::new());
-        let shared = Processes { cluster, environment: Vec::new(), expected, missed };
+        let shared =
+            Processes { cluster, environment: Vec::new(), expected, missed, upgrade: None };
         Ok(ChaosCluster { topology, config, shared: Arc::new(Mutex::new(shared)) })
+    }
+
+    /// Makes the processes start with `old`. All servers but the last restart with `new`.
+    pub fn upgrade_from(&self, old: &Path, new: &Path) {
+        let (old, new) = (old.to_owned(), new.to_owned());
+        self.lock().upgrade = Some(Upgrade { old, new, started: BTreeSet::new() });
+    }
+
+    /// Whether a value can be longer than a row.
+    pub fn has_paged_values(&self) -> bool {
+        self.lock().upgrade.is_none()
     }
 
     /// Whether metaserver N runs on the host of server N.
@@ -128,7 +148,13 @@ impl ChaosCluster {
         if self.has_shared_hosts() {
             environment.push(("TANDEM_LOG".to_owned(), commits::LOG_FILTER.into()));
         }
-        let (cluster, node) = (&mut shared.cluster, self.node_of(role));
+        let (Processes { cluster, upgrade, .. }, node) = (&mut *shared, self.node_of(role));
+        if let Some(Upgrade { old, started, .. }) = upgrade {
+            let stays_old = role == Role::Meta || self.roles().last() == Some(role);
+            if started.insert(role) || stays_old {
+                cluster.set_binary(old);
+            }
+        }
         cluster.set_environment(environment);
         match role {
             Role::Meta => self.topology.on(node, || cluster.start_meta())??,
@@ -138,6 +164,7 @@ impl ChaosCluster {
             Role::Server(id) => self.topology.on(node, || cluster.start_server(id))??,
             Role::Client => anyhow::bail!("clients are part of this process"),
         }
+        upgrade.iter().for_each(|upgrade| cluster.set_binary(&upgrade.new));
         shared.expected.insert(role);
         shared.missed.remove(&role);
         Ok(())

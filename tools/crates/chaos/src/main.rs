@@ -139,6 +139,10 @@ pub struct Arguments {
     /// and empty disks then affect whole hosts.
     #[arg(long)]
     hosts: bool,
+    /// Run in the middle of a rolling upgrade from this `tandem` binary. The metaserver and the
+    /// last server keep it, and the other servers are upgraded when they first restart.
+    #[arg(long, value_name = "BINARY", conflicts_with = "hosts")]
+    from: Option<PathBuf>,
     /// Storage engine. A killed durable server restarts with its disk or with an empty disk.
     #[arg(long, value_enum, default_value = "durable")]
     engine: Engine,

@@ -323,8 +323,12 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         settings: arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned()).into_iter().collect(),
         ..ClusterSpec::default()
     };
-    let plan = with_value_limits(plan);
+    // An older version stores no value in pages.
+    let plan = if arguments.from.is_some() { plan } else { with_value_limits(plan) };
     let cluster = ChaosCluster::create(&arguments.binary, &arguments.folder, topology, plan)?;
+    if let Some(old) = &arguments.from {
+        cluster.upgrade_from(old, &arguments.binary);
+    }
     let config = &cluster.config;
     let servers = config.servers().iter().flat_map(|it| it.advertise.iter().copied());
     let metaservers = config.standbys().iter().map(|it| &it.config).chain([config.meta()]);

@@ -67,7 +67,7 @@ impl Workload for Batches {
         let mut keys = self.keys(generation);
         keys.rotate_left(client.rng.below(KEYS as u64) as usize);
         let mut pairs = keys.each_ref().map(|key| format!("{key} {id}"));
-        if client.rng.below(PAGED_ONE_IN) == 0 {
+        if client.rng.below(PAGED_ONE_IN) == 0 && client.has_paged_values {
             pairs[0] = format!("{} {}{id}", keys[0], "0".repeat(VALUE_BYTES_MAX));
         }
         let pairs = pairs.join(" ");

@@ -147,6 +147,7 @@ fn start_client(
         own: sidecars::connect(context, sidecar)?,
         other: sidecars::connect(context, sidecar % SIDECARS + 1)?,
         rng: context.rng(&name),
+        has_paged_values: context.cluster.has_paged_values(),
     };
     let (context, workload) = (context.clone(), workload.clone());
     Ok(std::thread::Builder::new().name(name).spawn(move || {

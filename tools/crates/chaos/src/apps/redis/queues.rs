@@ -70,7 +70,7 @@ impl Workload for JobQueues {
         push.extend(jobs.iter().map(|id| format!("{id:0JOB_BYTES$}")));
         if let Entry::Vacant(new) = lock(&self.queues).entry(generation) {
             new.insert(QueueHistory::default());
-            if generation.is_multiple_of(4) {
+            if generation.is_multiple_of(4) && client.has_paged_values {
                 push[2].insert_str(0, &"0".repeat(LARGE_JOB_BYTES - JOB_BYTES));
             }
         }

@@ -43,6 +43,7 @@ pub struct WorkloadClient {
     /// A connection to the other sidecar.
     pub other: RedisConnection,
     pub rng: Rng,
+    pub has_paged_values: bool,
 }
 
 /// Counts of commands by their outcome.
