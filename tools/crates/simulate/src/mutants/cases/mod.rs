@@ -16,6 +16,7 @@ mod member;
 mod metaserver;
 mod moves;
 mod outcomes;
+mod paged_values;
 mod pipelines;
 mod replication;
 mod reservations;
@@ -149,6 +150,12 @@ pub const ALL: &[Case] = &[
         against: Mutant::CreatesWithoutAllAnswers,
         check: "majority",
         run: majority::first_starts_alone,
+    },
+    Case {
+        name: "string-outgrows-its-row",
+        against: Mutant::ConversionDropsContent,
+        check: "serializable",
+        run: paged_values::string_outgrows_its_row,
     },
     Case {
         name: "fast-clock",
