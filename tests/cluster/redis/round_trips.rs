@@ -78,13 +78,14 @@ fn a_repeated_script_reads_each_key_set_once() {
     let (mut redis, mut id) = (sidecar.connect(), 0);
     let [a, b, c, d] = &fill_queue(&mut redis, 3_000);
     let requests = || metrics::metric(port + 1, "tandem_requests_total{operation=\"batch\"}");
-    // Prepares and commits have other labels. A page that the cache lacks can cost another read.
-    wait::until("a script with four reads", Duration::from_secs(60), || {
+    // Four reads, and the probe of the record key set that accompanies the prepares of a pop. Those
+    // and the commit have other labels.
+    wait::until("a script with five batches", Duration::from_secs(60), || {
         let before = requests()?;
         id += 1;
         assert_eq!(redis.ask(&["EVAL", FINISH, "4", a, b, c, d]), text(&id.to_string()));
         let count = requests()? - before;
-        if count == 4.0 { Ok(()) } else { Err(format!("{count} requests")) }
+        if count == 5.0 { Ok(()) } else { Err(format!("{count} requests")) }
     });
 }
 
