@@ -93,9 +93,9 @@ impl ChaosCluster {
         self.lock().upgrade = Some(Upgrade { old, new, started: BTreeSet::new() });
     }
 
-    /// Whether a value can be longer than a row.
-    pub fn has_paged_values(&self) -> bool {
-        self.lock().upgrade.is_none()
+    /// Whether a server keeps the binary from before an upgrade.
+    pub fn has_old_server(&self) -> bool {
+        self.lock().upgrade.is_some()
     }
 
     /// Whether metaserver N runs on the host of server N.

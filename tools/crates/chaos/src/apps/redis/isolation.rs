@@ -55,7 +55,11 @@ impl Isolation {
     pub fn new(context: &AppContext, couples_clients: bool) -> Result<Isolation> {
         let mut surroundings = BTreeMap::new();
         for sidecar in 1..=SIDECARS {
-            let connect = || sidecars::connect(context, sidecar);
+            // Threads get connections in turn, so each is accepted before the next one is opened.
+            let connect = || {
+                let mut connection = sidecars::connect(context, sidecar)?;
+                connection.pipeline(&[request("PING")]).map(|_| connection)
+            };
             let neighbours = (0..THREADS).map(|_| connect()).collect::<Result<_>>()?;
             let witnesses = (0..THREADS).map(|_| connect()).collect::<Result<_>>()?;
             let own = Surroundings { neighbours, witnesses, round: 0 };
@@ -128,14 +132,15 @@ impl Workload for Isolation {
             });
             (replies, is_healthy)
         });
-        let mut counts = CommandCounts::default();
-        for reply in &replies? {
+        let (mut counts, replies) = (CommandCounts::default(), replies?);
+        for reply in &replies {
             counts.write(CommandOutcome::of(reply, ok)?);
         }
         if is_healthy? && !counts.is_success() {
             lock(&self.failures).push(format!(
                 "a client of healthy key sets failed at sidecar {sidecar}, while its neighbours \
-                 used key set {foreign}: {counts:?}"
+                 used key set {foreign}: {replies:?} at {}",
+                clock::wall_clock()
             ));
         }
         for neighbour in neighbours {

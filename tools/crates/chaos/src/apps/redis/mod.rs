@@ -80,7 +80,7 @@ impl RedisApp {
             Arc::new(order::PipelineOrder::new(key_sets)),
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
-            Arc::new(queues::JobQueues::new(key_sets)),
+            Arc::new(queues::JobQueues::new(key_sets, context.cluster.has_old_server())),
             Arc::new(isolation::Isolation::new(context, couples_clients)?),
         ];
         let (count, mut workloads) = (all.len() as u64, Vec::new());
@@ -147,7 +147,7 @@ fn start_client(
         own: sidecars::connect(context, sidecar)?,
         other: sidecars::connect(context, sidecar % SIDECARS + 1)?,
         rng: context.rng(&name),
-        has_paged_values: context.cluster.has_paged_values(),
+        has_paged_values: !context.cluster.has_old_server(),
     };
     let (context, workload) = (context.clone(), workload.clone());
     Ok(std::thread::Builder::new().name(name).spawn(move || {
