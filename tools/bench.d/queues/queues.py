@@ -36,7 +36,12 @@ class Library:
 BULLMQ = Library("BullMQ", "npm", "bullmq@6 ioredis@6", "node bench_bullmq.mjs", "node bench_bullmq.mjs worker", 20)
 SIDEKIQ = Library("Sidekiq", "system", "sidekiq", "ruby bench_sidekiq.rb", "sidekiq -r ./bench_sidekiq.rb -c 10", 10)
 CELERY = Library(
-    "Celery", "pip", "celery[redis]==5.*", "python bench_celery.py", "celery -A bench_celery worker -c 4", 4
+    "Celery",
+    "pip",
+    "celery[redis]==5.* packaging",
+    "python bench_celery.py",
+    "celery -A bench_celery worker -c 4",
+    4,
 )
 RQ = Library("RQ", "pip", "rq==2.*", "python bench_rq.py", "python bench_rq.py worker", 1)
 

@@ -28,7 +28,7 @@ class Library:
 LIBRARIES = {
     "celery": Library(
         "pip",
-        f"celery==5.7.0 kombu==5.7.0 {REDIS_PY}",
+        f"celery==5.7.0 kombu==5.7.0 packaging {REDIS_PY}",
         "python with_celery.py",
         "celery -A with_celery worker -c 2",
         f"{QUEUE} retention-age dead-workers flow",

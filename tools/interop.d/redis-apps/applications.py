@@ -23,7 +23,7 @@ class Application:
 APPLICATIONS = {
     "celery": Application(
         "pip",
-        "celery[redis]==5.*",
+        "celery[redis]==5.* packaging",
         "python with_celery.py",
         "celery -A with_celery worker -c 4",
         concurrency_option="-c",
