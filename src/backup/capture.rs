@@ -125,6 +125,7 @@ struct KeySetCapture {
     poll: Option<LogPoll>,
     /// Changes that were received, but are not in the file yet.
     held: VecDeque<ChangeEvent>,
+    ttl_origin: Option<Time>,
 }
 
 impl KeySetCapture {
@@ -147,9 +148,11 @@ impl KeySetCapture {
         changes: Vec<ChangeEvent>,
         resident: &mut ResidentState,
     ) -> Result<(), BackupError> {
+        let elapsed_ms = elapsed_ms(self.ttl_origin);
         let rows = changes.into_iter().filter_map(|it| {
+            let ttl_ms = it.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add(elapsed_ms));
             resident.on_change(self.set, &it.key, it.value.as_ref());
-            is_saved(&it.key).then(|| SavedRow::new(it.key, it.value, it.kind, it.ttl_ms, it.lease))
+            is_saved(&it.key).then(|| SavedRow::new(it.key, it.value, it.kind, ttl_ms, it.lease))
         });
         self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
     }
@@ -184,7 +187,16 @@ impl<'a> Capture<'a> {
             let file = BackupFileWriter::create(&path, set, FormatVersion::V2)
                 .map_err(|error| BackupError::unwritable(&path, &error))?;
             let (scan, held) = (ScanState::Idle, VecDeque::new());
-            sets.push(KeySetCapture { set, file, scan, log, committed: log.op, poll: None, held });
+            sets.push(KeySetCapture {
+                set,
+                file,
+                scan,
+                log,
+                committed: log.op,
+                poll: None,
+                held,
+                ttl_origin: job.ttl_origin,
+            });
         }
         Ok(Capture {
             job,
@@ -393,15 +405,20 @@ impl<'a> Capture<'a> {
         }
         let elapsed = Duration::from(clock::now().since(received_at));
         let ttl_clock = Expiry(reading.0.saturating_add(elapsed.as_millis() as u64));
+        let origin = Expiry(ttl_clock.0.saturating_sub(elapsed_ms(job.ttl_origin)));
         for (set, intent) in resident.committed_intents() {
             let capture = &mut sets[usize::from(set.0)];
-            let written = capture.file.write_rows(SavedRow::of_intent(intent, ttl_clock));
+            let written = capture.file.write_rows(SavedRow::of_intent(intent, origin));
             written.map_err(|error| capture.unwritable(&error))?;
         }
         let stored = SystemRows { resident, ttl_clock }.store(job.directory, cut);
         stored.map_err(|error| BackupError::unwritable(job.directory, &error))?;
         end_files(sets, cut)
     }
+}
+
+fn elapsed_ms(since: Option<Time>) -> u64 {
+    since.map_or(0, |time| clock::now().since(time).as_millis())
 }
 
 /// Waits for the outcome of a round. After a failed round it also waits for the late replies, so

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::{fmt, io};
 
 use tandem_client::{Error, NotDone};
+use tandem_protocol::text;
+use tandem_rdb::local::LocalCollectionError;
 
 /// The cause of a failure, from the least to the most severe.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -63,6 +65,17 @@ impl BackupError {
     /// Adds context to the message, and keeps the kind.
     pub(crate) fn reworded(self, message: impl FnOnce(&str) -> String) -> BackupError {
         BackupError { kind: self.kind, message: message(&self.message) }
+    }
+}
+
+/// A failure that lacks the name of its key.
+pub trait KeyFailure {
+    fn of_key(&self, key: &[u8]) -> BackupError;
+}
+
+impl KeyFailure for LocalCollectionError {
+    fn of_key(&self, key: &[u8]) -> BackupError {
+        BackupError::refused(format!("{} {self}", text::in_quotes(key)))
     }
 }
 

@@ -45,7 +45,7 @@ use self::text::format_time;
 
 pub use self::collections::paged_id;
 pub use self::context::{BackupContext, Frontend, Progress, ProgressSink, SignalCheck, Stage};
-pub use self::error::{BackupError, BackupErrorKind};
+pub use self::error::{BackupError, BackupErrorKind, KeyFailure};
 pub use self::file::BLOCK_BYTES_MAX;
 pub use self::take::back_up;
 pub use self::transfer::{local::CollectionView, spool::PageSpool};

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tandem_client::{Error, Session, block_on};
 use tandem_protocol::row::FormatVersion;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use super::manifest::{self, BackupManifest};
@@ -18,13 +19,15 @@ pub struct BackupJob<'a> {
     pub key_sets: u16,
     pub directory: &'a Path,
     pub progress: Progress,
+    /// If set, the saved TTLs count from this time, and not from the read of each key.
+    pub ttl_origin: Option<Time>,
     cancel: &'a AtomicBool,
 }
 
 /// Takes a backup into `directory`, and reports its time to the metaserver.
 pub fn back_up(context: &BackupContext, directory: &Path) -> Result<BackupManifest, BackupError> {
     let started_ms = now_ms();
-    let manifest = take_backup(context, directory, &AtomicBool::new(false))?;
+    let manifest = take_backup(context, directory, None, &AtomicBool::new(false))?;
     block_on(report_to_metaserver(context.client.clone(), started_ms));
     Ok(manifest)
 }
@@ -33,6 +36,7 @@ pub fn back_up(context: &BackupContext, directory: &Path) -> Result<BackupManife
 pub fn take_backup(
     context: &BackupContext,
     directory: &Path,
+    ttl_origin: Option<Time>,
     cancel: &AtomicBool,
 ) -> Result<BackupManifest, BackupError> {
     let session = context.session();
@@ -40,7 +44,7 @@ pub fn take_backup(
     let cluster = block_on(context.view())?.cluster;
     create_empty_directory(directory)?;
     let progress = context.frontend.start(Stage::Backup, Some(key_sets.into()));
-    let job = BackupJob { context, session, key_sets, directory, progress, cancel };
+    let job = BackupJob { context, session, key_sets, directory, progress, ttl_origin, cancel };
     let (format, files) = match format1::write_files(&job)? {
         Some(files) => (FormatVersion::V1, files),
         None => (FormatVersion::V2, capture::write_files(&job)?),

@@ -51,6 +51,6 @@ pub use random::seed_thread;
 pub use server::listener::{ListenAddress, ListeningSocket};
 pub use state::RespServer;
 pub use state::clients::ClientSocketAddresses;
-pub use state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar};
+pub use state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar, SnapshotSource};
 pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
 pub use state::threads::SidecarThreadInbox;

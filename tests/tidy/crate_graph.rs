@@ -32,8 +32,9 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/pki/", "protocol os config net"),
     ("src/disk/", "protocol replication store os"),
     ("src/client/", "protocol session os config net"),
-    ("src/backup/", "protocol session os config net client"),
-    ("src/redis/", "protocol session os client"),
+    ("src/rdb/", "protocol"),
+    ("src/backup/", "protocol session os config net client rdb"),
+    ("src/redis/", "protocol session os client rdb"),
     ("src/server/", "protocol replication metaserver store os config net disk"),
     (
         "src/cli/",

@@ -469,7 +469,7 @@ impl Archiver<'_, '_> {
                 let path = writer.segment().backup();
                 self.next = Some(writer);
                 self.spawn(move |cancel| {
-                    let manifest = take_backup(context, &path, cancel);
+                    let manifest = take_backup(context, &path, None, cancel);
                     ArchiverJobResult::Backup(manifest.map(|it| it.cluster))
                 });
             }

@@ -1,7 +1,9 @@
-//! Writes the keys of a cluster as lines that an import reads.
+//! Writes the keys of a cluster as lines that an import reads, or a `Snapshot` for Redis.
 
 mod collections;
 mod printer;
+mod redis;
+mod snapshot;
 
 use std::io::{self, Write};
 
@@ -12,6 +14,9 @@ use self::printer::ExportPrinter;
 use crate::{BackupContext, BackupError, Stage};
 
 pub use self::collections::{CollectionFilter, write_collection};
+pub use self::redis::RedisTarget;
+pub use self::snapshot::Snapshot;
+pub use tandem_rdb::writer::RdbVersion;
 
 /// The limits on the keys whose TTLs are requested together.
 const BATCH_KEYS_MAX: usize = 1_024;

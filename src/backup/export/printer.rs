@@ -18,7 +18,7 @@ use super::{CollectionFilter, ExportError, write_collection};
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_in_turn};
-use crate::{BackupContext, BackupError};
+use crate::{BackupContext, BackupError, KeyFailure};
 
 pub struct ExportPrinter<'a, W> {
     context: &'a BackupContext,
@@ -155,9 +155,11 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         }
         match downloaded {
             Downloaded::Collection(collection, version) => match collection.view() {
-                Some(view) if view.kind == ValueKind::PagedString => {
-                    self.print_string(key, &view.string(key)?, version)?
-                }
+                Some(view) if view.kind == ValueKind::PagedString => self.print_string(
+                    key,
+                    &view.string().map_err(|error| error.of_key(key))?,
+                    version,
+                )?,
                 Some(view) => {
                     let fields = self.json_fields(key, None, version)?;
                     write_collection(&mut self.out, key, fields, &view)?;

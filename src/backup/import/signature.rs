@@ -4,9 +4,7 @@
 /// The magic number of bbolt, after the 16-byte header of its first page.
 const BBOLT: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
-/// The advice for an append-only file. Its commands would have to be replayed by their own server.
-pub const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and import from \
-    that server with `tandem import redis://HOST`";
+pub use tandem_rdb::reader::REDIS_ADVICE;
 
 /// Whether `head` is the start of an RDB file or an append-only file.
 pub fn is_redis(head: &[u8]) -> bool {

@@ -11,11 +11,11 @@ use tandem_protocol::types::Key;
 
 use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
-use crate::BackupError;
 use crate::positions::unexpected_reply;
 use crate::transfer::download::{Downloaded, DownloadedVersion, download};
 use crate::transfer::local::{CollectionMatch, CollectionView};
 use crate::transfer::upload::{CollectionUpload, UploadError};
+use crate::{BackupError, KeyFailure};
 
 /// What to do about the key's current value.
 enum Inspection {

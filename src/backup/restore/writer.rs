@@ -31,7 +31,7 @@ use crate::row::SavedRow;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
 use crate::transfer::upload::UploadError;
-use crate::{BackupError, BackupErrorKind, Frontend, Progress, SignalCheck};
+use crate::{BackupError, BackupErrorKind, Frontend, KeyFailure, Progress, SignalCheck};
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
 /// the byte limit.
@@ -204,8 +204,8 @@ impl<'a> RestoreWriter<'a> {
                 index.remove(&key);
                 let value = match kind {
                     ValueKind::PagedString => CollectionView { kind, header: value, pages: &pages }
-                        .string(&key)
-                        .map_err(fail)?,
+                        .string()
+                        .map_err(|error| fail(error.of_key(&key)))?,
                     _ => value,
                 };
                 if kind.visible().is_collection() {

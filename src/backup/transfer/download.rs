@@ -16,8 +16,8 @@ use tandem_protocol::types::{Key, Revision, Value};
 
 use super::local::{LocalCollection, LocalCollectionError};
 use super::spool::PageSpool;
-use crate::BackupError;
 use crate::positions::unexpected_reply;
+use crate::{BackupError, KeyFailure};
 
 /// The size of a collection that one read returns. Its last entry may exceed it.
 const WHOLE_BYTES_MAX: u32 = 2 << 20;

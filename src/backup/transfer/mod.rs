@@ -8,11 +8,8 @@
 //! A collection is complete on this machine before its first part is written or printed. Its pages
 //! are in a `spool`, so it can be larger than RAM.
 
-pub mod build;
 pub mod download;
-pub mod element;
 pub mod json;
-pub mod list;
-pub mod local;
-pub mod spool;
 pub mod upload;
+
+pub use tandem_rdb::{builder, element, list, local, spool};

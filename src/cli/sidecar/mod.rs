@@ -1,6 +1,7 @@
 //! `--resp`: runs the Redis sidecar, a client that serves the Redis protocol to applications.
 
 mod monitoring;
+mod snapshots;
 mod threads;
 
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -306,6 +307,7 @@ impl RunSidecarTask {
         };
         let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
+        sidecar.snapshots.get_or_init(|| snapshots::source(builder.clone(), timeout));
         let latencies = CommandLatencies::default();
         let plan = ServingThreadPlan {
             sidecar: sidecar.clone(),

@@ -69,7 +69,12 @@ fn invalid_time(command: &str) -> RespReply {
 
 /// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
 /// gives 0.
-fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Ttl, RespReply> {
+pub(super) fn ttl(
+    time: i64,
+    unit: i64,
+    is_absolute: bool,
+    command: &str,
+) -> Result<Ttl, RespReply> {
     let wrong = || invalid_time(command);
     let time = time.checked_mul(unit).ok_or_else(wrong)?;
     let now = wall_ms();

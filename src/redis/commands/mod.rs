@@ -11,6 +11,7 @@ mod channels;
 pub mod collections;
 pub mod databases;
 mod diagnostics;
+pub mod dump;
 mod elements;
 pub mod errors;
 mod expiry;

@@ -5,6 +5,7 @@ use tandem_protocol::database::Database;
 use tandem_protocol::row::ValueKind;
 
 use super::databases::DatabaseProcedure;
+use super::dump::DumpProcedure;
 use super::lists::ListProcedure;
 use super::scripts::ScriptInvocation;
 use super::sets::SetProcedure;
@@ -89,6 +90,7 @@ pub enum AtomicCommand {
         replace: bool,
     },
     Database(DatabaseProcedure),
+    Dump(DumpProcedure),
     List(ListProcedure),
     Set(SetProcedure),
     SortedSet(SortedSetProcedure),
@@ -130,6 +132,7 @@ pub enum LocalCommand {
     Select(Database),
     Slowlog,
     Subscribe(SubscriptionKind),
+    Sync,
     Unsubscribe(SubscriptionKind),
     Unwatch,
     Wait,

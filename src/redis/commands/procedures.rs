@@ -14,7 +14,7 @@ use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
 
 /// A copy reads this much of a collection at a time.
-const COPY_CHUNK_BYTES: u32 = 4 << 20;
+pub(super) const COPY_CHUNK_BYTES: u32 = 4 << 20;
 
 impl AtomicCommand {
     pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
@@ -63,6 +63,7 @@ impl AtomicCommand {
                 Some(_) | None => RespReply::Integer(0),
             },
             AtomicCommand::Database(procedure) => procedure.run(keys)?,
+            AtomicCommand::Dump(procedure) => procedure.run(keys)?,
             AtomicCommand::List(procedure) => procedure.run(keys)?,
             AtomicCommand::Set(procedure) => procedure.run(keys)?,
             AtomicCommand::SortedSet(procedure) => procedure.run(keys)?,

@@ -26,8 +26,8 @@ use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
 use super::{
-    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, hashes, lists, multi_key,
-    number, sets, single_key, sorted_sets, streams, subcommands,
+    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, dump, hashes, lists,
+    multi_key, number, sets, single_key, sorted_sets, streams, subcommands,
 };
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
@@ -81,6 +81,7 @@ pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
         GENERAL_COMMANDS,
         channels::COMMANDS,
         databases::COMMANDS,
+        dump::COMMANDS,
         hashes::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
@@ -242,5 +243,5 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     ("this command; use a sorted set", "sort sort_ro"),
     ("functions; use EVAL", "fcall fcall_ro"),
-    ("serialized values; use `tandem export` or `tandem import`", "dump migrate restore"),
+    ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
 ];

@@ -159,6 +159,9 @@ impl RespConnection {
             ParsedCommand::Local(command @ (Subscribe(_) | Unsubscribe(_)), _) => {
                 return subscriptions.change(socket, executor, command, &call.args[1..]).await;
             }
+            ParsedCommand::Local(LocalCommand::Sync, _) => {
+                return Box::pin(self.send_snapshot()).await;
+            }
             ParsedCommand::Local(Quit | Reset, _) if !subscriptions.is_empty() => {
                 subscriptions.deliver_published(socket, executor).await;
             }

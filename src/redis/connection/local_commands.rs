@@ -62,7 +62,7 @@ impl RespConnection {
                 Ok(Box::pin(subscriptions.change_in_exec(socket, executor, command, &args[1..]))
                     .await)
             }
-            LocalCommand::Exec | LocalCommand::Watch => Err(syntax_error()),
+            LocalCommand::Exec | LocalCommand::Sync | LocalCommand::Watch => Err(syntax_error()),
         };
         result.unwrap_or_else(|error| error)
     }

@@ -17,6 +17,7 @@ mod multi;
 mod output;
 mod pending;
 mod queue;
+mod snapshot;
 mod socket;
 mod subscriptions;
 mod yielding;

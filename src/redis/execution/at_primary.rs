@@ -20,6 +20,7 @@ use super::executor::{CommandResult, Executor};
 use super::multi::{WatchGuards, parse_all};
 use super::optimistic::TransactionResults;
 use crate::commands::CommandCall;
+use crate::commands::dump::is_large_restore;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::ParsedCommand;
@@ -110,6 +111,9 @@ pub async fn run_pipeline(executor: &Executor, commands: &[ParsedCall]) -> Vec<C
     let cluster = &executor.cluster;
     let mut sets = Vec::with_capacity(commands.len());
     for (call, _) in commands {
+        if is_large_restore(call.spec, &call.args) {
+            return Vec::new();
+        }
         match only_key_set(cluster, cluster.stored_keys(call)).await {
             Ok(Some(set)) => sets.push(set),
             Ok(None) => return Vec::new(),
@@ -155,7 +159,9 @@ pub async fn run_transaction(
     // Parsing `SCRIPT` changes the script cache, so it must happen only once.
     if calls.len() > SCRIPT_KEYS_MAX
         || !fit_in_program(calls.iter())
-        || calls.iter().any(|call| call.spec.name == "script")
+        || calls
+            .iter()
+            .any(|call| call.spec.name == "script" || is_large_restore(call.spec, &call.args))
         || only_key_set(cluster, keys).await?.is_none()
     {
         return Ok(None);

@@ -5,9 +5,10 @@
 //! shared instead. `GET` and `SET` only read atomic variables of it, which rarely change.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
@@ -33,6 +34,9 @@ pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + 
 pub type RespTlsHandshake =
     Arc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>> + Send + Sync>;
 
+/// Blocks until it has an RDB file of all keys. This crate does not depend on backups.
+pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
+
 /// The values of the tuning parameters that were set.
 pub type TuningParameters = BTreeMap<&'static str, String>;
 
@@ -42,6 +46,9 @@ const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 /// The state that all threads of a sidecar share.
 pub struct SharedSidecar {
     pub options: SidecarOptions,
+    /// Without it, `SYNC` fails.
+    pub snapshots: OnceLock<SnapshotSource>,
+    pub(crate) snapshot_permit: Semaphore,
     pub(crate) threads: SidecarThreads,
     pub(crate) tls: Option<RespTlsHandshake>,
     pub(crate) since: Time,
@@ -76,6 +83,8 @@ impl SharedSidecar {
         let permits = options.clients_max.min(Semaphore::MAX_PERMITS);
         let pubsub = Arc::new(SharedPubSub::default());
         let shared = SharedSidecar {
+            snapshots: OnceLock::new(),
+            snapshot_permit: Semaphore::new(1),
             threads,
             tls,
             since: clock::now(),

@@ -7,6 +7,7 @@
 mod blocking;
 mod channels;
 mod databases;
+mod dumps;
 mod executors;
 mod format1;
 mod groups;

@@ -15,6 +15,8 @@ mod hello;
 mod lines;
 #[cfg(feature = "net")]
 mod operations;
+#[cfg(feature = "net")]
+mod payloads;
 mod planted;
 mod seeds;
 
@@ -37,6 +39,8 @@ const TARGETS: &[(&str, Target)] = &[
     ("operations", operations::records),
     #[cfg(feature = "net")]
     ("arguments", operations::arguments),
+    #[cfg(feature = "net")]
+    ("payloads", payloads::decode),
     ("history", lines::history),
     ("planted", planted::bug),
 ];

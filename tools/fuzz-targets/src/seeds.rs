@@ -57,6 +57,9 @@ pub fn write(directory: &Path) -> io::Result<()> {
         put("certificates", &name, &bytes)?;
     }
     put("operations", "lines", b"a\t1\nb\t2\t3\n\nc\t\n")?;
+    put("payloads", "list", b"\x12\x01\x02\x0a\x0a\0\0\0\x01\0\x81a\x02\xff\x0a\0")?;
+    put("payloads", "compressed", b"\0\xc3\x05\x14\0a\xe0\x0a\0\x09\0")?;
+    put("payloads", "stream", b"\x0f\0\0\0\0\x01\x01g\0\0\0\0\x09\0")?;
     for (index, arguments) in ARGUMENTS.iter().enumerate() {
         put("arguments", &index.to_string(), arguments.as_bytes())?;
     }

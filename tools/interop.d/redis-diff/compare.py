@@ -18,6 +18,8 @@ from servers import servers
 DEFAULT_COMMANDS = 30_000
 # The sidecar's commands whose replies describe the server, are random, or are documented to differ.
 NOT_COMPARED = b"COMMAND DELEX FUNCTION INFO MODULE OBJECT QUIT RANDOMKEY SWAPDB TIME WAIT".split()
+# Payloads and snapshots have other encodings. `tools/interop redis-export` compares their contents.
+NOT_COMPARED += b"DUMP PSYNC REPLCONF RESTORE SYNC".split()
 # These run after each group, and are not counted.
 NOT_GENERATED = [b"FLUSHALL", b"FLUSHDB"]
 PAGE_VARIABLE = "TANDEM_PAGE_ENTRIES"

@@ -12,7 +12,7 @@ UNEXPLAINED = "unexplained"
 REASONS = [
     (
         "uses a command that Tandem does not have",
-        r"not supported: |n command '|block on waitaof|^CLUSTER RESET|\"dump\": no such variable",
+        r"not supported: |n command '|block on waitaof|^CLUSTER RESET|^MIGRATE |\"dump\": no such variable",
     ),
     (
         "needs a setting that Tandem does not have or ignores",

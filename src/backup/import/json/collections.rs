@@ -10,7 +10,7 @@ use tandem_protocol::text;
 use super::super::item::{ImportCollection, ImportItem, ImportItemQueue, describe};
 use super::objects::JsonObject;
 use super::plain;
-use crate::transfer::build::CollectionBuilder;
+use crate::transfer::builder::CollectionBuilder;
 use crate::transfer::json::decode;
 
 /// The fields of a collection's line, in addition to those of a string.

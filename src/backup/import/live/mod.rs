@@ -3,9 +3,9 @@
 //! `SYNC` gives a consistent snapshot, as a replica receives it. `scan` is the alternative for
 //! servers that do not allow replication.
 
-mod cluster;
-mod connection;
-mod info;
+pub mod cluster;
+pub mod connection;
+pub mod info;
 mod scan;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,9 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use tandem_rdb::reader::VALKEY_VERSION_MIN;
+use tandem_rdb::writer::{write_length, write_string};
+
 use super::connection::{SourceConnection, closed, unexpected_reply};
 use crate::import::rdb::slots::HashSlots;
 use crate::import::rdb::{
@@ -13,9 +16,6 @@ use crate::now_ms;
 
 /// The RDB version and a checksum.
 const FOOTER_BYTES: usize = 10;
-
-/// Valkey's own RDB versions start here.
-const VALKEY_VERSION_MIN: u16 = 80;
 
 /// The keys whose requests are in flight together.
 const PIPELINE_KEYS_MAX: usize = 64;
@@ -110,14 +110,4 @@ fn copy_key(
     }
     server.input().read_exact(&mut footer)?;
     Ok(Some(u16::from_le_bytes([footer[0], footer[1]])))
-}
-
-fn write_string(out: &mut impl Write, string: &[u8]) -> io::Result<()> {
-    write_length(out, string.len() as u64)?;
-    out.write_all(string)
-}
-
-fn write_length(out: &mut impl Write, length: u64) -> io::Result<()> {
-    out.write_all(&[0x81])?;
-    out.write_all(&length.to_be_bytes())
 }

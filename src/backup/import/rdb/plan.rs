@@ -14,7 +14,7 @@ use crate::import::item::{
     self, ImportCollection, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems,
     ImportRecord, limit_advice,
 };
-use crate::transfer::build::CollectionBuilder;
+use crate::transfer::builder::CollectionBuilder;
 use crate::transfer::local::LocalCollectionError;
 
 /// A packed node holds many elements, so it may exceed the size of a value by this much.

@@ -1,6 +1,7 @@
 //! `tandem export`: prints keys and values for `import`, from a cluster or from a server's disk.
 
 mod offline;
+mod redis;
 
 use std::io;
 use std::path::PathBuf;
@@ -11,6 +12,7 @@ use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use self::offline::OfflineExportTask;
+use self::redis::RedisExportArgs;
 use crate::command::{
     CliCommand, ClientTask, CommandSyntax, TaskProfile, TaskWorkload, ValidatedTask,
 };
@@ -21,7 +23,7 @@ use crate::parser::options::KeyPrefixArgs;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
-/// Print keys and values in a format that `import` reads.
+/// Print keys and values in a format that `import` reads, or export them to Redis.
 ///
 /// Keys and values are preserved byte for byte. Collections and TTLs need -o json.
 #[derive(Debug, clap::Args)]
@@ -38,12 +40,16 @@ pub struct Args {
     /// Read the state directory that cluster.toml lists for server N.
     #[arg(long, value_name = "N", help_heading = OFFLINE)]
     id: Option<u16>,
+    #[command(flatten)]
+    redis: RedisExportArgs,
 }
 
 const EXAMPLES: &str = "\
 Examples:
   tandem export > all.tsv
   tandem export user/ -o json > users.jsonl
+  tandem export --rdb dump.rdb
+  tandem export --to redis://localhost:6380
 
 Offline export:
   As a last resort, keys can be read from the state directory of a stopped
@@ -60,11 +66,20 @@ impl CliCommand for Args {
     };
 
     fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
+        let prefix = self.prefix.validate()?;
+        if let Some(task) = self.redis.validate(&prefix)? {
+            if globals.role == ProcessRole::Server {
+                return Err(
+                    "--rdb and --to read a cluster or a backup, not a server's disk".to_owned()
+                );
+            }
+            return Ok(task);
+        }
         if globals.role == ProcessRole::Server {
             return Ok(ValidatedTask::process(OfflineExportTask {
                 server: self.id.or(globals.id).map(ServerId),
                 state: self.state.or_else(|| globals.overrides.state.clone()),
-                prefix: self.prefix.validate()?,
+                prefix,
                 strings_only: self.strings_only,
             }));
         }
@@ -73,10 +88,7 @@ impl CliCommand for Args {
                         `tandem --role server export`"
                 .to_owned());
         }
-        Ok(ValidatedTask::client(ExportTask {
-            prefix: self.prefix.validate()?,
-            strings_only: self.strings_only,
-        }))
+        Ok(ValidatedTask::client(ExportTask { prefix, strings_only: self.strings_only }))
     }
 }
 

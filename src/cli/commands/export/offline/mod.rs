@@ -110,7 +110,8 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
             if row.kind == ValueKind::PagedString {
                 let pages = &rows.pages(&row.value)?;
                 match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
-                    .string(&row.key)
+                    .string()
+                    .map_err(|error| tandem_backup::KeyFailure::of_key(&error, &row.key))
                 {
                     Ok(value) => (row.kind, row.value) = (ValueKind::String, value),
                     Err(error) => {

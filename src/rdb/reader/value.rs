@@ -8,7 +8,7 @@ use tandem_protocol::collections::ValueKind;
 use super::input::RdbInput;
 use super::packed::{PackedEntries, PackedFormat};
 use super::{RdbDialect, RdbValuePart};
-use crate::transfer::element::Element;
+use crate::element::Element;
 
 const HAS_FIELD_TTLS: &str = "has fields with a TTL";
 
@@ -169,7 +169,9 @@ impl<R: Read> ValueReader<'_, R> {
     }
 
     pub fn element(&mut self, element: Element) {
-        (self.emit)(RdbValuePart::Element(element));
+        if self.input.charge(element.bytes() as u64) {
+            (self.emit)(RdbValuePart::Element(element));
+        }
     }
 
     pub fn unsupported(&mut self, cause: &str) {

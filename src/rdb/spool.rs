@@ -24,6 +24,7 @@ enum SpooledPage {
 pub struct PageSpool {
     pages: BTreeMap<(CollectionId, PageNumber), SpooledPage>,
     memory_bytes: usize,
+    uses_no_file: bool,
     file: Option<File>,
     file_bytes: u64,
     /// The offsets of the unused parts of the file, by their size.
@@ -33,6 +34,11 @@ pub struct PageSpool {
 }
 
 impl PageSpool {
+    /// Keeps all pages in memory.
+    pub fn in_memory() -> PageSpool {
+        PageSpool { uses_no_file: true, ..PageSpool::default() }
+    }
+
     /// Stores a page, or deletes it.
     pub fn set(
         &mut self,
@@ -48,7 +54,7 @@ impl PageSpool {
             None => {}
         }
         let Some(page) = page else { return Ok(()) };
-        let page = if self.memory_bytes + page.len() <= MEMORY_BYTES_MAX {
+        let page = if self.uses_no_file || self.memory_bytes + page.len() <= MEMORY_BYTES_MAX {
             self.memory_bytes += page.len();
             SpooledPage::InMemory(page)
         } else {

@@ -1,4 +1,4 @@
-//! Lists the elements of a local collection, a few at a time. This is the inverse of `build`.
+//! Lists the elements of a local collection, a few at a time. This is the inverse of `builder`.
 
 use std::io;
 
@@ -23,6 +23,12 @@ const COUNT: u64 = 128;
 pub enum ListingError {
     Collection(LocalCollectionError),
     Output(io::Error),
+}
+
+impl From<io::Error> for ListingError {
+    fn from(error: io::Error) -> ListingError {
+        ListingError::Output(error)
+    }
 }
 
 type ListingResult<T = ()> = Result<T, ListingError>;

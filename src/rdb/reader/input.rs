@@ -5,9 +5,9 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
-use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use crc::{Digest, Table};
 
-static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+use crate::CHECKSUM;
 
 /// The special encodings of a string, in the low bits of its length.
 const ENCODING_INT_8: u8 = 0;
@@ -26,12 +26,29 @@ pub struct RdbInput<R> {
     digest: Digest<'static, u64, Table<16>>,
     /// Longer strings are skipped.
     string_bytes_max: u64,
+    /// The bytes that decompressed strings and elements may still take. None once they exceed it.
+    budget: Option<u64>,
 }
 
 impl<R: Read> RdbInput<R> {
     pub fn new(from: R, string_bytes_max: usize) -> RdbInput<R> {
         let (from, digest) = (BufReader::with_capacity(64 << 10, from), CHECKSUM.digest());
-        RdbInput { from, offset: 0, digest, string_bytes_max: string_bytes_max as u64 }
+        let (string_bytes_max, budget) = (string_bytes_max as u64, Some(u64::MAX));
+        RdbInput { from, offset: 0, digest, string_bytes_max, budget }
+    }
+
+    pub fn with_budget(self, bytes: u64) -> RdbInput<R> {
+        RdbInput { budget: Some(bytes), ..self }
+    }
+
+    /// Returns whether the budget covers `bytes` more. If not, all further reads fail.
+    pub fn charge(&mut self, bytes: u64) -> bool {
+        self.budget = self.budget.and_then(|left| left.checked_sub(bytes));
+        !self.is_over_budget()
+    }
+
+    pub fn is_over_budget(&self) -> bool {
+        self.budget.is_none()
     }
 
     pub fn corrupt(&self, cause: &str) -> String {
@@ -55,6 +72,9 @@ impl<R: Read> RdbInput<R> {
 
     /// Passes the next `count` bytes to `take`, in pieces.
     fn consume(&mut self, mut count: u64, mut take: impl FnMut(&[u8])) -> Result<(), String> {
+        if self.is_over_budget() {
+            return Err("it expands too much".to_owned());
+        }
         while count > 0 {
             if self.is_at_end()? {
                 return Err(format!("it is truncated or corrupt: it ends at byte {}", self.offset));
@@ -147,6 +167,7 @@ impl<R: Read> RdbInput<R> {
         if stored.max(length) > self.string_bytes_max {
             return self.skip(stored).map(|()| None);
         }
+        self.charge(length);
         let string = decompress(&self.bytes(stored)?, length as usize);
         string.map(|it| Some(it.into())).ok_or_else(|| self.corrupt("invalid LZF data"))
     }

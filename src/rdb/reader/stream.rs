@@ -12,7 +12,7 @@ use tandem_protocol::collections::stream::StreamId;
 use super::input::RdbInput;
 use super::packed::{PackedEntries, PackedFormat};
 use super::value::ValueReader;
-use crate::transfer::element::Element;
+use crate::element::Element;
 
 /// The flags of an entry in a node.
 const DELETED: i64 = 1;
@@ -76,6 +76,7 @@ fn read_group<R: Read>(reader: &mut ValueReader<'_, R>, version: u8) -> Result<(
     let (name, last_id) = (reader.input.name()?, read_id(reader.input)?);
     let entries_read = if version >= 2 { Some(reader.input.length()?) } else { None };
     let entries_read = entries_read.filter(|it| it.cast_signed() >= 0);
+    let group_bytes = name.len() as u64;
     reader.element(Element::Group { name, last_id, entries_read });
     let mut pending = BTreeMap::new();
     reader.repeat(|reader| {
@@ -86,12 +87,16 @@ fn read_group<R: Read>(reader: &mut ValueReader<'_, R>, version: u8) -> Result<(
     reader.repeat(|reader| {
         let (name, seen_ms) = (reader.input.name()?, reader.input.time_ms()?);
         let active_ms = if version >= 3 { reader.input.time_ms()? } else { seen_ms };
+        // Both names are repeated for each pending entry.
+        let name_bytes = group_bytes + name.len() as u64;
+        reader.input.charge(group_bytes);
         reader.element(Element::Consumer { name, seen_ms: seen_ms.unwrap_or(0), active_ms });
         reader.repeat(|reader| {
             let id = split_id(reader.input.array()?);
             let Some((delivered_ms, deliveries)) = pending.remove(&id) else {
                 return Err(reader.input.corrupt("a consumer's entry is not pending in its group"));
             };
+            reader.input.charge(2 * name_bytes);
             reader.element(Element::Pending { id, delivered_ms, deliveries });
             Ok(())
         })

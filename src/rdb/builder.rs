@@ -29,11 +29,16 @@ pub struct CollectionBuilder {
 
 impl CollectionBuilder {
     pub fn new(kind: ValueKind, element_bytes_max: usize) -> CollectionBuilder {
+        CollectionBuilder::into(kind, LocalCollection::new(element_bytes_max))
+    }
+
+    /// `collection` is absent.
+    pub(crate) fn into(kind: ValueKind, collection: LocalCollection) -> CollectionBuilder {
         // A stream exists even without entries.
         let create = Operation::Stream(StreamOperation::RestoreEntries(Vec::new()));
         CollectionBuilder {
             kind,
-            collection: LocalCollection::new(element_bytes_max),
+            collection,
             batch: (kind == ValueKind::Stream).then_some(create),
             batch_bytes: 0,
             group: None,
@@ -43,7 +48,9 @@ impl CollectionBuilder {
 
     /// An error may concern an earlier element.
     pub fn push(&mut self, element: Element) -> Result<(), LocalCollectionError> {
-        let bytes = element.bytes();
+        let is_pending = matches!(element, Element::Pending { .. });
+        let consumer = self.consumer.as_ref().filter(|_| is_pending);
+        let bytes = element.bytes() + consumer.map_or(0, Bytes::len);
         let mut operation = self.operation(element).ok_or(LocalCollectionError::Invalid)?;
         let has_space = self.batch_bytes < BATCH_BYTES;
         if !(has_space && self.batch.as_mut().is_some_and(|batch| merge(batch, &mut operation))) {

@@ -10,11 +10,9 @@ use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, Executed, ExecutionContext, Operation,
     OperationReply, Stop, ValueKind, execute,
 };
-use tandem_protocol::text;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::spool::PageSpool;
-use crate::BackupError;
 
 /// The size of the entries in one write. The last entry may exceed it.
 const CHUNK_BYTES: u32 = 256 << 10;
@@ -28,12 +26,6 @@ pub enum LocalCollectionError {
     Invalid,
     Stream(StreamFailure),
     Io(io::Error),
-}
-
-impl LocalCollectionError {
-    pub(crate) fn of_key(&self, key: &[u8]) -> BackupError {
-        BackupError::refused(format!("{} {self}", text::in_quotes(key)))
-    }
 }
 
 impl fmt::Display for LocalCollectionError {
@@ -85,11 +77,11 @@ pub enum CollectionMatch {
 
 impl CollectionView<'_> {
     /// The content of a paged string.
-    pub fn string(&self, key: &[u8]) -> Result<Bytes, BackupError> {
+    pub fn string(&self) -> Result<Bytes, LocalCollectionError> {
         let all = Operation::String(StringOperation::Read { start: 0, end: u64::MAX });
-        match self.read(&all).map_err(|error| error.of_key(key))? {
+        match self.read(&all)? {
             OperationReply::String(StringReply::Content(content)) => Ok(content),
-            _ => Err(LocalCollectionError::Invalid.of_key(key)),
+            _ => Err(LocalCollectionError::Invalid),
         }
     }
 
@@ -174,6 +166,11 @@ impl LocalCollection {
     pub fn new(element_bytes_max: usize) -> LocalCollection {
         let limits = CollectionLimits { element_bytes_max, ..CollectionLimits::UNLIMITED };
         LocalCollection { header: None, pages: PageSpool::default(), limits }
+    }
+
+    /// Like `new` without a limit, for a process that must not create files.
+    pub fn in_memory() -> LocalCollection {
+        LocalCollection { pages: PageSpool::in_memory(), ..LocalCollection::new(usize::MAX) }
     }
 
     /// A copy of a stored collection.

@@ -1,0 +1,222 @@
+//! Writes a snapshot as an RDB file, or into a running Redis server or Redis Cluster.
+
+use std::io::{self, BufWriter, Seek, Write};
+use std::time::Duration;
+
+use tandem_protocol::database::Database;
+use tandem_rdb::payload;
+use tandem_rdb::reader::describe_key;
+use tandem_rdb::writer::{RdbVersion, RdbWriter};
+
+use super::ExportError;
+use super::snapshot::{Snapshot, SnapshotKey};
+use crate::BackupError;
+use crate::import::live::SourceServer;
+use crate::import::live::cluster::shards;
+use crate::import::live::connection::SourceConnection;
+use crate::import::live::info::{SourceInfo, SourceReplication};
+use crate::import::live::url::RedisUrl;
+use crate::import::rdb::slots::HashSlots;
+use crate::transfer::list::ListingError;
+
+/// The limits on the commands that are sent before their replies are read. A larger payload is
+/// buffered in a temporary file.
+const PIPELINE_COMMANDS_MAX: usize = 1_024;
+const PIPELINE_BYTES_MAX: usize = 1 << 20;
+
+/// A primary of the target.
+struct TargetPrimary {
+    connection: SourceConnection,
+    slots: Option<HashSlots>,
+    database: Database,
+    unsent: Vec<u8>,
+    /// The database and the name of the key of each command that has no reply yet.
+    unanswered: Vec<(Database, Vec<u8>)>,
+}
+
+/// A Redis server or cluster that an export replaces the data of.
+pub struct RedisTarget<'a> {
+    pub server: &'a SourceServer,
+    pub timeout: Duration,
+    /// The target's keys are deleted. Otherwise it must have none.
+    pub replaces: bool,
+    pub version: RdbVersion,
+}
+
+impl Snapshot {
+    /// Writes the keys with `prefix`, and returns their number.
+    pub fn write_rdb(
+        &self,
+        prefix: &[u8],
+        version: RdbVersion,
+        out: impl Write,
+    ) -> Result<u64, ExportError> {
+        let mut writer = RdbWriter::new(BufWriter::new(out), version)?;
+        let count = self.for_each(prefix, &mut |key| {
+            self.warn_if_version_matters(&key, version);
+            let written = writer.key(key.database.index(), key.name, key.deadline_ms, key.value);
+            written.map_err(|error| failure(&key, error))
+        })?;
+        writer.finish()?;
+        Ok(count)
+    }
+}
+
+impl RedisTarget<'_> {
+    /// Fails unless the export can start. It changes nothing.
+    pub fn check(&self) -> Result<(), BackupError> {
+        self.connect().map(drop).map_err(|error| self.failure(&error))
+    }
+
+    /// Writes the keys with `prefix`, and returns their number.
+    pub fn write(&self, snapshot: &Snapshot, prefix: &[u8]) -> Result<u64, BackupError> {
+        let mut primaries = self.connect().map_err(|error| self.failure(&error))?;
+        // A first pass finds what would stop the export, while the target is still unchanged.
+        let is_cluster = primaries.iter().any(|primary| primary.slots.is_some());
+        let checked = snapshot.for_each(prefix, &mut |key| {
+            snapshot.warn_if_version_matters(&key, self.version);
+            if is_cluster && key.database != Database::DEFAULT {
+                let key = describe_key(key.name, key.database.index().into());
+                return Err(io::Error::other(format!("a Redis Cluster cannot store {key}")).into());
+            }
+            Ok(())
+        });
+        checked.map_err(|error| self.explain(error, "nothing was written"))?;
+        let mut write = || -> Result<u64, ExportError> {
+            for primary in primaries.iter_mut().filter(|_| self.replaces) {
+                primary.connection.send(&[b"FLUSHALL"])?;
+                primary.connection.reply('+')?;
+            }
+            let count = snapshot.for_each(prefix, &mut |key| {
+                let serves = |primary: &&mut TargetPrimary| {
+                    primary.slots.as_ref().is_none_or(|slots| slots.has_key(key.name))
+                };
+                let primary = primaries.iter_mut().find(serves).expect("every slot has a primary");
+                primary.restore(&key, self.version)
+            })?;
+            primaries.iter_mut().try_for_each(TargetPrimary::flush)?;
+            Ok(count)
+        };
+        write().map_err(|error| self.explain(error, "the export is incomplete"))
+    }
+
+    fn explain(&self, error: ExportError, outcome: &str) -> BackupError {
+        let cause = match error {
+            ExportError::Output(error) => self.failure(&error),
+            ExportError::Source(error) => error,
+        };
+        cause.reworded(|cause| format!("{cause}; {outcome}"))
+    }
+
+    fn failure(&self, error: &io::Error) -> BackupError {
+        BackupError::local(format!("cannot export to {}: {error}", self.server.url))
+    }
+
+    fn connect(&self) -> io::Result<Vec<TargetPrimary>> {
+        let ca_file = self.server.ca_file.as_deref();
+        let open = |url: &RedisUrl| SourceConnection::open(url, ca_file, self.timeout);
+        let url = &self.server.url;
+        let mut primaries = vec![(url.clone(), None)];
+        if SourceInfo::read(&mut open(url)?)?.is_cluster {
+            primaries =
+                shards(url, &open)?.into_iter().map(|it| (it.url, Some(it.slots))).collect();
+        }
+        let connect = |(url, slots)| {
+            let mut connection = open(&url)?;
+            let info = SourceInfo::read(&mut connection)?;
+            if info.replication != SourceReplication::Primary {
+                return Err(io::Error::other("it is a replica; export to its primary"));
+            }
+            if !self.replaces && info.databases.is_none_or(|databases| !databases.is_empty()) {
+                return Err(io::Error::other(
+                    "it has keys, or does not list them in INFO; --replace deletes them all first",
+                ));
+            }
+            let report = connection.request(&[b"INFO", b"server"])?.unwrap_or_default().concat();
+            let has = |field: &str| report.lines().any(|line| line.starts_with(field));
+            if self.version > RdbVersion::V9 && (has("redis_version:5.") || has("redis_version:6."))
+            {
+                return Err(io::Error::other("it is older than Redis 7.0; add --rdb-version 9"));
+            }
+            if self.replaces && has("tandem_version:") {
+                return Err(io::Error::other(
+                    "it is a Tandem sidecar, which --replace does not flush",
+                ));
+            }
+            let (database, unsent, unanswered) = Default::default();
+            Ok(TargetPrimary { connection, slots, database, unsent, unanswered })
+        };
+        primaries.into_iter().map(connect).collect()
+    }
+}
+
+impl TargetPrimary {
+    fn restore(&mut self, key: &SnapshotKey<'_>, version: RdbVersion) -> Result<(), ExportError> {
+        let SnapshotKey { database, name, deadline_ms, value } = *key;
+        if std::mem::replace(&mut self.database, database) != database {
+            self.unsent.extend(b"*2\r\n");
+            self.push_arguments(&[b"SELECT", database.to_string().as_bytes()]);
+            self.unanswered.push((database, name.to_vec()));
+            // After a failed `SELECT`, the key would be stored in another database.
+            self.flush()?;
+        }
+        let mut payload = tempfile::spooled_tempfile(PIPELINE_BYTES_MAX);
+        let encoded = payload::encode(BufWriter::new(&mut payload), value, version);
+        encoded.map_err(|error| failure(key, error))?;
+        self.unsent.extend(b"*5\r\n");
+        self.push_arguments(&[b"RESTORE", name, deadline_ms.unwrap_or(0).to_string().as_bytes()]);
+        write!(self.unsent, "${}\r\n", payload.stream_position()?)?;
+        payload.rewind()?;
+        if payload.is_rolled() {
+            let out = self.connection.input().get_mut();
+            out.write_all(&std::mem::take(&mut self.unsent))?;
+            io::copy(&mut payload, out).map_err(|error| {
+                let key = describe_key(name, database.index().into());
+                io::Error::other(format!("{key} may exceed its proto-max-bulk-len: {error}"))
+            })?;
+        } else {
+            io::copy(&mut payload, &mut self.unsent)?;
+        }
+        self.unsent.extend(b"\r\n");
+        self.push_arguments(&[b"ABSTTL"]);
+        self.unanswered.push((database, name.to_vec()));
+        if self.unanswered.len() >= PIPELINE_COMMANDS_MAX || self.unsent.len() >= PIPELINE_BYTES_MAX
+        {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn push_arguments(&mut self, arguments: &[&[u8]]) {
+        for argument in arguments {
+            self.unsent.extend(format!("${}\r\n", argument.len()).bytes());
+            self.unsent.extend_from_slice(argument);
+            self.unsent.extend(b"\r\n");
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let out = self.connection.input().get_mut();
+        out.write_all(&std::mem::take(&mut self.unsent))?;
+        out.flush()?;
+        for (database, name) in std::mem::take(&mut self.unanswered) {
+            self.connection.reply('+').map_err(|error| {
+                io::Error::other(format!(
+                    "{}: {error}",
+                    describe_key(&name, database.index().into())
+                ))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn failure(key: &SnapshotKey<'_>, error: ListingError) -> ExportError {
+    match error {
+        ListingError::Output(error) => error.into(),
+        ListingError::Collection(error) => {
+            let key = describe_key(key.name, key.database.index().into());
+            BackupError::refused(format!("{key} {error}")).into()
+        }
+    }
+}

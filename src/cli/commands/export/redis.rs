@@ -1,0 +1,180 @@
+//! `tandem export --rdb` and `--to`: a consistent snapshot for Redis, of a cluster or a backup.
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+use tandem_backup::BackupError;
+use tandem_backup::export::{ExportError, RdbVersion, RedisTarget, Snapshot};
+use tandem_backup::import::{LiveCopyMethod, RedisUrl, SourceServer};
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
+use crate::parser::globals::GlobalOptions;
+use crate::terminal::Terminal;
+
+const HEADING: &str = "Export to Redis";
+
+#[derive(Debug, clap::Args)]
+#[group(id = "redis", multiple = true, conflicts_with_all = ["strings_only", "state", "id"])]
+pub struct RedisExportArgs {
+    /// Write a consistent snapshot as an RDB file, or to standard output with - [default: print
+    /// lines]
+    #[arg(long, value_name = "FILE", help_heading = HEADING, conflicts_with = "to")]
+    rdb: Option<PathBuf>,
+    /// Write a consistent snapshot into the empty Redis server or Redis Cluster at this URL
+    /// [default: print lines]
+    #[arg(long, value_name = "URL", help_heading = HEADING)]
+    to: Option<String>,
+    /// Delete all keys of the Redis server first.
+    #[arg(long, help_heading = HEADING, requires = "to")]
+    replace: bool,
+    /// PEM file with the CAs to trust for a `rediss://` URL [default: the system's CAs]
+    #[arg(long, value_name = "FILE", help_heading = HEADING, requires = "to")]
+    target_cacert: Option<PathBuf>,
+    /// Read this backup, or the latest point of this archive [default: the running cluster]
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    backup: Option<PathBuf>,
+    /// The RDB version: 10 for Redis 7.0 and later and for Valkey, or 9 for Redis 5 and 6
+    /// [default: 10]
+    #[arg(long, value_name = "N", help_heading = HEADING)]
+    #[arg(value_parser = clap::value_parser!(u8).range(9..=10))]
+    rdb_version: Option<u8>,
+}
+
+#[derive(Debug)]
+enum Destination {
+    File(PathBuf),
+    Server { server: SourceServer, replaces: bool },
+}
+
+#[derive(Debug)]
+struct RedisExportTask {
+    destination: Destination,
+    prefix: Bytes,
+    version: RdbVersion,
+}
+
+#[derive(Debug)]
+struct BackupExportTask {
+    directory: PathBuf,
+    export: RedisExportTask,
+}
+
+impl RedisExportArgs {
+    /// Returns none unless the export is for Redis.
+    pub fn validate(self, prefix: &Bytes) -> Result<Option<ValidatedTask>, String> {
+        let destination = match (self.rdb, self.to) {
+            (Some(path), _) => Destination::File(path),
+            (None, Some(url)) => {
+                let url = RedisUrl::parse(&url).map_err(|error| error.message)?;
+                let url = url.filter(|url| url.database.is_none()).ok_or(
+                    "--to expects a URL without a database, such as redis://localhost:6380; each \
+                     key keeps its database",
+                )?;
+                if let Some(file) = &self.target_cacert {
+                    tandem_config::CredentialFiles::check_path("--target-cacert", file)?;
+                    if !url.uses_tls {
+                        return Err("--target-cacert needs a rediss:// URL".to_owned());
+                    }
+                }
+                let (method, ca_file) = (LiveCopyMethod::Scan, self.target_cacert);
+                let server = SourceServer { url, method, ca_file };
+                Destination::Server { server, replaces: self.replace }
+            }
+            (None, None) if self.backup.is_none() && self.rdb_version.is_none() => return Ok(None),
+            (None, None) => return Err("--backup and --rdb-version need --rdb or --to".to_owned()),
+        };
+        let version = if self.rdb_version == Some(9) { RdbVersion::V9 } else { RdbVersion::V10 };
+        let export = RedisExportTask { destination, prefix: prefix.clone(), version };
+        Ok(Some(match self.backup {
+            Some(directory) => ValidatedTask::local(BackupExportTask { directory, export }),
+            None => ValidatedTask::client(export),
+        }))
+    }
+}
+
+impl ClientTask for RedisExportTask {
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::CLIENT }
+    }
+
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        self.export(context.format, context.timeout, || Snapshot::of_cluster(&context.for_backup()))
+    }
+}
+
+impl LocalTask for BackupExportTask {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
+        let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
+        self.export
+            .export(globals.format, timeout, || Snapshot::of_backup(&self.directory, &Terminal))
+    }
+}
+
+impl RedisExportTask {
+    /// Checks the destination before it takes the snapshot.
+    fn export(
+        &self,
+        format: OutputFormat,
+        timeout: Duration,
+        snapshot: impl FnOnce() -> Result<Snapshot, BackupError>,
+    ) -> Result<Exit, CommandError> {
+        let RedisExportTask { destination, prefix, version } = self;
+        let keys = match destination {
+            Destination::File(path) if path.as_os_str() == "-" => {
+                if io::stdout().is_terminal() {
+                    let message = "an RDB file is binary; name a file, or redirect the output";
+                    return Err(CommandError::usage(message.to_owned()));
+                }
+                snapshot()?.write_rdb(prefix, *version, io::stdout().lock())?;
+                return Ok(Exit::Success);
+            }
+            Destination::File(path) => {
+                write_file(path, |file| snapshot()?.write_rdb(prefix, *version, file))?
+            }
+            Destination::Server { server, replaces } => {
+                let target =
+                    RedisTarget { server, timeout, replaces: *replaces, version: *version };
+                target.check()?;
+                target.write(&snapshot()?, prefix)?
+            }
+        };
+        match format {
+            OutputFormat::Json => output::json(&json!({ "keys": keys }))?,
+            OutputFormat::Table => output::line(format_args!("{} exported", counted(keys, "key")))?,
+        }
+        Ok(Exit::Success)
+    }
+}
+
+/// A regular file is replaced only by a complete export. A device or a pipe is written directly.
+fn write_file(
+    path: &Path,
+    write: impl FnOnce(&File) -> Result<u64, ExportError>,
+) -> Result<u64, CommandError> {
+    let replace = || {
+        if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+            return write(&File::options().write(true).open(path)?);
+        }
+        // A symbolic link stays, and its target is replaced.
+        let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let directory = target.parent().unwrap_or(Path::new("/"));
+        let file = tempfile::NamedTempFile::new_in(directory)?;
+        let keys = write(file.as_file())?;
+        file.as_file().sync_all()?;
+        file.persist(&target).map_err(|failure| failure.error)?;
+        File::open(directory)?.sync_all()?;
+        Ok(keys)
+    };
+    replace().map_err(|error| match error {
+        ExportError::Output(error) => CommandError::unwritable(path, &error),
+        ExportError::Source(error) => error.into(),
+    })
+}

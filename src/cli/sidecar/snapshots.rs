@@ -1,0 +1,53 @@
+//! Takes the RDB files that a sidecar sends for `SYNC`.
+
+use std::fs::File;
+use std::io::Seek;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tandem_backup::export::{RdbVersion, Snapshot};
+use tandem_backup::{
+    BackupContext, BackupError, Frontend, Progress, ProgressSink, SignalCheck, Stage,
+};
+use tandem_client::{ClientBuilder, block_on};
+use tandem_protocol::limits::ServerLimits;
+use tandem_redis::SnapshotSource;
+
+use crate::failure::CommandError;
+
+/// Logs warnings, and leaves the signals to the sidecar.
+struct SidecarFrontend;
+
+impl ProgressSink for SidecarFrontend {}
+
+impl Frontend for SidecarFrontend {
+    fn warn(&self, message: &str) {
+        tracing::warn!("{message}");
+    }
+
+    fn start(&self, _: Stage, _: Option<u64>) -> Progress {
+        Arc::new(SidecarFrontend)
+    }
+
+    fn catch_signals(&self) -> Result<SignalCheck, BackupError> {
+        Ok(Box::new(|| Ok(())))
+    }
+}
+
+/// Each snapshot has a client of its own, with the sidecar's identity.
+pub fn source(builder: ClientBuilder, timeout: Duration) -> SnapshotSource {
+    Arc::new(move || {
+        let client = builder.clone().connect().map_err(|error| error.to_string())?;
+        let (limits, frontend) = (ServerLimits::default(), &SidecarFrontend);
+        let file = write(&BackupContext { client: client.clone(), limits, timeout, frontend });
+        block_on(client.close());
+        file.map_err(|error| error.message)
+    })
+}
+
+fn write(context: &BackupContext) -> Result<File, CommandError> {
+    let mut file = tempfile::tempfile()?;
+    Snapshot::of_cluster(context)?.write_rdb(b"", RdbVersion::default(), &file)?;
+    file.rewind()?;
+    Ok(file)
+}

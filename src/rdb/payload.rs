@@ -1,0 +1,93 @@
+//! The payload of `DUMP` and `RESTORE`.
+//!
+//! ```text
+//!   type (1), value, RDB version (2), CRC-64 (8)
+//! ```
+//!
+//! A payload comes from the network. Compression and the shared field names of a stream let a short
+//! one describe a huge value, so its expansion is limited. That bounds both memory and time.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use tandem_protocol::collections::ValueKind;
+
+use crate::CHECKSUM;
+use crate::builder::CollectionBuilder;
+use crate::list::ListingError;
+use crate::local::LocalCollection;
+use crate::reader::{RdbValuePart, ValueError, read_value};
+use crate::writer::{Checksummed, RdbValue, RdbVersion};
+
+/// LZF shrinks a list of zeros about 600 times, by the measure of `Element::bytes`.
+const EXPANSION_MAX: usize = 1_024;
+
+/// The limit on the decompressed data and the elements of any payload.
+pub const EXPANDED_BYTES_MAX: usize = 1 << 30;
+
+pub enum DecodedValue {
+    String(Bytes),
+    /// It is not empty, unless it is a stream.
+    Collection(Box<LocalCollection>),
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub enum PayloadError {
+    Checksum,
+    Invalid,
+    TooLarge,
+    /// A phrase such as "has fields with a TTL".
+    Unsupported(String),
+}
+
+/// Only a stream needs `version`. Other values get the lowest one, so that more servers load them.
+pub fn encode(
+    out: impl Write,
+    value: RdbValue<'_>,
+    version: RdbVersion,
+) -> Result<(), ListingError> {
+    let is_stream = matches!(value, RdbValue::Collection(it) if it.kind == ValueKind::Stream);
+    let version = if is_stream { version } else { RdbVersion::V9 };
+    let mut out = Checksummed::new(out);
+    out.write_all(&[value.type_number(version)?])?;
+    value.write(&mut out, version)?;
+    out.write_all(&(version as u16).to_le_bytes())?;
+    Ok(out.finish()?)
+}
+
+/// Decodes a payload of any version whose type is known. It uses no files.
+pub fn decode(payload: &[u8]) -> Result<DecodedValue, PayloadError> {
+    let (data, checksum) = payload.split_last_chunk().ok_or(PayloadError::Checksum)?;
+    if CHECKSUM.checksum(data) != u64::from_le_bytes(*checksum) {
+        return Err(PayloadError::Checksum);
+    }
+    decode_verified(data)
+}
+
+/// Decodes a payload without its checksum, which a fuzzer would never guess.
+pub fn decode_verified(data: &[u8]) -> Result<DecodedValue, PayloadError> {
+    let (value, version) = data.split_last_chunk().ok_or(PayloadError::Checksum)?;
+    let bytes_max = data.len().saturating_mul(EXPANSION_MAX).min(EXPANDED_BYTES_MAX);
+    let (mut string, mut builder, mut failure) = (None, None, None);
+    let new_builder = |kind| CollectionBuilder::into(kind, LocalCollection::in_memory());
+    let read =
+        read_value(value, u16::from_le_bytes(*version), bytes_max, &mut |kind, part| match part {
+            _ if failure.is_some() => {}
+            RdbValuePart::String(value) => string = Some(value),
+            RdbValuePart::Element(element) => {
+                let pushed = builder.get_or_insert_with(|| new_builder(kind)).push(element);
+                failure = pushed.err().map(|_| PayloadError::Invalid);
+            }
+            RdbValuePart::Unsupported(cause) => failure = Some(PayloadError::Unsupported(cause)),
+        });
+    read.map_err(|error| match error {
+        ValueError::Invalid => PayloadError::Invalid,
+        ValueError::TooLarge => PayloadError::TooLarge,
+    })?;
+    match (failure, string, builder.map(CollectionBuilder::finish)) {
+        (Some(failure), ..) => Err(failure),
+        (None, Some(value), _) => Ok(DecodedValue::String(value)),
+        (None, None, Some(Ok(collection))) => Ok(DecodedValue::Collection(Box::new(collection))),
+        (None, None, Some(Err(_)) | None) => Err(PayloadError::Invalid),
+    }
+}

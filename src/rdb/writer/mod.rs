@@ -1,0 +1,184 @@
+//! A streaming writer for RDB files and values.
+//!
+//! It uses the plain encoding of each type, which every version loads and then compacts itself.
+
+mod listpack;
+mod stream;
+
+use std::io::{self, Write};
+
+use crc::{Digest, Table};
+use tandem_protocol::collections::ValueKind;
+use tandem_protocol::row::length_of;
+
+use crate::CHECKSUM;
+use crate::element::Element;
+use crate::list::{ListingError, list_elements};
+use crate::local::{CollectionView, LocalCollectionError};
+use crate::reader::{OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT};
+
+/// The versions differ only in their streams.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub enum RdbVersion {
+    /// Redis 5.0 and later. It lacks the counters for the lag of a consumer group.
+    V9 = 9,
+    /// Redis 7.0 and later, and Valkey.
+    #[default]
+    V10 = 10,
+}
+
+#[derive(Clone, Copy)]
+pub enum RdbValue<'a> {
+    String(&'a [u8]),
+    /// Not a paged string.
+    Collection(&'a CollectionView<'a>),
+}
+
+/// Writes a file.
+pub struct RdbWriter<W> {
+    out: Checksummed<W>,
+    version: RdbVersion,
+    database: Option<u8>,
+}
+
+/// Computes the checksum of all bytes that are written.
+pub(crate) struct Checksummed<W> {
+    out: W,
+    digest: Digest<'static, u64, Table<16>>,
+}
+
+impl<W: Write> Checksummed<W> {
+    pub fn new(out: W) -> Checksummed<W> {
+        Checksummed { out, digest: CHECKSUM.digest() }
+    }
+
+    /// Appends the checksum.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.out.write_all(&self.digest.finalize().to_le_bytes())?;
+        self.out.flush()
+    }
+}
+
+impl<W: Write> Write for Checksummed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).inspect(|&count| self.digest.update(&bytes[..count]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl<W: Write> RdbWriter<W> {
+    pub fn new(out: W, version: RdbVersion) -> io::Result<RdbWriter<W>> {
+        let mut out = Checksummed::new(out);
+        write!(out, "REDIS{:04}", version as u8)?;
+        Ok(RdbWriter { out, version, database: None })
+    }
+
+    /// Keys may be in any order, but each must occur only once in its database. `deadline_ms` is a
+    /// Unix time.
+    pub fn key(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        deadline_ms: Option<i64>,
+        value: RdbValue<'_>,
+    ) -> Result<(), ListingError> {
+        let out = &mut self.out;
+        if self.database.replace(database) != Some(database) {
+            out.write_all(&[OPCODE_SELECT])?;
+            write_length(out, database.into())?;
+        }
+        if let Some(deadline_ms) = deadline_ms {
+            out.write_all(&[OPCODE_EXPIRY_MS])?;
+            out.write_all(&deadline_ms.to_le_bytes())?;
+        }
+        out.write_all(&[value.type_number(self.version)?])?;
+        write_string(out, name)?;
+        value.write(out, self.version)
+    }
+
+    pub fn finish(mut self) -> io::Result<()> {
+        self.out.write_all(&[OPCODE_END])?;
+        self.out.finish()
+    }
+}
+
+impl RdbValue<'_> {
+    /// Whether Redis 7.0 and Valkey 9 need different encodings of this value.
+    pub fn needs_matching_version(self) -> bool {
+        let RdbValue::Collection(collection) = self else { return false };
+        let mut is_found = false;
+        if collection.kind == ValueKind::Stream {
+            // The write reports an invalid stream.
+            let _ = list_elements(collection, &mut |element| {
+                if let Element::Entry { fields, .. } = element {
+                    let mut strings = fields.iter().flat_map(|(name, value)| [name, value]);
+                    is_found |= strings.any(|string| listpack::is_disputed(string));
+                }
+                Ok(())
+            });
+        }
+        is_found
+    }
+
+    pub(crate) fn type_number(self, version: RdbVersion) -> Result<u8, ListingError> {
+        let RdbValue::Collection(collection) = self else { return Ok(0) };
+        Ok(match (collection.kind, version) {
+            (ValueKind::List, _) => 1,
+            (ValueKind::Set, _) => 2,
+            (ValueKind::Hash, _) => 4,
+            (ValueKind::SortedSet, _) => 5,
+            (ValueKind::Stream, RdbVersion::V9) => 15,
+            (ValueKind::Stream, RdbVersion::V10) => 19,
+            (ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart, _) => {
+                return Err(ListingError::Collection(LocalCollectionError::Invalid));
+            }
+        })
+    }
+
+    pub(crate) fn write(
+        self,
+        out: &mut impl Write,
+        version: RdbVersion,
+    ) -> Result<(), ListingError> {
+        let collection = match self {
+            RdbValue::String(value) => return Ok(write_string(out, value)?),
+            RdbValue::Collection(collection) => collection,
+        };
+        if collection.kind == ValueKind::Stream {
+            return stream::write(out, collection, version);
+        }
+        write_length(out, length_of(collection.kind, &collection.header))?;
+        list_elements(collection, &mut |element| match element {
+            Element::Item(item) => write_string(out, &item),
+            Element::Field(field, value) => {
+                write_string(out, &field)?;
+                write_string(out, &value)
+            }
+            Element::Scored(member, score) => {
+                write_string(out, &member)?;
+                out.write_all(&score.to_le_bytes())
+            }
+            _ => unreachable!("only a stream has other elements"),
+        })
+    }
+}
+
+pub fn write_string(out: &mut impl Write, string: &[u8]) -> io::Result<()> {
+    write_length(out, string.len() as u64)?;
+    out.write_all(string)
+}
+
+pub fn write_length(out: &mut impl Write, length: u64) -> io::Result<()> {
+    let bytes = length.to_be_bytes();
+    let (marker, rest) = match length {
+        0..0x40 => (bytes[7], &bytes[8..]),
+        0x40..0x4000 => (0x40 | bytes[6], &bytes[7..]),
+        0x4000..=0xffff_ffff => (0x80, &bytes[4..]),
+        _ => (0x81, &bytes[..]),
+    };
+    out.write_all(&[marker])?;
+    out.write_all(rest)
+}
