@@ -49,6 +49,8 @@ Examples:
   tandem export > all.tsv
   tandem export user/ -o json > users.jsonl
   tandem export --rdb dump.rdb
+
+Into a running Redis server:
   tandem export --to redis://localhost:6380
 
 Offline export:
