@@ -23,7 +23,7 @@ use crate::parser::options::KeyPrefixArgs;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
-/// Print keys and values in a format that `import` reads, or export them to Redis.
+/// Print keys and values for `import`, or export them to Redis.
 ///
 /// Keys and values are preserved byte for byte. Collections and TTLs need -o json.
 #[derive(Debug, clap::Args)]
