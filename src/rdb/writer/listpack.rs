@@ -58,7 +58,7 @@ impl Listpack {
         self.bytes.extend_from_slice(data);
         let length = encoding.len() + data.len();
         let last = self.length_limits.iter().filter(|limit| length >= **limit).count();
-        // Seven bits in each byte. The high bit tells a backward reader that more bytes follow.
+        // A varint for backward traversal: seven bits per byte, and a continuation bit.
         let group =
             |index: usize| (length >> (7 * index)) as u8 & 0x7f | u8::from(index < last) << 7;
         self.bytes.extend((0..=last).rev().map(group));
