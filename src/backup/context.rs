@@ -9,6 +9,7 @@ use tandem_protocol::limits::ServerLimits;
 
 use crate::BackupError;
 
+#[derive(Clone)]
 pub struct BackupContext {
     pub client: Client,
     pub limits: ServerLimits,
@@ -18,7 +19,7 @@ pub struct BackupContext {
 }
 
 impl BackupContext {
-    pub(crate) fn session(&self) -> Session {
+    pub fn session(&self) -> Session {
         self.client.session().with_timeout(self.timeout)
     }
 
@@ -41,7 +42,8 @@ pub trait Frontend: Sync {
 /// Fails once a signal has been caught.
 pub type SignalCheck = Box<dyn Fn() -> Result<(), BackupError> + Sync>;
 
-/// A part of an operation. `Backup` counts key sets, `Export` keys, and the others bytes.
+/// A part of an operation. `Backup` counts key sets, `Export` and `Compare` keys, and the others
+/// bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stage {
     Backup,
@@ -53,6 +55,7 @@ pub enum Stage {
     Import,
     ImportDirectory,
     Export,
+    Compare,
 }
 
 pub type Progress = Arc<dyn ProgressSink>;

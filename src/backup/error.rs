@@ -37,11 +37,11 @@ impl BackupError {
         BackupError { kind: BackupErrorKind::Local, message: message.into() }
     }
 
-    pub(crate) fn unavailable(message: impl Into<String>) -> BackupError {
+    pub fn unavailable(message: impl Into<String>) -> BackupError {
         BackupError { kind: BackupErrorKind::Unavailable, message: message.into() }
     }
 
-    pub(crate) fn refused(message: impl Into<String>) -> BackupError {
+    pub fn refused(message: impl Into<String>) -> BackupError {
         BackupError { kind: BackupErrorKind::Refused, message: message.into() }
     }
 

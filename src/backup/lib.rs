@@ -23,6 +23,7 @@ pub mod import;
 mod manifest;
 mod positions;
 mod recovery_point;
+pub mod remote;
 mod replay;
 pub mod restore;
 mod row;
@@ -44,10 +45,13 @@ use tandem_protocol::message::ClusterRequest;
 use self::text::format_time;
 
 pub use self::collections::paged_id;
-pub use self::context::{BackupContext, Frontend, Progress, ProgressSink, SignalCheck, Stage};
+pub use self::context::{
+    BackupContext, Frontend, Metered, Progress, ProgressSink, SignalCheck, Stage,
+};
 pub use self::error::{BackupError, BackupErrorKind, KeyFailure};
 pub use self::file::BLOCK_BYTES_MAX;
 pub use self::take::back_up;
+pub use self::transfer::download::{Downloaded, download};
 pub use self::transfer::{local::CollectionView, spool::PageSpool};
 pub use self::verify::{Verified, verify};
 
@@ -115,7 +119,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, BackupError> {
 }
 
 /// The current Unix time in milliseconds.
-fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     let since = SystemTime::from(clock::wall_clock()).duration_since(UNIX_EPOCH);
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

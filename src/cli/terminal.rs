@@ -74,7 +74,7 @@ fn template(stage: Stage, has_total: bool) -> &'static str {
         }
         Stage::Import => "{spinner} {msg} keys stored, {bytes}, {elapsed}",
         Stage::ImportDirectory => "{spinner} {msg} keys stored, {elapsed}",
-        Stage::Export => "{spinner} {pos} keys, {per_sec}, {elapsed}",
+        Stage::Export | Stage::Compare => "{spinner} {pos} keys, {per_sec}, {elapsed}",
     }
 }
 

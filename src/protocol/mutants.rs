@@ -302,6 +302,10 @@ mutants! {
         "the elements of a blocking pop are dropped if its client has disconnected";
     OversizedWriteSkipped "oversized-write-skipped"
         "a script or MULTI commits its other writes if one exceeds a size limit";
+    ImportUnfenced "import-unfenced"
+        "an importer applies a batch without comparing the checkpoint";
+    ImportIgnoresExpiry "import-ignores-expiry"
+        "an importer applies commands to a key that has expired in Tandem but not on the source";
     ScriptPassesLock "script-passes-lock"
         "a script uses an undeclared key that a write intent has locked";
     ScriptIgnoresUncommitted "script-ignores-uncommitted"

@@ -18,6 +18,7 @@
 //! | `script/` | the Lua interpreter |
 //! | `executor/` | runs scripts next to a primary, in a child process of its server |
 //! | `execution/` | runs commands against the cluster |
+//! | `follow/` | applies the replication stream of a Redis server, for `import --follow` |
 //! | `pubsub/` | delivers published messages and keyspace notifications |
 //! | `state/` | what the connections of a thread share, and what all threads share |
 //! | `introspection/` | `INFO`, `CONFIG`, `COMMAND` and the readiness probe |
@@ -31,6 +32,7 @@ mod commands;
 mod connection;
 mod execution;
 mod executor;
+pub mod follow;
 mod introspection;
 mod memory;
 mod options;
@@ -42,6 +44,7 @@ mod script;
 mod server;
 mod state;
 
+pub use commands::missing_feature;
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 pub use executor::{PrimaryLink, ScriptExecutor};
 pub use introspection::monitor::SidecarClientCounts;

@@ -35,10 +35,12 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/rdb/", "protocol"),
     ("src/backup/", "protocol session os config net client rdb"),
     ("src/redis/", "protocol session os client rdb"),
+    ("src/migration/", "protocol os client rdb backup redis"),
     ("src/server/", "protocol replication metaserver store os config net disk"),
     (
         "src/cli/",
-        "protocol replication metaserver store os config net pki disk client backup redis server",
+        "protocol replication metaserver store os config net pki disk client backup redis server \
+         migration",
     ),
     ("tools/crates/sim/", "protocol session replication metaserver store"),
     ("tests/application/", "client"),

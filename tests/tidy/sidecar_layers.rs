@@ -14,6 +14,7 @@ const LAYERS: &[&str] = &[
     "script",
     "executor",
     "execution",
+    "follow",
     "pubsub",
     "state",
     "introspection",

@@ -11,12 +11,12 @@ use tandem_rdb::writer::{RdbVersion, RdbWriter};
 use super::ExportError;
 use super::snapshot::{Snapshot, SnapshotKey};
 use crate::BackupError;
-use crate::import::live::SourceServer;
-use crate::import::live::cluster::shards;
-use crate::import::live::connection::SourceConnection;
-use crate::import::live::info::{SourceInfo, SourceReplication};
-use crate::import::live::url::RedisUrl;
-use crate::import::rdb::slots::HashSlots;
+use crate::remote::RedisServer;
+use crate::remote::cluster::shards;
+use crate::remote::connection::{RedisConnection, encode_arguments};
+use crate::remote::info::{RedisInfo, RedisRole};
+use crate::remote::slots::HashSlots;
+use crate::remote::url::RedisUrl;
 use crate::transfer::list::ListingError;
 
 /// The limits on the commands that are sent before their replies are read. A larger payload is
@@ -26,7 +26,7 @@ const PIPELINE_BYTES_MAX: usize = 1 << 20;
 
 /// A primary of the target.
 struct TargetPrimary {
-    connection: SourceConnection,
+    connection: RedisConnection,
     slots: Option<HashSlots>,
     database: Database,
     unsent: Vec<u8>,
@@ -36,7 +36,7 @@ struct TargetPrimary {
 
 /// A Redis server or cluster that an export replaces the data of.
 pub struct RedisTarget<'a> {
-    pub server: &'a SourceServer,
+    pub server: &'a RedisServer,
     pub timeout: Duration,
     /// The target's keys are deleted. Otherwise it must have none.
     pub replaces: bool,
@@ -113,18 +113,17 @@ impl RedisTarget<'_> {
     }
 
     fn connect(&self) -> io::Result<Vec<TargetPrimary>> {
-        let ca_file = self.server.ca_file.as_deref();
-        let open = |url: &RedisUrl| SourceConnection::open(url, ca_file, self.timeout);
-        let url = &self.server.url;
+        let open = |url: &RedisUrl| self.server.open(url, self.timeout);
+        let url = &self.server.locate(self.timeout)?;
         let mut primaries = vec![(url.clone(), None)];
-        if SourceInfo::read(&mut open(url)?)?.is_cluster {
+        if RedisInfo::read(&mut open(url)?)?.is_cluster {
             primaries =
                 shards(url, &open)?.into_iter().map(|it| (it.url, Some(it.slots))).collect();
         }
         let connect = |(url, slots)| {
             let mut connection = open(&url)?;
-            let info = SourceInfo::read(&mut connection)?;
-            if info.replication != SourceReplication::Primary {
+            let info = RedisInfo::read(&mut connection)?;
+            if info.replication != RedisRole::Primary {
                 return Err(io::Error::other("it is a replica; export to its primary"));
             }
             if !self.replaces && info.databases.is_none_or(|databases| !databases.is_empty()) {
@@ -155,7 +154,7 @@ impl TargetPrimary {
         let SnapshotKey { database, name, deadline_ms, value } = *key;
         if std::mem::replace(&mut self.database, database) != database {
             self.unsent.extend(b"*2\r\n");
-            self.push_arguments(&[b"SELECT", database.to_string().as_bytes()]);
+            encode_arguments(&mut self.unsent, &[b"SELECT", database.to_string().as_bytes()]);
             self.unanswered.push((database, name.to_vec()));
             // After a failed `SELECT`, the key would be stored in another database.
             self.flush()?;
@@ -164,7 +163,10 @@ impl TargetPrimary {
         let encoded = payload::encode(BufWriter::new(&mut payload), value, version);
         encoded.map_err(|error| failure(key, error))?;
         self.unsent.extend(b"*5\r\n");
-        self.push_arguments(&[b"RESTORE", name, deadline_ms.unwrap_or(0).to_string().as_bytes()]);
+        encode_arguments(
+            &mut self.unsent,
+            &[b"RESTORE", name, deadline_ms.unwrap_or(0).to_string().as_bytes()],
+        );
         write!(self.unsent, "${}\r\n", payload.stream_position()?)?;
         payload.rewind()?;
         if payload.is_rolled() {
@@ -178,21 +180,13 @@ impl TargetPrimary {
             io::copy(&mut payload, &mut self.unsent)?;
         }
         self.unsent.extend(b"\r\n");
-        self.push_arguments(&[b"ABSTTL"]);
+        encode_arguments(&mut self.unsent, &[b"ABSTTL"]);
         self.unanswered.push((database, name.to_vec()));
         if self.unanswered.len() >= PIPELINE_COMMANDS_MAX || self.unsent.len() >= PIPELINE_BYTES_MAX
         {
             self.flush()?;
         }
         Ok(())
-    }
-
-    fn push_arguments(&mut self, arguments: &[&[u8]]) {
-        for argument in arguments {
-            self.unsent.extend(format!("${}\r\n", argument.len()).bytes());
-            self.unsent.extend_from_slice(argument);
-            self.unsent.extend(b"\r\n");
-        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -13,11 +13,12 @@
 mod csv;
 mod decoding;
 pub(crate) mod detect;
+mod dry_run;
 mod files;
 mod header;
 mod item;
 mod json;
-pub(crate) mod live;
+mod live;
 mod loader;
 mod pipeline;
 pub(crate) mod rdb;
@@ -39,10 +40,12 @@ use self::detect::ImportReadOptions;
 use self::item::{ImportItem, ImportRecord};
 use crate::BackupError;
 
-pub use self::live::url::RedisUrl;
-pub use self::live::{LiveCopyMethod, SourceServer};
+pub use self::dry_run::{ImportPreview, preview};
+pub use self::live::{LiveCopyMethod, LiveSource};
 pub use self::loader::ImportCounts;
 pub use self::pipeline::{ImportOptions, run};
+pub use self::rdb::RdbFile;
+pub use self::rdb_passes::{RdbContent, RdbEntry, replicated_entries};
 
 /// The bytes that a line may have in addition to its key and value.
 const LINE_OVERHEAD_BYTES: usize = 1 << 10;

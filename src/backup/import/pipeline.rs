@@ -11,12 +11,12 @@ use tandem_protocol::database::Database;
 use super::decoding::PeekedInput;
 use super::detect::{self, ImportReadOptions};
 use super::item::{ImportItem, ImportItems, ImportRecord};
-use super::live::{self, SourceServer};
+use super::live::{self, LiveSource};
 use super::loader::{ImportCounts, ImportWriter, TtlStart};
 use super::rdb::RdbFile;
 use super::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, rdb_passes, signature};
 use crate::context::Metered;
-use crate::{BackupContext, BackupError, Progress, Stage};
+use crate::{BackupContext, BackupError, Progress, Stage, now_ms};
 
 /// The most characters that one byte can take in a text: `\u0000` in JSON.
 const CHARACTERS_PER_BYTE_MAX: usize = 6;
@@ -33,7 +33,7 @@ pub struct ImportOptions {
     pub encoding: Option<&'static Encoding>,
     pub leased: LeasedKeyPolicy,
     /// The server that `path` names, if it is a URL.
-    pub server: Option<SourceServer>,
+    pub server: Option<LiveSource>,
     pub skips_unsupported: bool,
 }
 
@@ -45,7 +45,7 @@ impl ImportOptions {
 
     fn name(&self) -> String {
         match &self.server {
-            Some(server) => server.url.to_string(),
+            Some(source) => source.server.url.to_string(),
             None if self.is_stdin() => "standard input".to_owned(),
             None => self.path.display().to_string(),
         }
@@ -57,7 +57,7 @@ impl ImportOptions {
 }
 
 /// An input that has been opened.
-enum ImportInput<'a> {
+pub(super) enum ImportInput<'a> {
     /// Reading the items advances the progress.
     Items(ImportItems<'a>, Progress),
     Rdb(Vec<RdbFile>),
@@ -71,7 +71,7 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
                 (items, progress, &import.prefix[..], TtlStart::WhenStored)
             }
             ImportInput::Rdb(files) => {
-                let (items, progress) = rdb_passes::checked_items(import, context, files)?;
+                let (items, progress) = rdb_passes::checked_items(import, context, files, now_ms)?;
                 (items, progress, &[][..], TtlStart::WhenRead)
             }
         };
@@ -95,7 +95,7 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
 }
 
 /// A key stays in its database.
-fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
+pub(super) fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
     let (database, name) = Database::split(key);
     if key.is_empty() && prefix.is_empty() {
         // The cluster refuses it. Only an RDB file or an export has the empty name of a database.
@@ -104,7 +104,10 @@ fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
     database.key(&[prefix, name].concat().into())
 }
 
-fn open<'a>(import: &'a ImportOptions, context: &BackupContext) -> Result<ImportInput<'a>, String> {
+pub(super) fn open<'a>(
+    import: &'a ImportOptions,
+    context: &BackupContext,
+) -> Result<ImportInput<'a>, String> {
     let BackupContext { limits, timeout, frontend, .. } = context;
     if let Some(server) = &import.server {
         let progress = frontend.start(Stage::CopyRedis, None);

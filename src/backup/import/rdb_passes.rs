@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::rc::Rc;
 
+use bytes::Bytes;
 use tandem_client::block_on;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::SizeLimits;
@@ -15,8 +16,8 @@ use crate::context::Metered;
 use crate::import::item::{ImportItem, ImportItems};
 use crate::import::rdb::RdbFile;
 use crate::import::rdb::plan::{self, RdbImportOptions};
-use crate::now_ms;
 use crate::text::counted;
+use crate::transfer::local::LocalCollection;
 use crate::transfer::spool::temporary_file_error;
 use crate::{BackupContext, BackupError, Progress, Stage};
 
@@ -33,21 +34,10 @@ pub fn checked_items(
     import: &ImportOptions,
     context: &BackupContext,
     files: Vec<RdbFile>,
+    now_ms: fn() -> u64,
 ) -> Result<(ImportItems<'static>, Progress), BackupError> {
     let unwritten = |cause: String| import.failure(&format!("{cause}; nothing was written"));
-    let options = RdbImportOptions {
-        prefix: import.prefix.clone(),
-        database: import.server.as_ref().and_then(|it| it.url.database),
-        slots: None,
-        limits: SizeLimits {
-            value_bytes_max: context.limits.longest_value(),
-            ..context.limits.sizes()
-        },
-        // An unreachable cluster is reported by the first write.
-        allows_empty_key: tandem_client::block_on(context.session().supports_format_3(b""))
-            .unwrap_or(true),
-        now_ms,
-    };
+    let options = options_of(import, context, now_ms);
     let files: Rc<[RdbFile]> = files.into();
     let frontend = context.frontend;
     let bytes = Some(files.iter().flat_map(|it| it.file.metadata()).map(|it| it.len()).sum());
@@ -92,8 +82,69 @@ pub fn checked_items(
     Ok((Box::new(items), progress))
 }
 
+/// A key of a replicated snapshot.
+pub struct RdbEntry {
+    pub key: Bytes,
+    pub content: RdbContent,
+    /// A Unix time in milliseconds, which may have passed.
+    pub deadline_ms: Option<i64>,
+}
+
+pub enum RdbContent {
+    String(Bytes),
+    Collection(Box<LocalCollection>),
+}
+
+/// Checks the snapshots that precede replication streams, and returns their keys. That includes
+/// those that have expired, because a stream may extend their TTLs.
+pub fn replicated_entries(
+    import: &ImportOptions,
+    context: &BackupContext,
+    files: Vec<RdbFile>,
+) -> Result<impl Iterator<Item = Result<RdbEntry, String>> + use<>, BackupError> {
+    // At time zero, a TTL equals its deadline.
+    let (items, progress) = checked_items(import, context, files, || 0)?;
+    let mut count = 0_u64;
+    Ok(items.filter_map(move |item| {
+        let (key, content, ttl) = match item {
+            Ok(ImportItem::Record(it)) => (it.key, RdbContent::String(it.value), it.ttl),
+            Ok(ImportItem::Collection(it)) => {
+                (it.key, RdbContent::Collection(Box::new(it.content)), it.ttl)
+            }
+            Ok(ImportItem::Skipped | ImportItem::Note(_)) => return None,
+            Ok(ImportItem::Missing(cause)) | Err(cause) => return Some(Err(cause)),
+        };
+        count += 1;
+        if count.is_multiple_of(1_000) {
+            progress.set_status(count.to_string());
+        }
+        let deadline_ms = ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(i64::MAX));
+        Some(Ok(RdbEntry { key, content, deadline_ms }))
+    }))
+}
+
+pub fn options_of(
+    import: &ImportOptions,
+    context: &BackupContext,
+    now_ms: fn() -> u64,
+) -> RdbImportOptions {
+    RdbImportOptions {
+        prefix: import.prefix.clone(),
+        database: import.server.as_ref().and_then(|it| it.server.url.database),
+        slots: None,
+        limits: SizeLimits {
+            value_bytes_max: context.limits.longest_value(),
+            ..context.limits.sizes()
+        },
+        // An unreachable cluster is reported by the first write.
+        allows_empty_key: tandem_client::block_on(context.session().supports_format_3(b""))
+            .unwrap_or(true),
+        now_ms,
+    }
+}
+
 /// The items of all files. Only one file has a reader at a time.
-fn read_all(
+pub fn read_all(
     files: Rc<[RdbFile]>,
     options: RdbImportOptions,
     progress: Progress,

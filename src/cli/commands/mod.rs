@@ -8,6 +8,7 @@ mod cas;
 mod collections;
 mod completions;
 mod count;
+mod cutover;
 mod delete;
 mod demo;
 mod elect;
@@ -29,6 +30,7 @@ mod status;
 mod tests;
 mod ttl;
 mod txn;
+mod verify;
 mod version;
 mod wait;
 mod watch;
@@ -67,6 +69,8 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<elect::Args>("elect").under(COORDINATION),
     CommandEntry::command::<import::Args>("import").under(TRANSFER),
     CommandEntry::command::<export::Args>("export").under(TRANSFER),
+    CommandEntry::command::<verify::Args>("verify").under(TRANSFER),
+    CommandEntry::command::<cutover::Args>("cutover").under(TRANSFER),
     CommandEntry::command::<status::Args>("status").under(CLUSTER),
     CommandEntry::command::<wait::Args>("wait").under(CLUSTER),
     CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).under(CLUSTER),

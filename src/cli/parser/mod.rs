@@ -9,6 +9,7 @@ pub mod globals;
 pub mod help;
 mod normalize;
 pub mod options;
+pub mod redis;
 #[cfg(test)]
 pub mod testing;
 pub mod timestamp;

@@ -60,7 +60,7 @@ use blocking::BlockingPlan;
 use flags::CommandFlags;
 use parsed::{ParsedCommand, ReplyAggregation};
 use subcommands::Subcommands;
-use table::UNSUPPORTED;
+use table::{REFUSED, UNSUPPORTED};
 
 pub use flags::CommandFlag;
 pub use table::COMMANDS;
@@ -229,6 +229,17 @@ pub fn unsupported(name: &[u8]) -> Option<RespReply> {
     let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| has_name(names))?;
     let name = String::from_utf8_lossy(name).to_uppercase();
     Some(RespReply::error(format!("ERR {name} is not supported: Tandem does not have {feature}")))
+}
+
+/// Why an application cannot use a command, which is named as in `INFO commandstats`, such as
+/// `get` or `client|list`. Returns none if it can.
+#[must_use]
+pub fn missing_feature(name: &str) -> Option<&'static str> {
+    let command = name.split('|').next().unwrap_or(name);
+    let is_listed = |names: &str| names.split(' ').any(|known| known == name || known == command);
+    let listed = UNSUPPORTED.iter().chain(REFUSED).find(|(_, names)| is_listed(names));
+    let unknown = find(command.as_bytes()).is_none().then_some("this command");
+    listed.map(|(feature, _)| *feature).or(unknown)
 }
 
 /// The error for an unknown or unsupported command.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tandem_protocol::collections::OperationReply;
+use tandem_protocol::collections::raw::RawReply;
 use tandem_protocol::database::Database;
 
 use crate::commands::collections::CollectionFormat;
@@ -187,7 +188,11 @@ impl ReplyFormat {
             (ReplyFormat::Receivers(count), KeyOutcome::Done(_)) => {
                 RespReply::Integer(count as i64)
             }
-            (ReplyFormat::Ok, KeyOutcome::Done(_)) => RespReply::OK,
+            (
+                ReplyFormat::Ok,
+                KeyOutcome::Done(_)
+                | KeyOutcome::Collection(OperationReply::Raw(RawReply::Appended)),
+            ) => RespReply::OK,
             (ReplyFormat::Ok, KeyOutcome::Unmet) => RespReply::Null,
             (ReplyFormat::Done, KeyOutcome::Done(_)) => RespReply::Integer(1),
             (ReplyFormat::Done | ReplyFormat::Number, KeyOutcome::Unmet) => RespReply::Integer(0),

@@ -245,3 +245,10 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("functions; use EVAL", "fcall fcall_ro"),
     ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
 ];
+
+/// Like `UNSUPPORTED`, for the commands and subcommands whose own code refuses them.
+pub(super) const REFUSED: &[(&str, &str)] = &[
+    ("client-side caching", "client|caching client|tracking client|trackinginfo"),
+    ("functions; use EVAL", "function|delete function|load function|restore"),
+    ("this command", "swapdb"),
+];

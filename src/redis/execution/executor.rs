@@ -200,7 +200,7 @@ impl Executor {
 
     /// Runs the steps of commands as one batch, which waits for locks instead of retrying. Returns
     /// none if a condition does not hold.
-    pub(super) async fn execute_steps(
+    pub async fn execute_steps(
         &self,
         commands: &[ParsedCommand],
         conditions: Vec<Condition>,

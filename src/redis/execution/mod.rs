@@ -27,7 +27,7 @@ pub mod evaluation;
 pub mod executor;
 mod key_cache;
 mod key_locks;
-mod keyspace;
+pub mod keyspace;
 pub mod lease_ttls;
 mod listing;
 pub mod multi;

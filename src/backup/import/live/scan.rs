@@ -7,12 +7,12 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use tandem_rdb::reader::VALKEY_VERSION_MIN;
 use tandem_rdb::writer::{write_length, write_string};
 
-use super::connection::{SourceConnection, closed, unexpected_reply};
-use crate::import::rdb::slots::HashSlots;
 use crate::import::rdb::{
     AUX_UNKNOWN_TYPE, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, is_known_type,
 };
 use crate::now_ms;
+use crate::remote::connection::{RedisConnection, closed, unexpected_reply};
+use crate::remote::slots::HashSlots;
 
 /// The RDB version and a checksum.
 const FOOTER_BYTES: usize = 10;
@@ -21,7 +21,7 @@ const FOOTER_BYTES: usize = 10;
 const PIPELINE_KEYS_MAX: usize = 64;
 
 pub fn copy(
-    server: &mut SourceConnection,
+    server: &mut RedisConnection,
     databases: &[u64],
     slots: Option<&HashSlots>,
     out: &mut (impl Write + Seek),
@@ -49,17 +49,14 @@ pub fn copy(
 
 /// Returns the highest RDB version among the values.
 fn copy_database(
-    server: &mut SourceConnection,
+    server: &mut RedisConnection,
     slots: Option<&HashSlots>,
     out: &mut impl Write,
 ) -> io::Result<u16> {
     let (mut cursor, mut version) = (b"0".to_vec(), 0);
     loop {
-        server.send(&[b"SCAN", &cursor, b"COUNT", b"256"])?;
-        server.number('*')?;
-        cursor = server.string()?;
-        let keys = (0..server.number('*')?).map(|_| server.string());
-        let mut keys = keys.collect::<io::Result<Vec<_>>>()?;
+        let mut keys;
+        (cursor, keys) = server.scan(&cursor)?;
         // A node lists leftover keys of other nodes' slots, but refuses to read them.
         keys.retain(|key| slots.is_none_or(|it| it.has_key(key)));
         for keys in keys.chunks(PIPELINE_KEYS_MAX) {
@@ -79,7 +76,7 @@ fn copy_database(
 
 /// Reads the replies for one key. Returns its RDB version, or `None` if it has no record.
 fn copy_key(
-    server: &mut SourceConnection,
+    server: &mut RedisConnection,
     key: &[u8],
     out: &mut impl Write,
 ) -> io::Result<Option<u16>> {

@@ -1,18 +1,17 @@
 //! Turns RDB files into the items of an import. `tandem_rdb` has their parser.
 
 pub mod plan;
-pub mod slots;
 #[cfg(test)]
 mod tests;
 
 use std::fs::File;
 
 pub use tandem_rdb::reader::{
-    AUX_UNKNOWN_TYPE, MARK_BYTES, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, RdbKey,
-    RdbReader, RdbRecord, RdbValuePart, describe_key, is_known_type,
+    AUX_UNKNOWN_TYPE, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, RdbKey, RdbReader,
+    RdbRecord, RdbValuePart, describe_key, is_known_type,
 };
 
-use self::slots::HashSlots;
+use crate::remote::slots::HashSlots;
 
 pub struct RdbFile {
     pub file: File,

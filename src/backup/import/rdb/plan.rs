@@ -8,12 +8,12 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::system::RESERVED_PREFIX;
 
-use super::slots::HashSlots;
 use super::{RdbKey, RdbReader, RdbRecord, RdbValuePart, describe_key};
 use crate::import::item::{
     self, ImportCollection, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems,
     ImportRecord, limit_advice,
 };
+use crate::remote::slots::HashSlots;
 use crate::transfer::builder::CollectionBuilder;
 use crate::transfer::local::LocalCollectionError;
 

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use serde_json::json;
 use tandem_backup::BackupError;
 use tandem_backup::export::{ExportError, RdbVersion, RedisTarget, Snapshot};
-use tandem_backup::import::{LiveCopyMethod, RedisUrl, SourceServer};
+use tandem_backup::remote::url::RedisUrl;
+use tandem_backup::remote::{RedisServer, RedisTlsFiles};
 use tandem_server::Exit;
 
 use crate::command::{ClientTask, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
@@ -17,6 +18,7 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
+use crate::parser::redis::check_tls_files;
 use crate::terminal::Terminal;
 
 const HEADING: &str = "Export to Redis";
@@ -38,6 +40,12 @@ pub struct RedisExportArgs {
     /// PEM file with the CAs to trust for a `rediss://` URL [default: the system's CAs]
     #[arg(long, value_name = "FILE", help_heading = HEADING, requires = "to")]
     target_cacert: Option<PathBuf>,
+    /// PEM file with a client certificate for a `rediss://` URL [default: none]
+    #[arg(long, value_name = "FILE", help_heading = HEADING, requires_all = ["to", "target_key"])]
+    target_cert: Option<PathBuf>,
+    /// PEM file with the private key of --target-cert [default: none]
+    #[arg(long, value_name = "FILE", help_heading = HEADING, requires = "target_cert")]
+    target_key: Option<PathBuf>,
     /// Read this backup, or the latest point of this archive [default: the running cluster]
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     backup: Option<PathBuf>,
@@ -51,7 +59,7 @@ pub struct RedisExportArgs {
 #[derive(Debug)]
 enum Destination {
     File(PathBuf),
-    Server { server: SourceServer, replaces: bool },
+    Server { server: Box<RedisServer>, replaces: bool },
 }
 
 #[derive(Debug)]
@@ -78,15 +86,11 @@ impl RedisExportArgs {
                     "--to expects a URL without a database, such as redis://localhost:6380; each \
                      key keeps its database",
                 )?;
-                if let Some(file) = &self.target_cacert {
-                    tandem_config::CredentialFiles::check_path("--target-cacert", file)?;
-                    if !url.uses_tls {
-                        return Err("--target-cacert needs a rediss:// URL".to_owned());
-                    }
-                }
-                let (method, ca_file) = (LiveCopyMethod::Scan, self.target_cacert);
-                let server = SourceServer { url, method, ca_file };
-                Destination::Server { server, replaces: self.replace }
+                let identity = self.target_cert.zip(self.target_key);
+                let server =
+                    RedisServer { url, tls: RedisTlsFiles { ca: self.target_cacert, identity } };
+                check_tls_files(&server, "--target")?;
+                Destination::Server { server: Box::new(server), replaces: self.replace }
             }
             (None, None) if self.backup.is_none() && self.rdb_version.is_none() => return Ok(None),
             (None, None) => return Err("--backup and --rdb-version need --rdb or --to".to_owned()),

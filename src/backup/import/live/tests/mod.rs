@@ -13,10 +13,11 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use tandem_net::crypto_provider;
 
-use super::url::RedisUrl;
-use super::{LiveCopyMethod, SourceServer, copy};
+use super::{LiveCopyMethod, LiveSource, copy};
 use crate::context::testing::Silent;
 use crate::import::rdb::OPCODE_EXPIRY_MS;
+use crate::remote::RedisServer;
+use crate::remote::url::RedisUrl;
 use crate::{Frontend, Stage};
 
 /// The replies to AUTH, PING and INFO.
@@ -30,13 +31,13 @@ fn url(text: &str) -> RedisUrl {
 }
 
 /// A listener, and its URL, which starts with `start`.
-fn listen(start: &str, method: LiveCopyMethod) -> (TcpListener, SourceServer) {
+fn listen(start: &str, method: LiveCopyMethod) -> (TcpListener, LiveSource) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let url = url(&format!("{start}{}", listener.local_addr().expect("it is bound")));
-    (listener, SourceServer { url, method, ca_file: None })
+    (listener, LiveSource { server: RedisServer { url, tls: Default::default() }, method })
 }
 
-fn content(source: &SourceServer) -> Result<Vec<u8>, String> {
+fn content(source: &LiveSource) -> Result<Vec<u8>, String> {
     let copied = copy(source, Duration::from_secs(60), &Silent.start(Stage::CopyRedis, None));
     let mut file = copied.map_err(|it| it.to_string())?.files.remove(0).file;
     let mut bytes = Vec::new();
@@ -75,6 +76,8 @@ fn urls_are_parsed_and_printed_without_credentials() {
         ("redis://secret@[::1]/", "redis://[::1]:6379"),
         ("REDIS://:secret@a", "redis://a:6379"),
         ("rediss://:secret@a/0?protocol=3", "rediss://a:6379/0"),
+        ("redis+sentinel://:secret@a,b:7/main/2", "redis+sentinel://a:26379,b:7/main/2"),
+        ("rediss+sentinel://a/main?sentinel_password=secret", "rediss+sentinel://a:26379/main"),
         ("redis://a?ssl=true&password=secret", "rediss://a:6379"),
     ] {
         assert_eq!(url(text).to_string(), printed);
@@ -119,7 +122,7 @@ fn a_tls_server_needs_a_trusted_certificate() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let ca_file = directory.path().join("ca.pem");
     let (listener, mut source) = listen("rediss://:a@", LiveCopyMethod::Replication);
-    source.ca_file = Some(ca_file.clone());
+    source.server.tls.ca = Some(ca_file.clone());
     let copied_with = |ca: String| {
         std::fs::write(&ca_file, ca).expect("the directory is writable");
         std::thread::scope(|scope| {

@@ -9,11 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_protocol::message::SizeLimits;
 
-use super::super::{LiveCopyMethod, SourceServer, copy};
+use super::super::{LiveCopyMethod, LiveSource, copy};
 use super::url;
 use crate::context::testing::Silent;
 use crate::import::rdb::plan::{self, RdbImportOptions};
 use crate::import::tests::shown;
+use crate::remote::RedisServer;
 use crate::{Frontend, Stage};
 
 const METHODS: [LiveCopyMethod; 2] = [LiveCopyMethod::Replication, LiveCopyMethod::Scan];
@@ -111,7 +112,7 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
     }
     let (has_copied, is_over) = (&AtomicBool::new(false), &AtomicBool::new(false));
     let url = url(&format!("redis://a:@{}{path}", addresses[addresses.len() - 1]));
-    let source = SourceServer { url, method, ca_file: None };
+    let source = LiveSource { server: RedisServer { url, tls: Default::default() }, method };
     let copied = std::thread::scope(|scope| {
         for ((server, listener), id) in servers.iter().zip(&listeners).zip('a'..) {
             scope.spawn(move || {

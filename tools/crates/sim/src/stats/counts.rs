@@ -167,6 +167,8 @@ counts! {
     RedisReservations "redis_reservations";
     /// Moves of collections in the batches of a sidecar.
     RedisMoves "redis_moves";
+    /// Keys that an importer read from its source again.
+    RedisImportRepairs "redis_import_repairs";
     /// Writes of paged strings.
     PagedStrings "paged_strings";
     /// Acknowledged pushes of elements that need extents.

@@ -62,6 +62,8 @@ const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::ScriptIgnoresUncommitted,
     Mutant::CachedKeyNotRead,
     Mutant::ResolvedBeforeCommit,
+    Mutant::ImportUnfenced,
+    Mutant::ImportIgnoresExpiry,
 ];
 
 /// The limits of a search, and its first seed.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
@@ -25,7 +25,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::ledger::{Ledger, Push, WriteOutcome};
+use super::import::{self, SharedSource};
+use super::ledger::{Broken, Ledger, Push, WriteOutcome};
 use super::sidecar::Listener;
 
 const CLIENTS: usize = 6;
@@ -43,6 +44,9 @@ const CONTENDED_PPM: u64 = 400_000;
 
 /// The share of `Client::paged_command`, in such a world.
 const PAGED_PPM: u64 = 150_000;
+
+/// The share of its rounds with an import.
+const IMPORT_PPM: u64 = 500_000;
 
 /// With pages of four elements, a push of this many makes a tree of three levels.
 const ELEMENTS_MAX: u64 = 24;
@@ -89,6 +93,7 @@ pub struct Round {
     pub ledger: Rc<RefCell<Ledger>>,
     /// The sidecars get no replies from the cluster while this is above zero.
     pub stalls: Rc<Cell<u32>>,
+    pub source: SharedSource,
 }
 
 /// One or more lines, of which the last has the reply that counts.
@@ -183,7 +188,7 @@ impl Round {
             clients.push(client.run(Rng::new(seed), is_serving.clone()));
         }
         drop(is_serving);
-        join_all(clients).await;
+        let (_, imported) = join(join_all(clients), self.import(Rng::new(!common_seed))).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -194,9 +199,31 @@ impl Round {
         let snapshot = self.insist(&mut rng, &format!("MULTI\n{}\nEXEC", reads.join("\n"))).await;
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
-        let result = self.ledger.borrow().check(&snapshot);
+        let result = self.ledger.borrow().check(&snapshot).and(imported);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
+    }
+
+    /// Some rounds also import the lists of a Redis server, which needs format 3.
+    async fn import(&self, mut rng: Rng) -> Result<(), Broken> {
+        if !self.has_format_3 || !rng.chance(IMPORT_PPM) {
+            return Ok(());
+        }
+        let keys = ["a", "b", "c"].map(|name| self.key(&mut rng, &format!("import/{name}")));
+        let source =
+            import::serve(&self.source, self.number, &keys, Rng::new(rng.next_u64())).await;
+        self.ledger.borrow_mut().counts.add(Count::RedisImportRepairs, source.repairs);
+        let mut result = Ok(());
+        for key in &keys {
+            let found = elements_of(&self.insist(&mut rng, &format!("LRANGE {key} 0 -1")).await);
+            let expected = source.elements(key);
+            if found != expected {
+                result =
+                    Err(("redis-import", format!("{key} is {found:?} instead of {expected:?}")));
+            }
+        }
+        self.insist(&mut rng, &format!("DEL {}", keys.join(" "))).await;
+        result
     }
 
     /// A key of this round, in a random key set.

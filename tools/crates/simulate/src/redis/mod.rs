@@ -11,6 +11,7 @@
 
 mod clients;
 mod executors;
+mod import;
 mod ledger;
 mod sidecar;
 mod tasks;
@@ -31,6 +32,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use clients::Round;
 use executors::Executors;
+use import::SharedSource;
 use ledger::Ledger;
 use sidecar::{Listener, Sidecar};
 use tasks::Tasks;
@@ -65,6 +67,7 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
         clients: Tasks::new(),
         ledger: Rc::default(),
         stalls: Rc::default(),
+        source: Rc::default(),
         round: None,
         rounds: 0,
         granted: 0,
@@ -89,6 +92,7 @@ struct Hosts {
     clients: Tasks,
     ledger: Rc<RefCell<Ledger>>,
     stalls: Rc<Cell<u32>>,
+    source: SharedSource,
     /// While a round runs, the loss epoch in which each key set was at its start.
     round: Option<Vec<(KeySet, LossEpoch)>>,
     rounds: u64,
@@ -149,7 +153,7 @@ impl Hosts {
         }
         while self.sidecars.len() < SIDECARS {
             let session = session.take().unwrap_or_else(|| world.add_client(None, None));
-            self.sidecars.push(Sidecar::start(world, session, &mut self.rng));
+            self.sidecars.push(Sidecar::start(world, session, self.source.clone(), &mut self.rng));
             *self.listeners.borrow_mut() = self.sidecars.iter().map(Sidecar::listener).collect();
         }
     }
@@ -172,6 +176,7 @@ impl Hosts {
             listeners,
             ledger: self.ledger.clone(),
             stalls: self.stalls.clone(),
+            source: self.source.clone(),
         };
         self.clients.spawn(round.run(Rng::new(self.rng.next_u64())));
     }

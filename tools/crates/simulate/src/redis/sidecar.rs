@@ -23,6 +23,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
+use super::import::{self, SharedSource};
 use super::ledger::Ledger;
 use super::tasks::Tasks;
 
@@ -44,7 +45,7 @@ pub struct Sidecar {
 impl Sidecar {
     /// # Panics
     /// If the metaserver does not run.
-    pub fn start(world: &World, session: ClientId, rng: &mut Rng) -> Sidecar {
+    pub fn start(world: &World, session: ClientId, source: SharedSource, rng: &mut Rng) -> Sidecar {
         let view = world.meta.running.as_ref().expect("the metaserver runs").view.clone();
         let sizes = &world.settings.limits;
         let limits =
@@ -70,6 +71,8 @@ impl Sidecar {
         };
         let (listener, mut accepted): (Listener, _) = mpsc::unbounded_channel();
         let tasks = Tasks::new();
+        let own_rng = Rng::new(rng.clone().next_u64());
+        tasks.spawn(import::follow(source, client.clone(), options.timeout, own_rng));
         tasks.spawn(async move {
             let (shared, mut inboxes) = SharedSidecar::new(options, None);
             let server = RespServer::new(shared, client);

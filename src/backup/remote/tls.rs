@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tandem_config::CredentialFiles;
 use tandem_net::crypto_provider;
@@ -22,13 +22,21 @@ const SYSTEM_CA_FILES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Performs the handshake. Without `ca_file`, the system's CAs are trusted.
+#[derive(Clone, Debug, Default)]
+pub struct RedisTlsFiles {
+    /// The CAs to trust instead of the system's.
+    pub ca: Option<PathBuf>,
+    /// The certificate chain of this client, and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// Performs the handshake.
 pub fn connect(
     mut socket: TcpStream,
     host: &str,
-    ca_file: Option<&Path>,
+    files: &RedisTlsFiles,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
-    let ca_file = ca_file.map(Path::to_path_buf).or_else(system_ca_file).ok_or_else(|| {
+    let ca_file = files.ca.clone().or_else(system_ca_file).ok_or_else(|| {
         io::Error::other("this system has no trusted CAs; name a CA file with --source-cacert")
     })?;
     // The parser has checked the value of `--source-cacert`.
@@ -36,8 +44,21 @@ pub fn connect(
     let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
-        .with_root_certificates(roots(&ca_file)?)
-        .with_no_client_auth();
+        .with_root_certificates(roots(&ca_file)?);
+    let config = match &files.identity {
+        None => config.with_no_client_auth(),
+        Some((certificate, key)) => {
+            let unreadable = |path: &Path, error| {
+                io::Error::other(format!("cannot read {} as PEM: {error}", path.display()))
+            };
+            let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
+            let chain = chain.map_err(|error| unreadable(certificate, error))?;
+            let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+            config.with_client_auth_cert(chain, key).map_err(|error| {
+                io::Error::other(format!("cannot use {}: {error}", certificate.display()))
+            })?
+        }
+    };
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let mut connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
     while connection.is_handshaking() {

@@ -3,10 +3,9 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::ffi::OsStringExt;
-use std::path::Path;
 use std::time::Duration;
 
-use super::tls;
+use super::tls::{self, RedisTlsFiles};
 use super::url::RedisUrl;
 
 /// A server sends empty lines while it prepares a snapshot. This is its default `repl-timeout`.
@@ -17,6 +16,9 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The limit on a key name or a report.
 const STRING_BYTES_MAX: u64 = 1 << 20;
 
+/// The limit on the payload of `DUMP`.
+const PAYLOAD_BYTES_MAX: u64 = 2 << 30;
+
 /// The limit on the parts of a reply that is not streamed.
 const REPLY_VALUES_MAX: usize = 1_024;
 
@@ -24,71 +26,103 @@ const REPLY_VALUES_MAX: usize = 1_024;
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
 /// A TCP connection, with or without TLS.
-pub trait SourceStream: Read + Write {}
+pub trait RedisStream: Read + Write + Send {}
 
-impl<S: Read + Write> SourceStream for S {}
+impl<S: Read + Write + Send> RedisStream for S {}
 
-pub struct SourceConnection {
-    stream: BufReader<Box<dyn SourceStream>>,
+pub struct RedisConnection {
+    stream: BufReader<Box<dyn RedisStream>>,
+    socket: TcpStream,
 }
 
-impl SourceConnection {
+impl RedisConnection {
     /// Connects and authenticates.
     pub fn open(
         url: &RedisUrl,
-        ca_file: Option<&Path>,
+        tls: &RedisTlsFiles,
         timeout: Duration,
-    ) -> io::Result<SourceConnection> {
+    ) -> io::Result<RedisConnection> {
+        let mut server = RedisConnection::connect(url, tls, timeout)?;
+        server.authenticate(url)?;
+        Ok(server)
+    }
+
+    pub(super) fn connect(
+        url: &RedisUrl,
+        tls: &RedisTlsFiles,
+        timeout: Duration,
+    ) -> io::Result<RedisConnection> {
         let mut stream = Err(io::Error::other("the host has no address"));
         for address in (url.host_name(), url.port).to_socket_addrs()? {
             stream = stream.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
         let stream = stream?;
+        let socket = stream.try_clone()?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout.max(SILENCE_MAX)))?;
         stream.set_write_timeout(Some(timeout.max(SILENCE_MAX)))?;
-        let stream: Box<dyn SourceStream> = if url.uses_tls {
+        let stream: Box<dyn RedisStream> = if url.uses_tls {
             stream.set_read_timeout(Some(timeout))?;
-            let secured = tls::connect(stream, url.host_name(), ca_file)?;
+            let secured = tls::connect(stream, url.host_name(), tls)?;
             secured.sock.set_read_timeout(Some(timeout.max(SILENCE_MAX)))?;
             Box::new(secured)
         } else {
             Box::new(stream)
         };
-        let mut server = SourceConnection { stream: BufReader::with_capacity(64 << 10, stream) };
+        Ok(RedisConnection { stream: BufReader::with_capacity(64 << 10, stream), socket })
+    }
+
+    pub(super) fn authenticate(&mut self, url: &RedisUrl) -> io::Result<()> {
         let from_variable = || std::env::var_os(PASSWORD_VARIABLE).map(OsStringExt::into_vec);
         let password = url.password.clone().or_else(from_variable);
         // A user with `nopass` must also authenticate, or the commands run as the default user.
         if password.is_some() || url.user.is_some() {
             let password = password.unwrap_or_default();
             let arguments = [Some(&b"AUTH"[..]), url.user.as_deref(), Some(&password[..])];
-            server.send(&arguments.into_iter().flatten().collect::<Vec<_>>())?;
-            server.reply('+')?;
+            self.send(&arguments.into_iter().flatten().collect::<Vec<_>>())?;
+            self.reply('+')?;
         }
         // Other errors are ignored, because a user for replication may not be allowed to ping.
-        server.send(&[b"PING"])?;
-        if server.line()?.starts_with("-NOAUTH") {
+        self.send(&[b"PING"])?;
+        if self.line()?.starts_with("-NOAUTH") {
             let message = format!(
                 "the server needs a password: add it to the URL, or set {PASSWORD_VARIABLE}"
             );
             return Err(io::Error::other(message));
         }
-        Ok(server)
+        Ok(())
     }
 
-    pub fn input(&mut self) -> &mut BufReader<Box<dyn SourceStream>> {
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.socket.set_read_timeout(Some(timeout))
+    }
+
+    pub fn input(&mut self) -> &mut BufReader<Box<dyn RedisStream>> {
         &mut self.stream
     }
 
     pub fn send(&mut self, arguments: &[&[u8]]) -> io::Result<()> {
-        let mut request = format!("*{}\r\n", arguments.len()).into_bytes();
-        for argument in arguments {
-            write!(request, "${}\r\n", argument.len())?;
-            request.extend_from_slice(argument);
-            request.extend_from_slice(b"\r\n");
+        self.send_all([arguments])
+    }
+
+    /// Sends a pipeline.
+    pub fn send_all<'a, C: AsRef<[&'a [u8]]>>(
+        &mut self,
+        commands: impl IntoIterator<Item = C>,
+    ) -> io::Result<()> {
+        let mut request = Vec::new();
+        for command in commands {
+            write!(request, "*{}\r\n", command.as_ref().len())?;
+            encode_arguments(&mut request, command.as_ref());
         }
         self.stream.get_mut().write_all(&request)?;
         self.stream.get_mut().flush()
+    }
+
+    /// Like `request`, for a command whose words are separated by spaces. An error reply fails.
+    pub fn call(&mut self, command: &str) -> io::Result<Vec<String>> {
+        let reply = self.request(&Vec::from_iter(command.split(' ').map(str::as_bytes)))?;
+        reply.map_err(|error| io::Error::other(format!("the server refused {command}: {error}")))
     }
 
     /// The next line that is not empty, without control characters.
@@ -154,12 +188,41 @@ impl SourceConnection {
         self.string_of(length)
     }
 
+    /// The reply to `DUMP`, which is none for a key that does not exist.
+    pub fn payload(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Ok(length) = u64::try_from(self.number('$')?) else { return Ok(None) };
+        if length > PAYLOAD_BYTES_MAX {
+            return Err(io::Error::other("the payload of a key exceeds 2 GiB"));
+        }
+        let mut payload = Vec::new();
+        self.input().take(length).read_to_end(&mut payload)?;
+        self.stream.read_exact(&mut [0; 2])?;
+        Ok(Some(payload))
+    }
+
+    /// Returns the next cursor of a `SCAN`, and the names.
+    pub fn scan(&mut self, cursor: &[u8]) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
+        self.send(&[b"SCAN", cursor, b"COUNT", b"256"])?;
+        self.number('*')?;
+        let next = self.string()?;
+        Ok((next, (0..self.number('*')?).map(|_| self.string()).collect::<io::Result<_>>()?))
+    }
+
     fn string_of(&mut self, length: i64) -> io::Result<Vec<u8>> {
         let length = u64::try_from(length).ok().filter(|it| *it <= STRING_BYTES_MAX);
         let mut string = vec![0; length.ok_or_else(unexpected_reply)? as usize];
         self.stream.read_exact(&mut string)?;
         self.stream.read_exact(&mut [0; 2])?;
         Ok(string)
+    }
+}
+
+/// Appends the elements of a command.
+pub fn encode_arguments(out: &mut Vec<u8>, arguments: &[&[u8]]) {
+    for argument in arguments {
+        out.extend(format!("${}\r\n", argument.len()).bytes());
+        out.extend_from_slice(argument);
+        out.extend(b"\r\n");
     }
 }
 

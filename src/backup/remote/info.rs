@@ -2,18 +2,18 @@
 
 use std::io;
 
-use super::connection::SourceConnection;
+use super::connection::RedisConnection;
 
 /// A server whose data can be copied, or any node of a Redis Cluster.
-pub struct SourceInfo {
+pub struct RedisInfo {
     pub is_cluster: bool,
-    pub replication: SourceReplication,
+    pub replication: RedisRole,
     /// The databases that have keys, in ascending order. `None` if the server does not list them.
     pub databases: Option<Vec<u64>>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub enum SourceReplication {
+pub enum RedisRole {
     Primary,
     Connected,
     /// A replica that has lost its primary, or has not completed its synchronization.
@@ -22,10 +22,36 @@ pub enum SourceReplication {
     Unknown,
 }
 
-impl SourceInfo {
-    pub fn read(server: &mut SourceConnection) -> io::Result<SourceInfo> {
+/// The text of `INFO`.
+pub struct InfoReport(pub String);
+
+impl InfoReport {
+    pub fn read(server: &mut RedisConnection, section: &str) -> io::Result<InfoReport> {
+        server.call(&format!("INFO {section}")).map(|report| InfoReport(report.concat()))
+    }
+
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.fields().find(|(known, _)| *known == name).map(|(_, value)| value)
+    }
+
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.field(name)?.parse().ok()
+    }
+
+    /// The databases that have keys, in ascending order.
+    pub fn databases(&self) -> Vec<u64> {
+        self.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect()
+    }
+}
+
+impl RedisInfo {
+    pub fn read(server: &mut RedisConnection) -> io::Result<RedisInfo> {
         let refusal = match server.request(&[b"INFO"])? {
-            Ok(report) => return SourceInfo::from_report(&report.concat()),
+            Ok(report) => return RedisInfo::from_report(&InfoReport(report.concat())),
             Err(refusal) => refusal,
         };
         // `INFO` is in the ACL category `@dangerous`, whereas every user may send `HELLO`.
@@ -33,8 +59,8 @@ impl SourceInfo {
         let field = |name: &str| fields.windows(2).find(|it| it[0] == name).map(|it| &it[1][..]);
         let replication = match field("role") {
             _ if field("mode") == Some("sentinel") => return Err(sentinel(&[])),
-            Some("master") => SourceReplication::Primary,
-            Some(_) => SourceReplication::Unknown,
+            Some("master") => RedisRole::Primary,
+            Some(_) => RedisRole::Unknown,
             None => {
                 return Err(io::Error::other(format!(
                     "the server does not report whether it has all of the data ({refusal}); allow \
@@ -43,16 +69,15 @@ impl SourceInfo {
             }
         };
         let is_cluster = field("mode") == Some("cluster");
-        Ok(SourceInfo { is_cluster, replication, databases: None })
+        Ok(RedisInfo { is_cluster, replication, databases: None })
     }
 
-    fn from_report(report: &str) -> io::Result<SourceInfo> {
-        let fields = || report.lines().filter_map(|line| line.split_once(':'));
-        let field = |name: &str| fields().find(|it| it.0 == name).map(|it| it.1);
+    pub fn from_report(report: &InfoReport) -> io::Result<RedisInfo> {
+        let field = |name| report.field(name);
         // Valkey 8 has renamed this field.
         let mode = field("redis_mode").or_else(|| field("server_mode"));
         if mode == Some("sentinel") {
-            let parts = fields().flat_map(|(_, value)| value.split(','));
+            let parts = report.fields().flat_map(|(_, value)| value.split(','));
             return Err(sentinel(&Vec::from_iter(
                 parts.filter_map(|it| it.strip_prefix("address=")),
             )));
@@ -63,24 +88,23 @@ impl SourceInfo {
             ));
         }
         let replication = match (field("role"), field("master_link_status")) {
-            (Some("slave" | "replica"), Some("up")) => SourceReplication::Connected,
-            (Some("slave" | "replica"), _) => SourceReplication::Disconnected,
-            _ => SourceReplication::Primary,
+            (Some("slave" | "replica"), Some("up")) => RedisRole::Connected,
+            (Some("slave" | "replica"), _) => RedisRole::Disconnected,
+            _ => RedisRole::Primary,
         };
-        let numbers = fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok());
-        Ok(SourceInfo {
+        Ok(RedisInfo {
             is_cluster: mode == Some("cluster") || field("cluster_enabled") == Some("1"),
             replication,
-            databases: report.contains("# Keyspace").then(|| numbers.collect()),
+            databases: report.0.contains("# Keyspace").then(|| report.databases()),
         })
     }
 
     /// Fails unless the server is known to be a primary, or a replica that follows its primary.
     pub fn require_current(&self) -> io::Result<()> {
         match self.replication {
-            SourceReplication::Primary | SourceReplication::Connected => Ok(()),
-            SourceReplication::Disconnected => Err(disconnected_replica()),
-            SourceReplication::Unknown => Err(io::Error::other(
+            RedisRole::Primary | RedisRole::Connected => Ok(()),
+            RedisRole::Disconnected => Err(disconnected_replica()),
+            RedisRole::Unknown => Err(io::Error::other(
                 "the server is a replica, whose data may be stale or missing; import from its \
                  primary, or allow INFO for this user",
             )),
@@ -102,7 +126,7 @@ fn sentinel(primaries: &[&str]) -> io::Error {
         _ => primaries.join(", "),
     };
     io::Error::other(format!(
-        "the server is a Sentinel, which has no data; import from the primary that it monitors \
-         ({addresses})"
+        "the server is a Sentinel, which has no data; use the primary that it monitors \
+         ({addresses}), or redis+sentinel://HOST:PORT/SERVICE"
     ))
 }

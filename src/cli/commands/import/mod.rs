@@ -1,5 +1,8 @@
 //! `tandem import`: streams records from a file, a directory or a Redis server into the cluster.
 
+mod dry_run;
+mod follow;
+
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -7,16 +10,19 @@ use std::path::PathBuf;
 use encoding_rs::Encoding;
 use serde_json::json;
 use tandem_backup::import::{
-    self, ImportCounts, ImportOptions, ImportTextFormat, LeasedKeyPolicy, LiveCopyMethod, RedisUrl,
-    SourceServer,
+    self, ImportCounts, ImportOptions, ImportTextFormat, LeasedKeyPolicy, LiveCopyMethod,
+    LiveSource,
 };
 use tandem_server::Exit;
 
+use self::dry_run::DryRunTask;
+use self::follow::FollowImportTask;
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::{CommandError, exit_of_backup};
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
+use crate::parser::redis::SourceTlsArgs;
 use crate::parser::values::{self, MaybeEmpty};
 
 /// Load keys from a file, a directory, standard input or Redis.
@@ -29,7 +35,8 @@ use crate::parser::values::{self, MaybeEmpty};
 pub struct Args {
     /// File or directory to import, - for standard input, or the URL of a Redis or Valkey
     /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS. Any
-    /// node of a Redis Cluster stands for all of its shards.
+    /// node of a Redis Cluster stands for all of its shards. For Sentinel, use
+    /// `redis+sentinel://HOST[:PORT],.../SERVICE`.
     path: PathBuf,
     /// Prepend PREFIX to every key.
     #[arg(long, default_value = "")]
@@ -63,9 +70,19 @@ pub struct Args {
     /// snapshot.
     #[arg(long)]
     scan: bool,
-    /// PEM file with the CAs to trust for a `rediss://` URL [default: the system's CAs]
-    #[arg(long, value_name = "FILE")]
-    source_cacert: Option<PathBuf>,
+    /// After the snapshot, apply the Redis server's writes until `tandem cutover`. Continues an
+    /// interrupted import.
+    #[arg(long, conflicts_with_all = ["scan", "prefix", "csv", "encoding", "verbatim", "leased"])]
+    follow: bool,
+    /// With --follow: delete all keys in the databases to copy, and start from a new snapshot.
+    #[arg(long, requires = "follow")]
+    replace: bool,
+    /// Write nothing. Report the data that cannot be imported, and the commands that a Redis server
+    /// has served and Tandem lacks.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    tls: SourceTlsArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -77,6 +94,8 @@ Examples:
 Other sources:
   tandem import dump.rdb
   tandem import redis://localhost:6380
+  tandem import redis://localhost:6380 --dry-run
+  tandem import redis://localhost:6380 --follow
   tandem import ./site --prefix site/
   tandem import old.tsv --encoding windows-1252
   tandem export user/ | tandem --config other.toml import -
@@ -92,31 +111,33 @@ Input formats:
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let method = if self.scan { LiveCopyMethod::Scan } else { LiveCopyMethod::Replication };
-        let url = RedisUrl::parse(&self.path.to_string_lossy()).map_err(|error| error.message)?;
-        if let Some(file) = &self.source_cacert {
-            tandem_config::CredentialFiles::check_path("--source-cacert", file)?;
-            if !url.as_ref().is_some_and(|it| it.uses_tls) {
-                return Err("--source-cacert needs a rediss:// URL".to_owned());
-            }
-        }
-        if self.scan && url.is_none() {
-            return Err("--scan needs the URL of a Redis server".to_owned());
+        let server = self.tls.server(&self.path.to_string_lossy())?;
+        if (self.scan || self.follow) && server.is_none() {
+            let option = if self.scan { "--scan" } else { "--follow" };
+            return Err(format!("{option} needs the URL of a Redis server"));
         }
         let layout = match self.csv {
             _ if self.verbatim => ImportTextFormat::Verbatim,
             Some(separator) => ImportTextFormat::Csv(separator.0),
             None => ImportTextFormat::Detect,
         };
-        Ok(ValidatedTask::client(ImportOptions {
+        let import = ImportOptions {
             path: self.path,
             prefix: values::bytes("--prefix", self.prefix)?,
             outstanding: self.outstanding.into(),
             layout,
             encoding: self.encoding,
             leased: self.leased.unwrap_or_default(),
-            server: url.map(|url| SourceServer { url, method, ca_file: self.source_cacert }),
+            server: server.clone().map(|server| LiveSource { server, method }),
             skips_unsupported: self.skip_unsupported,
-        }))
+        };
+        Ok(match server.filter(|_| self.follow) {
+            _ if self.dry_run => ValidatedTask::client(DryRunTask(import)),
+            Some(server) => {
+                ValidatedTask::client(FollowImportTask { import, server, replaces: self.replace })
+            }
+            None => ValidatedTask::client(import),
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The hash slots of a Redis Cluster.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use crc::{CRC_16_XMODEM, Crc};
@@ -37,6 +38,13 @@ impl HashSlots {
         let slot = CHECKSUM.checksum(hash_tag(key).unwrap_or(key)) % SLOT_COUNT;
         let index = self.0.partition_point(|it| *it.end() < slot);
         self.0.get(index).is_some_and(|it| it.contains(&slot))
+    }
+}
+
+impl fmt::Display for HashSlots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ranges = self.0.iter().map(|range| format!("{}-{}", range.start(), range.end()));
+        f.write_str(&Vec::from_iter(ranges).join(","))
     }
 }
 

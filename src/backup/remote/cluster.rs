@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::connection::{SourceConnection, unexpected_reply};
+use super::connection::{RedisConnection, unexpected_reply};
+use super::slots::{HashSlots, SLOT_COUNT};
 use super::url::RedisUrl;
-use crate::import::rdb::slots::{HashSlots, SLOT_COUNT};
 
 const CHECK_ADVICE: &str = "repeat the import when `redis-cli --cluster check` finds no problem";
 
@@ -34,7 +34,7 @@ struct RedisNode {
 /// The shards of the cluster that `seed` belongs to, in the order of their IDs.
 pub fn shards(
     seed: &RedisUrl,
-    open: &dyn Fn(&RedisUrl) -> io::Result<SourceConnection>,
+    open: &dyn Fn(&RedisUrl) -> io::Result<RedisConnection>,
 ) -> io::Result<Vec<RedisShard>> {
     let nodes = read_nodes(&mut open(seed)?, seed)?;
     check_coverage(&nodes)?;
@@ -50,6 +50,12 @@ pub fn shards(
     Ok(shards)
 }
 
+/// All nodes that have not failed, in the view of the node at `url`.
+pub fn live_nodes(server: &mut RedisConnection, url: &RedisUrl) -> io::Result<Vec<RedisUrl>> {
+    let nodes = read_nodes(server, url)?.into_iter().filter(|node| !node.is_failed);
+    Ok(nodes.map(|node| node.shard.url).collect())
+}
+
 pub fn at_node(url: &RedisUrl, error: &io::Error) -> io::Error {
     io::Error::other(format!("cluster node {}:{}: {error}", url.host, url.port))
 }
@@ -58,7 +64,7 @@ pub fn at_node(url: &RedisUrl, error: &io::Error) -> io::Error {
 fn confirm(
     primary: &RedisNode,
     nodes: &[RedisNode],
-    open: &dyn Fn(&RedisUrl) -> io::Result<SourceConnection>,
+    open: &dyn Fn(&RedisUrl) -> io::Result<RedisConnection>,
 ) -> io::Result<RedisShard> {
     let failure = |cause: &str| io::Error::other(format!("{cause}; {CHECK_ADVICE}"));
     if primary.is_failed {
@@ -96,7 +102,7 @@ fn check_coverage(nodes: &[RedisNode]) -> io::Result<()> {
 }
 
 /// The view of the node at `url`.
-fn read_nodes(server: &mut SourceConnection, url: &RedisUrl) -> io::Result<Vec<RedisNode>> {
+fn read_nodes(server: &mut RedisConnection, url: &RedisUrl) -> io::Result<Vec<RedisNode>> {
     let report = server.request(&[b"CLUSTER", b"NODES"])?.map_err(|refusal| {
         io::Error::other(format!(
             "the server is a node of a Redis Cluster, and refused to list the other nodes \
@@ -132,10 +138,6 @@ fn node_url(address: &str, asked: &RedisUrl) -> Option<RedisUrl> {
     let mut parts = address.split(',');
     let (ip, port) = parts.next()?.split('@').next()?.rsplit_once(':')?;
     let hostname = parts.next().filter(|it| asked.uses_tls && !it.is_empty());
-    let host = match hostname.unwrap_or(ip) {
-        "" => asked.host.clone(),
-        ipv6 if ipv6.contains(':') => format!("[{ipv6}]"),
-        host => host.to_owned(),
-    };
-    Some(RedisUrl { host, port: port.parse().ok()?, ..asked.clone() })
+    let host = Some(hostname.unwrap_or(ip)).filter(|host| !host.is_empty());
+    Some(asked.at(host.unwrap_or(&asked.host), port.parse().ok()?))
 }

@@ -1,0 +1,61 @@
+//! `tandem import --dry-run`: reports what would not work, and writes nothing.
+
+use indicatif::HumanBytes;
+use serde_json::json;
+use tandem_backup::import::{self, ImportOptions};
+use tandem_migration::assess::{self, Assessment};
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::counted;
+
+#[derive(Debug)]
+pub struct DryRunTask(pub ImportOptions);
+
+impl ClientTask for DryRunTask {
+    fn profile(&self) -> TaskProfile {
+        self.0.profile()
+    }
+
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        let source = self.0.server.as_ref();
+        let assessment = source.map(|source| assess::run(&source.server, context.timeout));
+        let Assessment { mut problems, mut notes } = assessment.unwrap_or_default();
+        let preview = import::preview(&context.for_backup(), &self.0)?;
+        let mut count = problems.len() as u64;
+        if self.0.skips_unsupported {
+            notes.extend(preview.problems);
+        } else {
+            count += preview.unsupported;
+            problems.extend(preview.problems);
+        }
+
+        let keys: u64 = preview.keys.values().sum();
+        let types =
+            Vec::from_iter(preview.keys.iter().map(|(kind, count)| format!(", {kind} {count}")));
+        let mut lines = vec![format!(
+            "{} of {}{}",
+            counted(keys, "key"),
+            HumanBytes(preview.bytes),
+            types.concat()
+        )];
+        lines.extend(
+            preview
+                .largest
+                .map(|(key, bytes)| format!("the largest is {key}, with {}", HumanBytes(bytes))),
+        );
+        lines.extend(notes.iter().map(|note| format!("note: {note}")));
+        lines.extend(problems.iter().map(|problem| format!("problem: {problem}")));
+        lines.push(format!("{}; nothing was written", counted(count, "problem")));
+        let json = || {
+            json!({
+                "keys": keys, "bytes": preview.bytes, "types": preview.keys,
+                "unsupported": preview.unsupported, "problems": problems, "notes": notes,
+            })
+        };
+        context.print(json, &lines.join("\n"))?;
+        Ok(if count == 0 { Exit::Success } else { Exit::Usage })
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads stale keys from the source again, each together with the offset at which it has that state.
+
+use std::io;
+
+use bytes::Bytes;
+use tandem_backup::remote::connection::unexpected_reply;
+use tandem_backup::remote::info::InfoReport;
+use tandem_protocol::database::Database;
+use tandem_redis::follow::{ReplicatedCommand, ReplicationStream};
+
+use crate::source::{ShardClient, StreamHead};
+use crate::wall_ms;
+
+/// The keys of one round. The payloads beyond this size are left for the next round.
+pub const KEYS_MAX: usize = 512;
+const BYTES_MAX: usize = 64 << 20;
+
+/// Inserts the state of stored keys into their stream. They must be sorted.
+pub fn fetch(
+    client: &mut ShardClient,
+    keys: &[Bytes],
+    replication_id: &str,
+    stream: &mut ReplicationStream,
+) -> io::Result<()> {
+    let mut bytes = 0;
+    for keys in keys.chunk_by(|one, other| Database::split(one).0 == Database::split(other).0) {
+        let names = keys.iter().map(|key| client.select(key)).collect::<io::Result<Vec<_>>>()?;
+        let (connection, database) = (&mut client.connection, Database::split(&keys[0]).0);
+        // A Redis Cluster refuses a transaction on several slots.
+        connection.send_all(names.iter().flat_map(|name| -> [Vec<&[u8]>; 5] {
+            let info = vec![&b"INFO"[..], b"replication"];
+            [vec![b"MULTI"], vec![b"PTTL", name], vec![b"DUMP", name], info, vec![b"EXEC"]]
+        }))?;
+        let asked_ms = wall_ms();
+        for name in &names {
+            (0..4).try_for_each(|_| connection.reply('+').map(drop))?;
+            if connection.number('*')? != 3 {
+                return Err(unexpected_reply());
+            }
+            let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
+            let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
+            let head = StreamHead::of(&report)?;
+            if head.replication_id != replication_id {
+                return Err(io::Error::other("the source has failed over"));
+            }
+            if bytes > BYTES_MAX {
+                continue;
+            }
+            bytes += payload.as_ref().map_or(0, Vec::len);
+            let args = match payload {
+                None => vec!["DEL".into(), name.clone()],
+                Some(payload) => {
+                    let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
+                    let (name, deadline) = (name.clone(), deadline.to_string().into());
+                    vec![
+                        "RESTORE".into(),
+                        name,
+                        deadline,
+                        payload.into(),
+                        "REPLACE".into(),
+                        "ABSTTL".into(),
+                    ]
+                }
+            };
+            let command =
+                ReplicatedCommand { database: database.index().into(), args: args.into() };
+            stream.insert_repair(head.offset, vec![command]);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,148 @@
+//! Passes one shard's stream from its link to the applier.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tandem_os::clock;
+use tandem_protocol::database::Database;
+use tandem_protocol::time::Time;
+use tandem_redis::follow::{ReplicationStream, ShardPosition, StreamApplier};
+
+use super::links::{ShardLink, SourceSample};
+use super::warnings::Warnings;
+use super::{Interruption, repair};
+use crate::source::{ShardClient, Source};
+use crate::{elapsed, wall_ms};
+
+/// The part of the stream that is parsed in advance. It fills a batch.
+const QUEUED_BYTES_MAX: u64 = 1 << 20;
+
+/// Allows for a new primary whose clock is behind.
+const CLOCK_MARGIN_MS: i64 = 60_000;
+
+const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub struct ShardFollower {
+    index: usize,
+    link: Arc<Mutex<ShardLink>>,
+    stream: ReplicationStream,
+    replication_id: String,
+    /// The sample that the applier has not reached yet.
+    awaited: Option<SourceSample>,
+    /// No later command of this stream has found a key that expires before this time.
+    pub horizon_ms: i64,
+    client: Option<ShardClient>,
+    repair_failed_at: Option<Time>,
+}
+
+/// How far a shard is behind its source.
+pub struct ShardLag {
+    pub is_connected: bool,
+    pub bytes: u64,
+    pub time: Duration,
+}
+
+impl ShardFollower {
+    pub fn new(index: usize, link: Arc<Mutex<ShardLink>>, from: &ShardPosition) -> ShardFollower {
+        ShardFollower {
+            index,
+            link,
+            stream: ReplicationStream::new(from.applied),
+            replication_id: from.replication_id.clone(),
+            awaited: None,
+            horizon_ms: 0,
+            client: None,
+            repair_failed_at: None,
+        }
+    }
+
+    /// Applies one batch. Returns false if there was nothing to apply.
+    pub async fn advance(&mut self, applier: &mut StreamApplier) -> Result<bool, Interruption> {
+        self.read_spool()?;
+        if applier.positions()[self.index].replication_id != self.replication_id {
+            // The new primary's history includes that of the former one, up to the spool's end.
+            let mut positions = applier.positions().to_vec();
+            positions[self.index].replication_id.clone_from(&self.replication_id);
+            applier.set_positions(positions).await?;
+        }
+        let has_units = self.stream.oldest_received_ms().is_some();
+        applier.apply(self.index, &mut self.stream).await?;
+
+        let (applied, mut link) =
+            (applier.positions()[self.index].applied.offset, self.link.lock());
+        link.applied_offset = applied;
+        if let Some(sample) = self.awaited.take_if(|sample| sample.offset <= applied) {
+            self.horizon_ms = sample.time_ms - CLOCK_MARGIN_MS;
+        }
+        self.awaited = self.awaited.or(link.sample);
+        Ok(has_units)
+    }
+
+    /// Reads some of the shard's stale keys from the source, unless earlier ones are still waiting
+    /// for the stream. Returns whether it has.
+    pub fn repair(
+        &mut self,
+        applier: &StreamApplier,
+        source: &Source,
+        warnings: &Warnings,
+    ) -> bool {
+        let is_backing_off =
+            self.repair_failed_at.is_some_and(|at| elapsed(at) < REPAIR_RETRY_DELAY);
+        if applier.stale_keys().len() == 0 || is_backing_off || self.stream.has_repairs() {
+            return false;
+        }
+        let (primary, is_connected) = {
+            let link = self.link.lock();
+            (link.primary.clone(), link.is_connected)
+        };
+        let own = applier.stale_keys().filter(|key| primary.has_name(Database::split(key).1));
+        let mut keys = Vec::from_iter(own.take(repair::KEYS_MAX).cloned());
+        if keys.is_empty() || !is_connected {
+            return false;
+        }
+        keys.sort_unstable();
+        let client = self.client.take().filter(|client| client.primary == primary);
+        let fetched = client.map_or_else(|| source.client(primary), Ok).and_then(|mut client| {
+            repair::fetch(&mut client, &keys, &self.replication_id, &mut self.stream)
+                .map(|()| client)
+        });
+        match fetched {
+            Ok(client) => self.client = Some(client),
+            Err(error) => {
+                warnings.warn(&format!("cannot read stale keys from the source: {error}"));
+                self.repair_failed_at = Some(clock::now());
+            }
+        }
+        self.client.is_some()
+    }
+
+    pub fn lag(&self) -> ShardLag {
+        let link = self.link.lock();
+        let head = link.sample.map_or(0, |sample| sample.offset).max(link.received.offset);
+        let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
+        ShardLag {
+            is_connected: link.is_connected,
+            bytes: head.saturating_sub(link.applied_offset),
+            time: Duration::from_millis(waited_ms.try_into().unwrap_or(0)),
+        }
+    }
+
+    fn read_spool(&mut self) -> Result<(), Interruption> {
+        while self.stream.queued_bytes() < QUEUED_BYTES_MAX {
+            let mut link = self.link.lock();
+            if link.received.replication_id != self.replication_id {
+                self.replication_id.clone_from(&link.received.replication_id);
+                self.stream.cancel_repairs();
+                self.awaited = None;
+            }
+            let Some(frame) = link.spool.pop().map_err(|error| Interruption::failed(&error))?
+            else {
+                break;
+            };
+            drop(link);
+            self.stream.feed(&frame.bytes, frame.received_ms)?;
+        }
+        Ok(())
+    }
+}

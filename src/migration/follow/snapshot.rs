@@ -1,0 +1,78 @@
+//! Parses the snapshots on a thread of its own, while the previous batch is committed.
+
+use std::sync::mpsc;
+
+use tandem_backup::import::{ImportOptions, RdbContent, RdbEntry, RdbFile, replicated_entries};
+use tandem_backup::{BackupContext, BackupError, KeyFailure};
+use tandem_protocol::collections::raw::RawCursor;
+use tandem_redis::follow::{SnapshotContent, SnapshotPart, StreamApplier};
+
+/// The first message is empty, and means that all files are valid. An error is the last message.
+pub type SnapshotBatches = mpsc::Receiver<Result<Vec<SnapshotPart>, BackupError>>;
+
+struct SnapshotSender {
+    sender: mpsc::SyncSender<Result<Vec<SnapshotPart>, BackupError>>,
+    parts: Vec<SnapshotPart>,
+    bytes: usize,
+}
+
+/// `on_thread` is the scope in which the parser runs. It ends when the result is dropped.
+pub fn parse<'scope>(
+    on_thread: &'scope std::thread::Scope<'scope, '_>,
+    import: &'scope ImportOptions,
+    context: &'scope BackupContext,
+    files: Vec<RdbFile>,
+) -> SnapshotBatches {
+    let (sender, batches) = mpsc::sync_channel(1);
+    on_thread.spawn(move || {
+        let mut out = SnapshotSender { sender, parts: Vec::new(), bytes: 0 };
+        let result = replicated_entries(import, context, files).and_then(|mut entries| {
+            out.flush()?;
+            entries.try_for_each(|entry| out.add(entry.map_err(BackupError::local)?))?;
+            out.flush()
+        });
+        // The receiver may have stopped first.
+        let _ = result.map_err(|error| out.sender.send(Err(error)));
+    });
+    batches
+}
+
+impl SnapshotSender {
+    fn add(&mut self, RdbEntry { key, content, deadline_ms }: RdbEntry) -> Result<(), BackupError> {
+        let collection = match content {
+            RdbContent::String(value) => {
+                let (bytes, content) = (value.len(), SnapshotContent::String(value));
+                return self.push(SnapshotPart { key, content, deadline_ms }, bytes);
+            }
+            RdbContent::Collection(collection) => collection,
+        };
+        let mut cursor = Some(RawCursor::default());
+        while let Some((view, from)) = collection.view().zip(cursor) {
+            let chunk;
+            (chunk, cursor) = view.chunk(from).map_err(|error| error.of_key(&key))?;
+            let bytes = chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum();
+            let (key, content) = (key.clone(), SnapshotContent::Elements(chunk));
+            let deadline_ms = deadline_ms.filter(|_| cursor.is_none());
+            self.push(SnapshotPart { key, content, deadline_ms }, bytes)?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, part: SnapshotPart, value_bytes: usize) -> Result<(), BackupError> {
+        let bytes = part.key.len() + value_bytes;
+        let is_full = self.parts.len() == StreamApplier::LOAD_PARTS_MAX
+            || self.bytes + bytes > StreamApplier::LOAD_BYTES_MAX;
+        if is_full && !self.parts.is_empty() {
+            self.flush()?;
+        }
+        self.parts.push(part);
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), BackupError> {
+        self.bytes = 0;
+        let sent = self.sender.send(Ok(std::mem::take(&mut self.parts)));
+        sent.map_err(|_| BackupError::local("the import has stopped"))
+    }
+}

@@ -1,0 +1,70 @@
+//! Waits until an importer has applied what the source has written.
+
+use std::io;
+use std::time::Duration;
+
+use tandem_client::{Session, block_on};
+use tandem_os::clock;
+use tandem_redis::follow::{FollowCheckpoint, FollowPhase, ShardPosition};
+
+use crate::elapsed;
+use crate::source::{ShardClient, StreamHead, has_same_slots};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// What must hold besides the offsets.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub enum StaleKeys {
+    Allowed,
+    Repaired,
+}
+
+/// Returns the first checkpoint that includes all writes before the call.
+pub fn catch_up(
+    session: &Session,
+    shards: &mut [ShardClient],
+    stale: StaleKeys,
+    timeout: Duration,
+) -> io::Result<FollowCheckpoint> {
+    let started = clock::now();
+    let heads = shards.iter_mut().map(ShardClient::head).collect::<io::Result<Vec<_>>>()?;
+    let primaries = Vec::from_iter(shards.iter().map(|shard| shard.primary.clone()));
+    let mut cause = "no time is left".to_owned();
+    while let Some(left) = timeout.checked_sub(elapsed(started)) {
+        cause = match block_on(FollowCheckpoint::read(&session.with_timeout(left))) {
+            // The last read has had almost no time.
+            Err(_) if left < timeout / 10 => break,
+            Err(error) => error,
+            Ok(None) => return Err(io::Error::other("no import follows the source")),
+            Ok(Some(checkpoint)) => match &checkpoint.phase {
+                FollowPhase::CutOver => return Ok(checkpoint),
+                FollowPhase::Loading => "the import is loading a snapshot".to_owned(),
+                FollowPhase::Streaming(positions) if !has_same_slots(&primaries, positions) => {
+                    "the import follows other shards".to_owned()
+                }
+                FollowPhase::Streaming(positions) => match missing_bytes(&heads, positions) {
+                    None => format!(
+                        "the import follows another server ({}), or has not noticed a failover",
+                        checkpoint.scope.source
+                    ),
+                    Some(0) if stale == StaleKeys::Allowed || checkpoint.stale_keys == 0 => {
+                        return Ok(checkpoint);
+                    }
+                    Some(0) => format!("the import has {} stale keys", checkpoint.stale_keys),
+                    Some(bytes) => format!("the import is {bytes} bytes behind, or is not running"),
+                },
+            },
+        };
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(io::Error::new(io::ErrorKind::TimedOut, cause))
+}
+
+/// Returns none if an offset belongs to another history.
+fn missing_bytes(heads: &[StreamHead], positions: &[ShardPosition]) -> Option<u64> {
+    let missing = |(head, position): (&StreamHead, &ShardPosition)| {
+        (head.replication_id == position.replication_id)
+            .then(|| head.offset.saturating_sub(position.applied.offset))
+    };
+    heads.iter().zip(positions).map(missing).sum()
+}

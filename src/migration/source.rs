@@ -1,0 +1,162 @@
+//! Finds the current primaries of the source: one server, or one for each shard of a cluster.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
+use tandem_backup::remote::info::{InfoReport, RedisInfo, RedisRole};
+use tandem_backup::remote::slots::HashSlots;
+use tandem_backup::remote::url::RedisUrl;
+use tandem_backup::remote::{RedisServer, cluster};
+use tandem_protocol::database::Database;
+use tandem_redis::follow::{FollowScope, ShardPosition};
+
+#[derive(Clone)]
+pub struct Source {
+    pub server: RedisServer,
+    pub timeout: Duration,
+    /// The nodes of a cluster at the last lookup, which are asked if the URL's node has failed.
+    pub nodes: Vec<RedisUrl>,
+}
+
+#[derive(Clone, Eq, PartialEq)]
+pub struct SourcePrimary {
+    pub url: RedisUrl,
+    pub slots: Option<HashSlots>,
+}
+
+/// A connection to a primary.
+pub struct ShardClient {
+    pub primary: SourcePrimary,
+    pub connection: RedisConnection,
+    selected: Database,
+}
+
+/// How far a primary has written its replication stream.
+#[derive(Clone)]
+pub struct StreamHead {
+    pub replication_id: String,
+    pub offset: u64,
+}
+
+impl Source {
+    pub fn new(server: &RedisServer, timeout: Duration) -> Source {
+        Source { server: server.clone(), timeout, nodes: Vec::new() }
+    }
+
+    pub fn scope(&self) -> FollowScope {
+        let url = &self.server.url;
+        FollowScope { source: url.to_string(), database: url.database.and_then(Database::new) }
+    }
+
+    pub fn open(&self, url: &RedisUrl) -> io::Result<RedisConnection> {
+        self.server.open(url, self.timeout).map_err(|error| at(url, &error))
+    }
+
+    /// The primaries, in the order of their slots.
+    pub fn primaries(&mut self) -> io::Result<Vec<SourcePrimary>> {
+        let mut found = self.primaries_from(&self.server.locate(self.timeout)?);
+        for node in self.nodes.clone() {
+            found = found.or_else(|error| self.primaries_from(&node).map_err(|_| error));
+        }
+        found
+    }
+
+    /// Connects to all primaries.
+    pub fn clients(&mut self) -> io::Result<Vec<ShardClient>> {
+        self.primaries()?.into_iter().map(|primary| self.client(primary)).collect()
+    }
+
+    pub fn client(&self, primary: SourcePrimary) -> io::Result<ShardClient> {
+        let connection = self.open(&primary.url)?;
+        Ok(ShardClient { primary, connection, selected: Database::DEFAULT })
+    }
+
+    /// A former primary names its successor.
+    fn primaries_from(&mut self, seed: &RedisUrl) -> io::Result<Vec<SourcePrimary>> {
+        let mut connection = self.open(seed)?;
+        let report = InfoReport::read(&mut connection, "default")?;
+        let info = RedisInfo::from_report(&report)?;
+        if report.field("tandem_version").is_some() {
+            return Err(io::Error::other("it is a Tandem sidecar; name the Redis server"));
+        }
+        if info.is_cluster {
+            let mut shards = cluster::shards(seed, &|url| self.server.open(url, self.timeout))?;
+            shards.sort_by_key(|shard| shard.slots.iter().next());
+            self.nodes = cluster::live_nodes(&mut connection, seed)?;
+            let primary =
+                |it: cluster::RedisShard| SourcePrimary { url: it.url, slots: Some(it.slots) };
+            return Ok(shards.into_iter().map(primary).collect());
+        }
+        let mut url = seed.clone();
+        if info.replication != RedisRole::Primary {
+            let port = report.field("master_port").and_then(|port| port.parse().ok());
+            let (host, port) =
+                report.field("master_host").zip(port).ok_or_else(unexpected_reply)?;
+            url = seed.at(host, port);
+        }
+        Ok(vec![SourcePrimary { url, slots: None }])
+    }
+}
+
+impl SourcePrimary {
+    pub fn has_name(&self, name: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.has_key(name))
+    }
+
+    pub fn slots_text(&self) -> Option<String> {
+        self.slots.as_ref().map(HashSlots::to_string)
+    }
+}
+
+/// Whether the positions are those of these shards.
+pub fn has_same_slots(primaries: &[SourcePrimary], positions: &[ShardPosition]) -> bool {
+    primaries.iter().map(SourcePrimary::slots_text).eq(positions.iter().map(|it| it.slots.clone()))
+}
+
+impl ShardClient {
+    pub fn head(&mut self) -> io::Result<StreamHead> {
+        let report = InfoReport::read(&mut self.connection, "replication");
+        report.and_then(|report| StreamHead::of(&report)).map_err(|it| at(&self.primary.url, &it))
+    }
+
+    /// A Redis Cluster has only database 0.
+    pub fn has_database(&self, database: Database) -> bool {
+        self.primary.slots.is_none() || database == Database::DEFAULT
+    }
+
+    /// Selects the database of a stored key, and returns the key's name in it.
+    pub fn select(&mut self, key: &Bytes) -> io::Result<Bytes> {
+        let (database, name) = Database::split(key);
+        if database != self.selected {
+            self.connection.call(&format!("SELECT {database}"))?;
+            self.selected = database;
+        }
+        Ok(key.slice_ref(name))
+    }
+}
+
+impl StreamHead {
+    /// # Errors
+    /// The server is not a primary.
+    pub fn of(report: &InfoReport) -> io::Result<StreamHead> {
+        if report.field("role") != Some("master") {
+            return Err(io::Error::other("it is not a primary"));
+        }
+        let head = report.field("master_replid").zip(report.number("master_repl_offset"));
+        let (id, offset) = head.ok_or_else(unexpected_reply)?;
+        Ok(StreamHead { replication_id: id.to_owned(), offset })
+    }
+}
+
+/// The value of a setting. Returns none if the server refuses `CONFIG GET`.
+pub fn setting(connection: &mut RedisConnection, name: &str) -> io::Result<Option<u64>> {
+    let reply = connection.request(&[b"CONFIG", b"GET", name.as_bytes()])?.unwrap_or_default();
+    Ok(reply.get(1).and_then(|value| value.parse().ok()))
+}
+
+/// Adds the address of a server to its error.
+pub fn at(url: &RedisUrl, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}:{}: {error}", url.host, url.port))
+}

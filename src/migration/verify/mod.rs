@@ -1,0 +1,288 @@
+//! Compares every key of the source with Tandem, while both may be changing.
+//!
+//! A key that differs is compared again once the importer has caught up. It is reported only if
+//! `WATCH` shows that the source has not changed it during such a comparison.
+
+mod content;
+
+use std::collections::BTreeSet;
+use std::io;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tandem_backup::remote::RedisServer;
+use tandem_backup::remote::info::InfoReport;
+use tandem_backup::{BackupContext, BackupError, Progress, Stage};
+use tandem_client::{ScanOptions, Session, block_on};
+use tandem_protocol::database::Database;
+use tandem_rdb::reader::describe_key;
+use tandem_redis::follow::{FollowCheckpoint, FollowScope};
+
+use self::content::KeyContent;
+use crate::lag::{StaleKeys, catch_up};
+use crate::source::{ShardClient, Source};
+use crate::wall_ms;
+
+/// The keys that are read at a time.
+const BATCH_KEYS: usize = 256;
+
+/// The keys that are compared again are collected up to this number.
+const SUSPECTS_MAX: usize = 16_384;
+
+/// How often all suspects are compared again, and then each of them under `WATCH`.
+const ROUNDS: usize = 2;
+
+/// Once this many differences are confirmed and listed, further ones are only counted.
+const LISTED_MAX: usize = 100;
+
+#[derive(Debug, Default)]
+pub struct Verification {
+    /// The keys that the source has listed.
+    pub compared: u64,
+    pub different: u64,
+    /// The keys that the source changed during every comparison.
+    pub changing: u64,
+    pub differences: Vec<String>,
+}
+
+struct Verifier<'a> {
+    context: &'a BackupContext,
+    session: Session,
+    scope: FollowScope,
+    shards: Vec<ShardClient>,
+    is_followed: bool,
+    suspects: BTreeSet<Bytes>,
+    result: Verification,
+    progress: Progress,
+}
+
+/// Converts the errors of both sides.
+struct VerifyError(BackupError);
+
+impl From<io::Error> for VerifyError {
+    fn from(error: io::Error) -> VerifyError {
+        VerifyError(match error.kind() {
+            io::ErrorKind::TimedOut => BackupError::unavailable(error.to_string()),
+            _ => BackupError::local(error.to_string()),
+        })
+    }
+}
+
+impl From<BackupError> for VerifyError {
+    fn from(error: BackupError) -> VerifyError {
+        VerifyError(error)
+    }
+}
+
+pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification, BackupError> {
+    let verify = || {
+        let (mut source, session) = (Source::new(server, context.timeout), context.session());
+        let checkpoint =
+            block_on(FollowCheckpoint::read(&session)).map_err(BackupError::unavailable)?;
+        let mut verifier = Verifier {
+            context,
+            session,
+            scope: source.scope(),
+            shards: source.clients()?,
+            is_followed: checkpoint.is_some(),
+            suspects: BTreeSet::new(),
+            result: Verification::default(),
+            progress: context.frontend.start(Stage::Compare, None),
+        };
+        verifier.catch_up()?;
+        (0..verifier.shards.len()).try_for_each(|shard| verifier.scan_source(shard))?;
+        verifier.scan_tandem()?;
+        verifier.settle_suspects()?;
+        Ok(verifier.result)
+    };
+    verify().map_err(|VerifyError(error)| BackupError {
+        message: format!("cannot verify {}: {}", server.url, error.message),
+        ..error
+    })
+}
+
+impl Verifier<'_> {
+    fn catch_up(&mut self) -> io::Result<()> {
+        if self.is_followed {
+            catch_up(&self.session, &mut self.shards, StaleKeys::Repaired, self.context.timeout)?;
+        }
+        Ok(())
+    }
+
+    fn scan_source(&mut self, shard: usize) -> Result<(), VerifyError> {
+        for number in InfoReport::read(&mut self.shards[shard].connection, "keyspace")?.databases()
+        {
+            let Some(database) = Database::new(number) else {
+                if self.scope.database.is_none() {
+                    self.add_difference(format!(
+                        "database {number} has keys, and Tandem has no such database"
+                    ));
+                }
+                continue;
+            };
+            let mut cursor =
+                Some(b"0".to_vec()).filter(|_| self.scope.databases().contains(&database));
+            while let Some(from) = cursor {
+                let client = &mut self.shards[shard];
+                client.select(&Bytes::from_static(database.prefix()))?;
+                let (next, mut names) = client.connection.scan(&from)?;
+                cursor = Some(next).filter(|next| next != b"0");
+                // A node lists leftover keys of other nodes' slots.
+                names.retain(|name| client.primary.has_name(name));
+                let keys = Vec::from_iter(names.into_iter().map(|name| database.key(&name.into())));
+                self.result.compared += keys.len() as u64;
+                self.progress.advance(keys.len() as u64);
+                let differing = self.differing(&keys)?;
+                self.suspect(differing)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the keys that the source lacks.
+    fn scan_tandem(&mut self) -> Result<(), VerifyError> {
+        let prefix = self.scope.database.unwrap_or_default().prefix();
+        let mut scan = self.session.scan_keys(prefix, ScanOptions::default());
+        let mut keys = Vec::new();
+        loop {
+            let next = block_on(scan.next_key()).map_err(BackupError::from)?;
+            let is_last = next.is_none();
+            keys.extend(next.map(|found| found.key).filter(|key| self.scope.has_key(key)));
+            if is_last || keys.len() == BATCH_KEYS {
+                let mut missing = Vec::new();
+                let foreign =
+                    self.for_groups(&std::mem::take(&mut keys), |client, keys, names| {
+                        client
+                            .connection
+                            .send_all(names.iter().map(|name| [&b"EXISTS"[..], name]))?;
+                        for key in keys {
+                            missing
+                                .extend((client.connection.number(':')? == 0).then(|| key.clone()));
+                        }
+                        Ok(())
+                    })?;
+                self.suspect([missing, foreign].concat())?;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    fn suspect(&mut self, keys: Vec<Bytes>) -> Result<(), VerifyError> {
+        self.suspects.extend(keys);
+        if self.suspects.len() < SUSPECTS_MAX { Ok(()) } else { self.settle_suspects() }
+    }
+
+    fn settle_suspects(&mut self) -> Result<(), VerifyError> {
+        let mut keys = Vec::from_iter(std::mem::take(&mut self.suspects));
+        for _ in 0..ROUNDS {
+            self.catch_up()?;
+            let batches = keys.chunks(BATCH_KEYS).map(|keys| self.differing(keys));
+            keys = batches.collect::<Result<Vec<_>, _>>()?.concat();
+        }
+        for key in keys {
+            if self.result.differences.len() < LISTED_MAX {
+                self.confirm(&key)?;
+            } else {
+                self.result.different += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self, key: &Bytes) -> Result<(), VerifyError> {
+        let (database, name) = Database::split(key);
+        let shard = self.shards.iter().position(|shard| shard.primary.has_name(name));
+        let (shard, keys) = (shard.expect("every slot has a primary"), std::slice::from_ref(key));
+        for _ in 0..ROUNDS {
+            let client = &mut self.shards[shard];
+            if client.has_database(database) {
+                client.select(key)?;
+                client.connection.send(&[b"WATCH", name])?;
+                client.connection.reply('+')?;
+            }
+            self.catch_up()?;
+            let difference = self.differences(keys)?.pop();
+            let connection = &mut self.shards[shard].connection;
+            connection.call("MULTI")?;
+            connection.send(&[b"EXEC"])?;
+            match (difference, connection.number('*')?) {
+                (None, _) => return Ok(()),
+                (Some((_, difference)), 0) => {
+                    self.add_difference(format!(
+                        "{} {difference}",
+                        describe_key(name, database.index().into())
+                    ));
+                    return Ok(());
+                }
+                (Some(_), _) => {}
+            }
+        }
+        self.result.changing += 1;
+        Ok(())
+    }
+
+    fn add_difference(&mut self, difference: String) {
+        self.result.different += 1;
+        self.result.differences.push(difference);
+    }
+
+    fn differing(&mut self, keys: &[Bytes]) -> Result<Vec<Bytes>, VerifyError> {
+        Ok(self.differences(keys)?.into_iter().map(|(key, _)| key).collect())
+    }
+
+    fn differences(&mut self, keys: &[Bytes]) -> Result<Vec<(Bytes, String)>, VerifyError> {
+        let mut found = Vec::new();
+        let foreign = self.for_groups(keys, |client, keys, names| {
+            let connection = &mut client.connection;
+            connection
+                .send_all(names.iter().flat_map(|name| [[&b"PTTL"[..], name], [b"DUMP", name]]))?;
+            let asked_ms = wall_ms();
+            for key in keys {
+                let ttl_ms = connection.number(':')?;
+                let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
+                found.push((
+                    key.clone(),
+                    KeyContent::of_payload(connection.payload()?.as_deref(), deadline_ms),
+                ));
+            }
+            Ok(())
+        })?;
+        found.extend(foreign.into_iter().map(|key| (key, KeyContent::Absent)));
+        let key_bytes_max = self.context.limits.key_bytes_max as usize;
+        let read = async |key: &Bytes| match key.len() > key_bytes_max {
+            true => Ok(KeyContent::Absent),
+            false => KeyContent::read(&self.session, key).await,
+        };
+        let own = block_on(try_join_all(found.iter().map(|(key, _)| read(key))))?;
+        let (pairs, now_ms) = (found.into_iter().zip(own), wall_ms());
+        Ok(pairs
+            .filter_map(|((key, source), own)| Some((key, source.difference(&own, now_ms)?)))
+            .collect())
+    }
+
+    /// Passes the keys of each shard and database, with their names, once the database is selected.
+    /// Returns the keys of databases that the source does not have.
+    fn for_groups(
+        &mut self,
+        keys: &[Bytes],
+        mut visit: impl FnMut(&mut ShardClient, &[Bytes], &[Bytes]) -> io::Result<()>,
+    ) -> io::Result<Vec<Bytes>> {
+        let has_database = |key: &Bytes| self.shards[0].has_database(Database::split(key).0);
+        let (keys, foreign): (Vec<_>, _) = keys.iter().cloned().partition(has_database);
+        for client in &mut self.shards {
+            let mut own = keys.clone();
+            own.retain(|key| client.primary.has_name(Database::split(key).1));
+            own.sort_by_key(|key| Database::split(key).0);
+            for keys in
+                own.chunk_by(|one, other| Database::split(one).0 == Database::split(other).0)
+            {
+                let names =
+                    keys.iter().map(|key| client.select(key)).collect::<io::Result<Vec<_>>>()?;
+                visit(client, keys, &names)?;
+            }
+        }
+        Ok(foreign)
+    }
+}

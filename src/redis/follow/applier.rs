@@ -1,0 +1,322 @@
+//! Loads a snapshot, and then applies units of the stream in batches.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tandem_client::{Action, Client, Only, Ttl, Update, When};
+use tandem_protocol::collections::Operation;
+use tandem_protocol::collections::raw::{RawChunk, RawOperation};
+use tandem_protocol::database::Database;
+
+use super::FollowEnd;
+use super::batch::BatchPlanner;
+use super::checkpoint::{
+    FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, is_state_key, message_of,
+};
+use super::deadlines::DeadlineIndex;
+use super::stream::{ReplicatedCommand, ReplicationStream};
+use super::writer::{CheckpointWriter, CommitAttempt, FollowOptions};
+use crate::commands::errors::error_reply;
+use crate::commands::key_command::KeyOp;
+use crate::execution::database_range::DatabaseRange;
+use crate::resp::reply::RespReply;
+
+/// The size of a batch, unless one unit is larger. A quarter of the limits of a request.
+const BATCH_COMMANDS_MAX: usize = 4_096;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// With these commands, a node of a Redis Cluster receives or drops the keys of moving slots.
+const SLOT_COMMANDS: [&str; 5] = ["cluster", "flushslot", "restore-asking", "sflush", "trimslots"];
+
+/// The skipped commands that have had a warning are remembered up to this number.
+const WARNINGS_MAX: usize = 1_000;
+
+/// A key of a snapshot, or a part of a collection.
+pub struct SnapshotPart {
+    pub key: Bytes,
+    pub content: SnapshotContent,
+    /// A Unix time in milliseconds. Only the last part of a collection has it.
+    pub deadline_ms: Option<i64>,
+}
+
+pub enum SnapshotContent {
+    String(Bytes),
+    Elements(RawChunk),
+}
+
+/// It must run in a `LocalSet`.
+pub struct StreamApplier {
+    writer: CheckpointWriter,
+    /// Halves after a refusal, which also finds the unit that has caused it.
+    commands_max: usize,
+    warned: BTreeSet<String>,
+    /// The commands that this process has applied, and those that it has skipped on request.
+    pub applied: u64,
+    pub skipped: u64,
+}
+
+/// What a batch was planned from.
+#[derive(Default)]
+struct PlannedUnits<'a> {
+    count: usize,
+    /// The origin of each command of the batch.
+    sources: Vec<&'a ReplicatedCommand>,
+    /// The commands that Tandem cannot apply, with their unit and the cause.
+    unsupported: Vec<(usize, &'a ReplicatedCommand, String)>,
+}
+
+impl StreamApplier {
+    /// The number of parts, and their size, that `load` should get at a time.
+    pub const LOAD_PARTS_MAX: usize = BATCH_COMMANDS_MAX;
+    pub const LOAD_BYTES_MAX: usize = BATCH_BYTES_MAX;
+
+    /// Starts an import, or continues that of the checkpoint `found` and fences its importer.
+    ///
+    /// # Errors
+    /// `Superseded` if the checkpoint has changed since it was read.
+    pub async fn take_over(
+        client: Client,
+        options: FollowOptions,
+        found: Option<&FollowCheckpoint>,
+    ) -> Result<StreamApplier, FollowEnd> {
+        let writer = CheckpointWriter::take_over(client, options, found).await?;
+        let (commands_max, warned) = (BATCH_COMMANDS_MAX, BTreeSet::new());
+        Ok(StreamApplier { writer, commands_max, warned, applied: 0, skipped: 0 })
+    }
+
+    /// The position of each shard. It is empty until a snapshot has been loaded.
+    #[must_use]
+    pub fn positions(&self) -> &[ShardPosition] {
+        match &self.writer.checkpoint.phase {
+            FollowPhase::Streaming(positions) => positions,
+            FollowPhase::Loading | FollowPhase::CutOver => &[],
+        }
+    }
+
+    /// The stored keys that need `ReplicationStream::insert_repair`.
+    pub fn stale_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.writer.index.stale_keys()
+    }
+
+    /// No command that is still to be applied has found a key that expires before this Unix time.
+    pub fn forget_deadlines_before(&mut self, time_ms: i64) {
+        self.writer.index.set_horizon(time_ms);
+    }
+
+    /// # Errors
+    /// The import has ended.
+    pub async fn check_ownership(&mut self) -> Result<(), FollowEnd> {
+        self.writer.check_ownership().await
+    }
+
+    /// Discards the positions, so that no cutover completes until a snapshot has been loaded.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn discard_positions(&mut self) -> Result<(), FollowEnd> {
+        self.writer.index = DeadlineIndex::default();
+        let delete =
+            |planner: &mut BatchPlanner<'_>| planner.add_operation(JOURNAL_KEY, KeyOp::Delete);
+        self.writer.write(&FollowPhase::Loading, delete).await
+    }
+
+    /// Deletes all keys that the import copies.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn delete_all(&mut self) -> Result<(), FollowEnd> {
+        self.delete(self.writer.options.scope.databases()).await
+    }
+
+    /// Writes the next parts of a snapshot, after `discard_positions` and `delete_all`.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn load(&mut self, parts: &[SnapshotPart]) -> Result<(), FollowEnd> {
+        let add = |planner: &mut BatchPlanner<'_>, part: &SnapshotPart| {
+            let SnapshotPart { key, content, deadline_ms } = part;
+            let ttl = deadline_ms.map_or(Ttl::Endless, |deadline| planner.ttl_until(deadline));
+            let update =
+                |action, value| KeyOp::Update(Update { only: Only::Always, action }, value);
+            match content {
+                SnapshotContent::String(value) => {
+                    planner.add_operation(key.clone(), update(Action::Put(ttl), value.clone()));
+                }
+                SnapshotContent::Elements(chunk) => {
+                    let append = Operation::Raw(RawOperation::Append(chunk.clone()));
+                    planner.add_operation(key.clone(), KeyOp::Collection(append.encode()));
+                    if ttl != Ttl::Endless {
+                        let expire = update(Action::Expire(ttl, When::Always), Bytes::new());
+                        planner.add_operation(key.clone(), expire);
+                    }
+                }
+            }
+        };
+        let parts = || parts.iter().filter(|part| !is_state_key(&part.key));
+        let add_all = |planner: &mut BatchPlanner<'_>| parts().for_each(|part| add(planner, part));
+        self.writer.write(&FollowPhase::Loading, add_all).await
+    }
+
+    /// Stores the positions of the snapshot that has been loaded, or new replication IDs.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn set_positions(&mut self, positions: Vec<ShardPosition>) -> Result<(), FollowEnd> {
+        self.writer.write(&FollowPhase::Streaming(positions), |_| {}).await
+    }
+
+    /// Makes one attempt to apply the first units of a shard's stream, and removes those applied.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn apply(
+        &mut self,
+        shard: usize,
+        stream: &mut ReplicationStream,
+    ) -> Result<(), FollowEnd> {
+        let Some(first) = stream.units.front_mut() else { return Ok(()) };
+        if first.commands.iter().any(|command| SLOT_COMMANDS.iter().any(|name| command.is(name))) {
+            return Err(FollowEnd::SlotsMoved);
+        }
+        if let [flush] = &first.commands[..]
+            && flush.is_flush()
+        {
+            let mut databases = self.writer.options.scope.databases();
+            databases.retain(|it| flush.is("flushall") || u64::from(it.index()) == flush.database);
+            // The position advances afterwards, so a restart repeats an incomplete flush.
+            self.delete(databases).await?;
+            first.commands.clear();
+        }
+        let (batch, planned) = self.writer.plan(|planner| self.plan(planner, stream));
+        if let Some((unit, command, cause)) = planned.unsupported.first()
+            && !self.writer.options.skips_unsupported
+        {
+            if *unit == 0 {
+                return Err(unapplied(command, cause));
+            }
+            // The earlier units are applied first.
+            self.commands_max = stream.units.range(..unit).map(|it| it.commands.len().max(1)).sum();
+            return Ok(());
+        }
+        let mut positions = self.positions().to_vec();
+        positions[shard].applied = stream.units[planned.count - 1].end;
+        let is_alone = planned.count == 1;
+        let outcome =
+            self.writer.commit(batch, FollowPhase::Streaming(positions), is_alone).await?;
+        match outcome {
+            CommitAttempt::Committed(errors) => {
+                self.applied += planned.sources.len() as u64;
+                self.commands_max =
+                    (self.commands_max + self.commands_max / 8 + 1).min(BATCH_COMMANDS_MAX);
+                planned
+                    .unsupported
+                    .iter()
+                    .for_each(|(_, command, cause)| self.skip(command, cause));
+                self.on_errors(&planned.sources, errors).await?;
+                stream.units.drain(..planned.count);
+            }
+            CommitAttempt::Retry => {}
+            CommitAttempt::Refused(cause) if is_alone => {
+                let Some(command) = planned.sources.first() else {
+                    return Err(FollowEnd::Failed(cause));
+                };
+                let others = planned.sources.len() > 1;
+                let others = if others { "in its transaction, " } else { "" };
+                return Err(unapplied(command, &format!("{others}{cause}")));
+            }
+            CommitAttempt::Refused(_) => {
+                self.commands_max = planned.sources.len().min(self.commands_max).div_ceil(2).max(1);
+            }
+        }
+        Ok(())
+    }
+
+    fn plan<'a>(
+        &self,
+        planner: &mut BatchPlanner<'_>,
+        stream: &'a ReplicationStream,
+    ) -> PlannedUnits<'a> {
+        let (mut planned, mut commands, mut bytes) = (PlannedUnits::default(), 0, 0);
+        let is_special = |command: &ReplicatedCommand| {
+            command.is_flush() || SLOT_COMMANDS.iter().any(|name| command.is(name))
+        };
+        for unit in &stream.units {
+            (commands, bytes) = (commands + unit.commands.len().max(1), bytes + unit.bytes);
+            let is_full = commands > self.commands_max || bytes > BATCH_BYTES_MAX;
+            if planned.count > 0 && (is_full || unit.commands.iter().any(is_special)) {
+                break;
+            }
+            for command in &unit.commands {
+                if let Err(cause) = planner.add_replicated(command) {
+                    planned.unsupported.push((planned.count, command, cause));
+                }
+                planned.sources.resize(planner.batch.commands.len(), command);
+            }
+            planned.count += 1;
+        }
+        planned
+    }
+
+    /// A command that has succeeded on the source has failed in a committed batch. Its keys are
+    /// marked, so that a restart reads them from the source again.
+    async fn on_errors(
+        &mut self,
+        sources: &[&ReplicatedCommand],
+        errors: Vec<(usize, RespReply)>,
+    ) -> Result<(), FollowEnd> {
+        let mut failed = Vec::new();
+        for (index, error) in errors {
+            let cause = message_of(&error);
+            match sources.get(index) {
+                Some(command) if self.writer.options.skips_unsupported => {
+                    self.skip(command, &cause)
+                }
+                Some(command) => failed.push((*command, cause)),
+                None => {
+                    return Err(FollowEnd::Failed(format!("cannot write the journal: {cause}")));
+                }
+            }
+        }
+        let Some((command, cause)) = failed.first() else { return Ok(()) };
+        let mark = |planner: &mut BatchPlanner<'_>| {
+            failed.iter().for_each(|(command, _)| planner.mark_keys_stale(command));
+        };
+        self.writer.write(&self.writer.checkpoint.phase.clone(), mark).await?;
+        Err(unapplied(command, cause))
+    }
+
+    fn skip(&mut self, command: &ReplicatedCommand, cause: &str) {
+        self.skipped += 1;
+        if self.warned.len() < WARNINGS_MAX && self.warned.insert(command.describe()) {
+            (self.writer.options.warn)(&format!("skipping {}: {cause}", command.describe()));
+        }
+    }
+
+    async fn delete(&mut self, databases: Vec<Database>) -> Result<(), FollowEnd> {
+        let (session, phase) =
+            (self.writer.session().clone(), self.writer.checkpoint.phase.clone());
+        let failed = |error| error_reply(&error);
+        for database in databases {
+            let range = async || DatabaseRange::new(&session, database, b"").await.map_err(failed);
+            let mut scan = self.writer.retry(range).await?.scan();
+            while let Some(mut keys) =
+                self.writer.retry(async || scan.next(&session).await.map_err(failed)).await?
+            {
+                keys.retain(|key| !is_state_key(key));
+                let longest = keys.iter().map(Bytes::len).max().unwrap_or(1);
+                for keys in keys.chunks((BATCH_BYTES_MAX / longest).clamp(1, BATCH_COMMANDS_MAX)) {
+                    let delete = |planner: &mut BatchPlanner<'_>| {
+                        keys.iter()
+                            .for_each(|key| planner.add_operation(key.clone(), KeyOp::Delete));
+                    };
+                    self.writer.write(&phase, delete).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unapplied(command: &ReplicatedCommand, cause: &str) -> FollowEnd {
+    FollowEnd::Failed(format!("cannot apply {}: {cause}", command.describe()))
+}

@@ -1,0 +1,209 @@
+//! The expiry times of the source's keys, and the keys that are stale.
+//!
+//! Tandem expires a key on time, although the stream lags. A later command of the stream may still
+//! have found the key on the source, and extended its TTL. This index tells such a key from one that
+//! did not exist. An entry for a key without a TTL is harmless.
+//!
+//! A journal in the cluster has the changes of the index, and is written with each transaction. Each
+//! write also repeats as many old entries, in a cycle, and a completed cycle trims what preceded it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The index has hashes, so that its size does not depend on the lengths of the keys.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct KeyHash([u8; 16]);
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum TrackedState {
+    /// The key has no TTL, or does not exist.
+    Untracked,
+    /// A Unix time in milliseconds.
+    Expires(i64),
+    /// The commands on this stored key are skipped until one replaces the key.
+    Stale(Bytes),
+}
+
+pub type TrackedChanges = BTreeMap<KeyHash, TrackedState>;
+
+#[derive(Default)]
+pub struct DeadlineIndex {
+    deadlines: BTreeMap<KeyHash, i64>,
+    stale: BTreeMap<KeyHash, Bytes>,
+    cycle: JournalCycle,
+    /// No command that is still to come has found a key that expires before this time.
+    horizon_ms: i64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct JournalCycle {
+    /// The last entry that this cycle has repeated.
+    after: Option<KeyHash>,
+    /// The journal's elements that precede the cycle, and all of its elements.
+    earlier: usize,
+    length: usize,
+}
+
+/// One transaction's change of the index and of its journal.
+#[derive(Default)]
+pub struct JournalWrite {
+    pub appended: Vec<Bytes>,
+    /// The number of elements to remove from the start.
+    pub trimmed: usize,
+    pub stale_keys: u64,
+    changes: TrackedChanges,
+    cycle: JournalCycle,
+}
+
+impl KeyHash {
+    pub fn of(key: &[u8]) -> KeyHash {
+        KeyHash(xxh3_128(key).to_be_bytes())
+    }
+}
+
+impl DeadlineIndex {
+    pub fn state(&self, key: KeyHash) -> TrackedState {
+        match (self.deadlines.get(&key), self.stale.get(&key)) {
+            (Some(&deadline), _) => TrackedState::Expires(deadline),
+            (None, Some(name)) => TrackedState::Stale(name.clone()),
+            (None, None) => TrackedState::Untracked,
+        }
+    }
+
+    pub fn stale_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.stale.values()
+    }
+
+    pub fn set_horizon(&mut self, horizon_ms: i64) {
+        self.horizon_ms = horizon_ms;
+    }
+
+    /// Changes only the memory.
+    pub fn set(&mut self, key: KeyHash, state: TrackedState) {
+        self.deadlines.remove(&key);
+        self.stale.remove(&key);
+        match state {
+            TrackedState::Untracked => {}
+            TrackedState::Expires(deadline) => drop(self.deadlines.insert(key, deadline)),
+            TrackedState::Stale(name) => drop(self.stale.insert(key, name)),
+        }
+    }
+
+    /// Reads the next element of the journal. `rest` has the start of an entry that it continues.
+    pub fn replay(&mut self, element: &[u8], rest: &mut Vec<u8>) {
+        rest.extend_from_slice(element);
+        let mut unread = &rest[..];
+        while let Ok(((key, state), after)) = postcard::take_from_bytes(unread) {
+            self.set(key, state);
+            unread = after;
+        }
+        *rest = unread.to_vec();
+        self.cycle.length += 1;
+        self.cycle.earlier += 1;
+    }
+
+    /// The write that records `changes`, in elements of at most `element_bytes_max`.
+    pub fn prepare(&self, mut changes: TrackedChanges, element_bytes_max: usize) -> JournalWrite {
+        let is_stale = |state: &&TrackedState| matches!(state, TrackedState::Stale(_));
+        let replaced = changes.keys().filter(|key| self.stale.contains_key(key)).count();
+        let stale_keys = self.stale.len() - replaced + changes.values().filter(is_stale).count();
+        let (mut cycle, mut trimmed, mut encoded) = (self.cycle, 0, Vec::new());
+        let repeated = self.entries_after(cycle.after, changes.len());
+        let is_complete = repeated.len() < changes.len();
+        cycle.after = repeated.last_key_value().map(|(key, _)| *key).or(cycle.after);
+        let mut forgotten = Vec::new();
+        for (key, state) in repeated.iter().filter(|(key, _)| !changes.contains_key(key)) {
+            match state {
+                TrackedState::Expires(deadline) if *deadline < self.horizon_ms => {
+                    forgotten.push((*key, TrackedState::Untracked));
+                }
+                state => encoded = encode(encoded, key, state),
+            }
+        }
+        let encoded = changes.iter().fold(encoded, |out, (key, state)| encode(out, key, state));
+        changes.extend(forgotten);
+        let appended =
+            Vec::from_iter(encoded.chunks(element_bytes_max).map(Bytes::copy_from_slice));
+        cycle.length += appended.len();
+        if is_complete {
+            trimmed = cycle.earlier;
+            let length = cycle.length - trimmed;
+            cycle = JournalCycle { after: None, earlier: length, length };
+        }
+        JournalWrite { appended, trimmed, stale_keys: stale_keys as u64, changes, cycle }
+    }
+
+    pub fn on_committed(&mut self, write: JournalWrite) {
+        write.changes.into_iter().for_each(|(key, state)| self.set(key, state));
+        self.cycle = write.cycle;
+    }
+
+    fn entries_after(&self, after: Option<KeyHash>, count: usize) -> TrackedChanges {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let deadlines = self.deadlines.range(range).take(count).map(|(key, _)| *key);
+        let stale = self.stale.range(range).take(count).map(|(key, _)| *key);
+        let mut keys = Vec::from_iter(deadlines.chain(stale));
+        keys.sort_unstable();
+        keys.into_iter().take(count).map(|key| (key, self.state(key))).collect()
+    }
+}
+
+fn encode(out: Vec<u8>, key: &KeyHash, state: &TrackedState) -> Vec<u8> {
+    postcard::to_extend(&(key, state), out).expect("an entry has an encoding")
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the journal always restores the index, and its size follows that of the index.
+    //! Method: seeded random changes, with a replay after each and a restart now and then.
+
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn the_journal_restores_the_index_and_stays_small() {
+        let mut seed = 1_u64;
+        let mut below = |bound: u64| {
+            seed = xxh3_64(&seed.to_le_bytes());
+            seed % bound
+        };
+        let (mut index, mut journal) = (DeadlineIndex::default(), Vec::new());
+        for round in 0..1_000 {
+            let changes = (0..below(6)).map(|_| {
+                let key = Bytes::from(below(50).to_string());
+                let states = [
+                    TrackedState::Untracked,
+                    TrackedState::Expires(round),
+                    TrackedState::Stale(key.clone()),
+                ];
+                (KeyHash::of(&key), states[below(3) as usize].clone())
+            });
+            let write = index.prepare(changes.collect(), 50);
+            journal.extend(write.appended.clone());
+            journal.drain(..write.trimmed);
+            let stale_keys = write.stale_keys;
+            index.on_committed(write);
+            assert_eq!(index.stale.len() as u64, stale_keys);
+
+            let (mut restored, mut rest) = (DeadlineIndex::default(), Vec::new());
+            journal.iter().for_each(|element| restored.replay(element, &mut rest));
+            assert_eq!((&restored.deadlines, &restored.stale), (&index.deadlines, &index.stale));
+            assert!(rest.is_empty() && journal.len() < 150, "{} elements", journal.len());
+            if round % 100 == 0 {
+                index = restored;
+            }
+        }
+        assert!(!index.deadlines.is_empty());
+        index.set_horizon(1_000);
+        for _ in 0..100 {
+            let changes = [(KeyHash::of(b"other"), TrackedState::Untracked)];
+            index.on_committed(index.prepare(changes.into(), 50));
+        }
+        assert!(index.deadlines.is_empty() && !index.stale.is_empty());
+    }
+}

@@ -1,0 +1,36 @@
+//! Applies the replication stream of a Redis server, for `import --follow` (rule 69).
+//!
+//! ```text
+//!   bytes --stream--> units --batch--> commands + new checkpoint --applier--> one transaction
+//! ```
+//!
+//! The commands run as they do for a client of the sidecar. Nothing here opens a socket, so the
+//! simulator runs it too.
+
+mod applier;
+mod batch;
+mod checkpoint;
+mod deadlines;
+mod rewrite;
+mod stream;
+mod writer;
+
+pub use self::applier::{SnapshotContent, SnapshotPart, StreamApplier};
+pub use self::checkpoint::{
+    FollowCheckpoint, FollowPhase, FollowScope, ShardPosition, StreamPosition, is_state_key,
+};
+pub use self::stream::{ReplicatedCommand, ReplicationStream};
+pub use self::writer::FollowOptions;
+
+/// Why the stream cannot be applied any further.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum FollowEnd {
+    /// A cutover has completed.
+    CutOver,
+    /// Another importer has taken over, or the checkpoint was deleted.
+    Superseded,
+    /// Keys have moved between shards, whose streams have no common order.
+    SlotsMoved,
+    /// The text names the cause, and the command and its key if there is one.
+    Failed(String),
+}

@@ -1,0 +1,135 @@
+//! Rewrites the commands of a replication stream whose effect would differ for a client.
+//!
+//! A server replicates only the commands that have changed its data, so their conditions have held.
+
+use bytes::Bytes;
+
+use crate::commands::is_keyword;
+use crate::resp::number::integer;
+use crate::resp::parser::Args;
+
+/// Returns none for a command that changes no data. Redis 6.2 replicates relative TTLs, which count
+/// from `received_ms`, as on its own replicas.
+pub fn rewrite(args: Args, received_ms: i64) -> Option<Args> {
+    let mut name = [0; 9];
+    let Some(name) = name.get_mut(..args[0].len()) else { return Some(args) };
+    name.copy_from_slice(&args[0]);
+    name.make_ascii_lowercase();
+    let deadline = |ttl: &Bytes, unit: i64| {
+        let at = integer(ttl)?.checked_mul(unit)?.checked_add(received_ms)?;
+        Some(Bytes::from(at.to_string()))
+    };
+    let unit = if name.starts_with(b"p") { 1 } else { 1_000 };
+    let rewritten = match (&*name, &args[1..]) {
+        (b"ping" | b"publish" | b"replconf" | b"script" | b"spublish", _) => return None,
+        (b"set", [_, _, _, ..]) => set(&args, deadline),
+        (b"setex" | b"psetex", [key, ttl, value]) => deadline(ttl, unit)
+            .map(|at| vec![word("SET"), key.clone(), value.clone(), word("PXAT"), at]),
+        (b"expire" | b"pexpire", [key, ttl, ..]) => {
+            deadline(ttl, unit).map(|at| vec![word("PEXPIREAT"), key.clone(), at])
+        }
+        // `GT` and `LT` would compare with an expiry time that includes the latency of its write.
+        (b"expireat" | b"pexpireat", [_, _, _, ..]) => Some(args[..3].to_vec()),
+        (b"restore", [key, ttl, payload, options @ ..]) => {
+            let is_absolute = ttl == "0" || options.iter().any(|arg| is_keyword(arg, "absttl"));
+            let at = if is_absolute { Some(ttl.clone()) } else { deadline(ttl, 1) };
+            at.map(|at| {
+                vec![
+                    word("RESTORE"),
+                    key.clone(),
+                    at,
+                    payload.clone(),
+                    word("REPLACE"),
+                    word("ABSTTL"),
+                ]
+            })
+        }
+        // Servers that have TTLs of hash fields replicate `HINCRBYFLOAT` in this form.
+        (b"hsetex", [key, keep, fields, _count, pairs @ ..])
+            if is_keyword(keep, "keepttl") && is_keyword(fields, "fields") =>
+        {
+            Some([&[word("HSET"), key.clone()], pairs].concat())
+        }
+        (b"xadd" | b"xtrim", [_, _, ..]) => Some(exact_trim(&args)),
+        _ => None,
+    };
+    Some(rewritten.map_or(args, Args::from))
+}
+
+fn word(text: &'static str) -> Bytes {
+    Bytes::from_static(text.as_bytes())
+}
+
+/// Keeps only the option that concerns the TTL. Returns none for an unknown option.
+fn set(args: &[Bytes], deadline: impl Fn(&Bytes, i64) -> Option<Bytes>) -> Option<Vec<Bytes>> {
+    let (mut rewritten, mut options) = (args[..3].to_vec(), args[3..].iter());
+    while let Some(option) = options.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"nx" | b"xx" | b"get" => {}
+            b"ifeq" | b"ifne" | b"ifdeq" | b"ifdne" => drop(options.next()?),
+            b"keepttl" => rewritten.push(option.clone()),
+            b"exat" | b"pxat" => rewritten.extend([option.clone(), options.next()?.clone()]),
+            b"ex" => rewritten.extend([word("PXAT"), deadline(options.next()?, 1_000)?]),
+            b"px" => rewritten.extend([word("PXAT"), deadline(options.next()?, 1)?]),
+            _ => return None,
+        }
+    }
+    Some(rewritten)
+}
+
+/// The source has replaced an approximate threshold by the exact one, but has kept its `LIMIT`,
+/// which a client may not combine with it. `KEEPREF` is the default of Redis 8.2.
+fn exact_trim(args: &[Bytes]) -> Vec<Bytes> {
+    let (mut rewritten, mut rest) = (args[..2].to_vec(), &args[2..]);
+    loop {
+        let is = |name| rest.first().is_some_and(|option| is_keyword(option, name));
+        let has_sign = rest.get(1).is_some_and(|sign| sign == "=" || sign == "~");
+        let (words, is_kept) = match () {
+            () if is("limit") => (2, false),
+            () if is("keepref") => (1, false),
+            () if is("nomkstream") => (1, true),
+            () if is("maxlen") || is("minid") => (2 + usize::from(has_sign), true),
+            () => break,
+        };
+        let Some((option, after)) = rest.split_at_checked(words) else { break };
+        rewritten.extend(option.iter().filter(|_| is_kept).cloned());
+        rest = after;
+    }
+    rewritten.extend_from_slice(rest);
+    rewritten
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: each form that a server replicates becomes a command with the same effect.
+    //! Method: a table of commands, received at time 5,000.
+
+    use super::*;
+
+    #[test]
+    fn replicated_forms_become_client_commands() {
+        for (replicated, expected) in [
+            ("PING", ""),
+            ("publish channel message", ""),
+            ("SET k NX", "SET k NX"),
+            ("SET k v IFEQ ex GET PXAT 7", "SET k v PXAT 7"),
+            ("SET k v NX px 7", "SET k v PXAT 5007"),
+            ("SET k v NEW", "SET k v NEW"),
+            ("SETEX k 2 v", "SET k v PXAT 7000"),
+            ("pexpire k 2", "PEXPIREAT k 5002"),
+            ("PEXPIREAT k 9 GT", "PEXPIREAT k 9"),
+            ("RESTORE k 2 data", "RESTORE k 5002 data REPLACE ABSTTL"),
+            ("RESTORE k 0 data", "RESTORE k 0 data REPLACE ABSTTL"),
+            ("HSETEX k KEEPTTL FIELDS 1 f 1.5", "HSET k f 1.5"),
+            ("HSETEX k PXAT 9 FIELDS 1 f v", "HSETEX k PXAT 9 FIELDS 1 f v"),
+            ("XADD k MAXLEN = 5 LIMIT 9 1-0 limit 2", "XADD k MAXLEN = 5 1-0 limit 2"),
+            ("XTRIM k KEEPREF MINID 3", "XTRIM k MINID 3"),
+            ("XTRIM k MAXLEN", "XTRIM k MAXLEN"),
+        ] {
+            let args = rewrite(replicated.split(' ').map(word).collect(), 5_000);
+            let words = args.iter().flat_map(|args| args.iter());
+            let words = Vec::from_iter(words.map(|word| String::from_utf8_lossy(word)));
+            assert_eq!(words.join(" "), expected);
+        }
+    }
+}

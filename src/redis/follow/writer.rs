@@ -1,0 +1,369 @@
+//! Commits batches together with the checkpoint, each at most once, and learns every outcome.
+
+use std::num::NonZeroUsize;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_client::{Client, Commit, Only, Session};
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{Command, Condition, Reply, Step, StepResult};
+use tandem_protocol::mutants::{Mutant, planted};
+
+use super::FollowEnd;
+use super::batch::{BatchPlanner, FollowBatch};
+use super::checkpoint::{
+    CHECKPOINT_KEY, FollowCheckpoint, FollowPhase, FollowScope, JOURNAL_KEY, message_of, swap,
+};
+use super::deadlines::{DeadlineIndex, KeyHash, TrackedState};
+use crate::commands::CommandCall;
+use crate::commands::errors::{commit_failed, error_reply, is_unavailable};
+use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::parsed::ParsedCommand;
+use crate::commands::reply_format::ReplyFormat;
+use crate::commands::scripts::limits::DEFAULT_SCRIPT_TIME;
+use crate::commands::time::{wall_ms, with_frozen_time};
+use crate::commands::transactional::Abort;
+use crate::execution::cluster::{ClusterAccess, SharedExecution};
+use crate::execution::evaluation::{Unit, apply_all, read_in_advance};
+use crate::execution::executor::Executor;
+use crate::execution::keyspace::name_of;
+use crate::options::SidecarOptions;
+use crate::random::random_number;
+use crate::resp::failure::Failure;
+use crate::resp::reply::RespReply;
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How much earlier than this machine a primary may see a TTL end.
+const CLOCK_TOLERANCE_MS: i64 = 5_000;
+
+/// After a conflict, keys that are about to expire count as expired, with a margin that doubles.
+const MARGIN_MS_MIN: i64 = 20;
+const MARGIN_MS_MAX: i64 = 30_000;
+
+/// The size of the journal's elements, and how many of them one request reads.
+const JOURNAL_ELEMENT_BYTES_MAX: usize = 16 << 10;
+const JOURNAL_READ_ELEMENTS: usize = 64;
+
+/// The limit on what one transaction of the source reads, and on what it writes.
+const TRANSACTION_BYTES_MAX: usize = 2 << 30;
+
+pub struct FollowOptions {
+    pub scope: FollowScope,
+    /// The timeout of each request. Requests are retried for as long as the cluster is unavailable.
+    pub timeout: Duration,
+    pub skips_unsupported: bool,
+    pub warn: Box<dyn Fn(&str)>,
+}
+
+pub enum CommitAttempt {
+    /// Has the error replies, with the indices of their commands.
+    Committed(Vec<(usize, RespReply)>),
+    /// Nothing was applied. The batch must be planned again.
+    Retry,
+    /// Nothing was applied, and a retry of the same batch cannot succeed.
+    Refused(String),
+}
+
+pub struct CheckpointWriter {
+    executor: Executor,
+    pub options: FollowOptions,
+    /// The stored value.
+    pub checkpoint: FollowCheckpoint,
+    pub index: DeadlineIndex,
+    margin_ms: i64,
+}
+
+impl CheckpointWriter {
+    /// Replaces the checkpoint `found`, which fences its importer.
+    pub async fn take_over(
+        client: Client,
+        options: FollowOptions,
+        found: Option<&FollowCheckpoint>,
+    ) -> Result<CheckpointWriter, FollowEnd> {
+        let cluster = ClusterAccess::new(
+            SharedExecution::new(Arc::default()),
+            execution_options(options.timeout),
+            client,
+        );
+        let no_info = Rc::new(|_| Box::pin(async { RespReply::Null }) as _);
+        let executor = Executor::new(cluster.clone(), cluster.session.clone(), no_info);
+        let checkpoint = FollowCheckpoint {
+            owner: random_number(),
+            sequence: 0,
+            scope: options.scope.clone(),
+            phase: found.map_or(FollowPhase::Loading, |found| found.phase.clone()),
+            stale_keys: found.map_or(0, |found| found.stale_keys),
+        };
+        let index = DeadlineIndex::default();
+        let mut writer = CheckpointWriter { executor, options, checkpoint, index, margin_ms: 0 };
+        writer.retry(async || cluster.fetch_format_2().await).await?;
+        writer
+            .retry(async || swap(writer.session(), found, Some(&writer.checkpoint)).await)
+            .await?;
+        writer.check_ownership().await?;
+        writer.read_journal().await?;
+        Ok(writer)
+    }
+
+    pub fn session(&self) -> &Session {
+        &self.executor.session
+    }
+
+    /// Builds a batch at one instant, so that its TTLs agree with its deadlines.
+    pub fn plan<T>(&self, build: impl FnOnce(&mut BatchPlanner<'_>) -> T) -> (FollowBatch, T) {
+        with_frozen_time(|| {
+            let mut planner = BatchPlanner {
+                cluster: &self.executor.cluster,
+                index: &self.index,
+                scope: &self.options.scope,
+                now_ms: wall_ms(),
+                margin_ms: self.margin_ms,
+                batch: FollowBatch::default(),
+            };
+            let result = build(&mut planner);
+            (planner.batch, result)
+        })
+    }
+
+    /// Commits what `build` plans, which must be independent of the time.
+    pub async fn write(
+        &mut self,
+        phase: &FollowPhase,
+        build: impl Fn(&mut BatchPlanner<'_>),
+    ) -> Result<(), FollowEnd> {
+        loop {
+            let (batch, ()) = self.plan(&build);
+            match self.commit(batch, phase.clone(), true).await? {
+                CommitAttempt::Retry => {}
+                CommitAttempt::Refused(cause) => return Err(FollowEnd::Failed(cause)),
+                CommitAttempt::Committed(errors) => {
+                    let cause = errors.first().map(|(_, error)| message_of(error));
+                    return cause.map_or(Ok(()), |cause| Err(FollowEnd::Failed(cause)));
+                }
+            }
+        }
+    }
+
+    /// Makes one attempt. A batch that exceeds the limits of a request is refused, unless it
+    /// `may_be_large`, which is slower than dividing it.
+    pub async fn commit(
+        &mut self,
+        mut batch: FollowBatch,
+        phase: FollowPhase,
+        may_be_large: bool,
+    ) -> Result<CommitAttempt, FollowEnd> {
+        let element_bytes_max = self.session().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
+        let mut journal = self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
+        let next =
+            FollowCheckpoint { stale_keys: journal.stale_keys, ..self.checkpoint.next(phase) };
+        if !journal.appended.is_empty() {
+            let appended = std::mem::take(&mut journal.appended);
+            batch.commands.push(self.on_journal("RPUSH", appended));
+        }
+        if journal.trimmed > 0 {
+            let range = vec![journal.trimmed.to_string().into(), "-1".into()];
+            batch.commands.push(self.on_journal("LTRIM", range));
+        }
+        let put =
+            KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
+        batch.commands.push(ParsedCommand::SingleKey(put));
+
+        let expiring = Vec::from_iter(batch.expiring.iter().cloned());
+        let replies = match self.execute(batch, may_be_large).await {
+            Ok(Some(replies)) => replies,
+            Ok(None) => {
+                self.check_ownership().await?;
+                self.find_missing(expiring).await?;
+                self.margin_ms = (2 * self.margin_ms).clamp(MARGIN_MS_MIN, MARGIN_MS_MAX);
+                return Ok(CommitAttempt::Retry);
+            }
+            Err(error) if !is_unavailable(&error) => {
+                return Ok(CommitAttempt::Refused(message_of(&error)));
+            }
+            Err(error) => {
+                self.back_off(&error).await?;
+                let is_unknown = matches!(error, RespReply::Error(Failure::Unknown(_)));
+                if !(is_unknown && self.is_committed(&next).await?) {
+                    return Ok(CommitAttempt::Retry);
+                }
+                Vec::new()
+            }
+        };
+        self.index.on_committed(journal);
+        (self.checkpoint, self.margin_ms) = (next, 0);
+        let errors = replies.into_iter().enumerate();
+        let errors = errors.filter(|(_, reply)| matches!(reply, RespReply::Error(_)));
+        Ok(CommitAttempt::Committed(errors.collect()))
+    }
+
+    /// Fails unless the stored checkpoint is still this importer's.
+    pub async fn check_ownership(&mut self) -> Result<(), FollowEnd> {
+        match self.retry(async || FollowCheckpoint::fetch(self.session()).await).await? {
+            Some(stored) if stored.phase == FollowPhase::CutOver => Err(FollowEnd::CutOver),
+            Some(stored) if stored.owner == self.checkpoint.owner => {
+                self.checkpoint = stored;
+                Ok(())
+            }
+            _ => Err(FollowEnd::Superseded),
+        }
+    }
+
+    /// Repeats an idempotent request for as long as the cluster is unavailable.
+    pub async fn retry<T>(
+        &self,
+        mut request: impl AsyncFnMut() -> Result<T, RespReply>,
+    ) -> Result<T, FollowEnd> {
+        loop {
+            match request().await {
+                Ok(result) => return Ok(result),
+                Err(error) => self.back_off(&error).await?,
+            }
+        }
+    }
+
+    async fn back_off(&self, error: &RespReply) -> Result<(), FollowEnd> {
+        if !is_unavailable(error) || self.executor.cluster.client.has_stopped() {
+            return Err(FollowEnd::Failed(message_of(error)));
+        }
+        (self.options.warn)(&format!("{}; retrying", message_of(error)));
+        tokio::time::sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+
+    /// Learns the outcome of an attempt. If it has not been applied, it never will be.
+    async fn is_committed(&mut self, attempted: &FollowCheckpoint) -> Result<bool, FollowEnd> {
+        let old = self.checkpoint.clone();
+        let fence = FollowCheckpoint { sequence: attempted.sequence + 1, ..old.clone() };
+        self.retry(async || swap(self.session(), Some(&old), Some(&fence)).await).await?;
+        self.check_ownership().await?;
+        Ok(self.checkpoint == *attempted)
+    }
+
+    /// Returns the replies, or none if a condition does not hold or there was a conflict.
+    async fn execute(
+        &self,
+        batch: FollowBatch,
+        may_be_large: bool,
+    ) -> Result<Option<Vec<RespReply>>, RespReply> {
+        if batch.commands.iter().all(ParsedCommand::consists_of_steps) {
+            let exists =
+                batch.expiring.iter().map(|key| Condition::new(key.clone(), Only::Present));
+            let is_current = Condition::new(CHECKPOINT_KEY, Only::Value(self.checkpoint.encode()));
+            let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
+            let conditions = exists.chain(is_current).collect();
+            match self.executor.execute_steps(&batch.commands, conditions).await {
+                Ok(None) => return Ok(None),
+                Ok(Some(results)) => {
+                    let (mut results, commands) = (results.into_iter(), batch.commands.into_iter());
+                    return Ok(Some(commands.map(|command| command.reply(&mut results)).collect()));
+                }
+                Err(error) if error.is_oversized() && may_be_large => {}
+                Err(error) => return Err(error_reply(&error)),
+            }
+        }
+        Box::pin(self.execute_optimistically(batch)).await
+    }
+
+    async fn execute_optimistically(
+        &self,
+        FollowBatch { commands, mut read_keys, expiring, .. }: FollowBatch,
+    ) -> Result<Option<Vec<RespReply>>, RespReply> {
+        let mut transaction = self.session().transaction();
+        read_keys.extend([CHECKPOINT_KEY, JOURNAL_KEY]);
+        read_keys.sort_unstable();
+        read_keys.dedup();
+        read_in_advance(&self.executor.cluster, read_keys, &mut transaction).await?;
+        let stored = transaction.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
+        let mut exists =
+            |key| matches!(transaction.try_step(&Step::stat(key)), Ok(StepResult::Stat(_)));
+        if stored != Some(self.checkpoint.encode()) || !expiring.into_iter().all(&mut exists) {
+            return Ok(None);
+        }
+        let commands = commands.into_iter().map(|command| (command, Database::DEFAULT)).collect();
+        let replies =
+            match apply_all(&self.executor, commands, Unit::AllCommands, &mut transaction).await {
+                Ok(replies) => replies,
+                Err(_) if transaction.is_stale() => return Ok(None),
+                Err(Abort::Failed(error)) => return Err(error),
+                Err(abort) => unreachable!("no script has run: {abort:?}"),
+            };
+        let outcome = transaction.commit().await.map_err(|error| commit_failed(&error))?;
+        let replies = replies.into_iter().map(|reply| reply.reply(&mut std::iter::empty()));
+        Ok((outcome != Commit::Conflict).then(|| replies.collect()))
+    }
+
+    /// Corrects the index for those of the keys that do not exist.
+    async fn find_missing(&mut self, keys: Vec<Bytes>) -> Result<(), FollowEnd> {
+        let stats = self.retry(async || {
+            let stats = keys.iter().map(|key| Command::Stat { key: key.clone() });
+            let replies = self.session().execute_all(stats.collect()).await;
+            replies.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error_reply(&error))
+        });
+        let (stats, now_ms) = (stats.await?, wall_ms());
+        for (key, stat) in keys.iter().map(|key| KeyHash::of(key)).zip(stats) {
+            let (Reply::Absent { .. }, TrackedState::Expires(deadline)) =
+                (stat, self.index.state(key))
+            else {
+                continue;
+            };
+            // Long before its deadline, the key was renamed or has lost its last element.
+            let has_expired = deadline <= now_ms + CLOCK_TOLERANCE_MS;
+            let expired = has_expired.then_some(TrackedState::Expires(deadline.min(now_ms)));
+            self.index.set(key, expired.unwrap_or(TrackedState::Untracked));
+        }
+        Ok(())
+    }
+
+    async fn read_journal(&mut self) -> Result<(), FollowEnd> {
+        let mut rest = Vec::new();
+        for start in (0..).step_by(JOURNAL_READ_ELEMENTS) {
+            let range = [start, start + JOURNAL_READ_ELEMENTS - 1].map(|it| it.to_string().into());
+            let read = self.retry(async || {
+                let call = journal_call("LRANGE", range.to_vec());
+                self.executor.run_alone(&call, self.executor.cluster.parse(&call)).await
+            });
+            let elements = match read.await? {
+                RespReply::Array(elements) if elements.is_empty() => break,
+                RespReply::Array(elements) => elements,
+                error => return Err(FollowEnd::Failed(message_of(&error))),
+            };
+            for element in elements {
+                if let RespReply::Bulk(element) = element {
+                    self.index.replay(&element, &mut rest);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_journal(&self, name: &'static str, args: Vec<Bytes>) -> ParsedCommand {
+        self.executor.cluster.parse(&journal_call(name, args))
+    }
+}
+
+fn journal_call(name: &'static str, args: Vec<Bytes>) -> CommandCall {
+    let (database, key) = (Database::split(&JOURNAL_KEY).0, name_of(&JOURNAL_KEY));
+    CommandCall::internal([vec![name.into(), key], args].concat(), database)
+}
+
+fn execution_options(timeout: Duration) -> SidecarOptions {
+    SidecarOptions {
+        password: None,
+        database: Database::DEFAULT,
+        channel_database: Database::DEFAULT,
+        may_flush: false,
+        allow_split: false,
+        is_unordered: false,
+        reply_bytes_max: TRANSACTION_BYTES_MAX,
+        script_time_max: DEFAULT_SCRIPT_TIME,
+        script_bytes_max: 0,
+        transaction_bytes_max: TRANSACTION_BYTES_MAX,
+        slowlog_threshold: None,
+        clients_max: 0,
+        threads: NonZeroUsize::MIN,
+        timeout,
+    }
+}

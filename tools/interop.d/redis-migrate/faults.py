@@ -1,0 +1,150 @@
+"""Interruptions of a migration, commands that stop it, and cutovers that fail."""
+
+import signal
+from contextlib import closing
+
+from launcher import until
+from migration import SOURCE_PORT, SOURCE_URL, Migration, ask, expect, expect_text, info, text_of
+from resp import Connection
+from stores import PORT
+
+
+def until_copied(command: str, expected: str) -> None:
+    until(f"{command} to be {expected!r}", 60, lambda: text_of(PORT, command) == expected)
+
+
+def restarts_continue(migration: Migration) -> None:
+    """No restart needs a snapshot or repeats a write, and a TTL that was extended meanwhile holds."""
+    migration.server()
+    ask(SOURCE_PORT, "SELECT 3", "INCR counter")
+    first = migration.follow()
+    migration.until_logged("in sync")
+    ask(SOURCE_PORT, "HSET session user alice", "PEXPIRE session 3000")
+    until_copied("HGET session user", "alice")
+    first.kill()
+    ask(SOURCE_PORT, "HSET session page 2", "EXPIRE session 5000", "COPY session copy", "SELECT 3", "INCR counter")
+    until_copied("EXISTS session", "0")
+    second = migration.follow()
+    until_copied("HGETALL copy", "user alice page 2")
+    ask(SOURCE_PORT, "CLIENT KILL TYPE replica", "SELECT 3", "INCR counter")
+    migration.until_logged("continuing from")
+    third = migration.follow()
+    expect(second.wait(60), 5, "the exit code of a replaced importer")
+    ask(SOURCE_PORT, "SELECT 3", "INCR counter")
+    migration.cut_over(third)
+    expect(text_of(PORT, "SELECT 3", "GET counter"), "4", "the counter")
+    expect(info(SOURCE_PORT, "sync_full"), "1", "the number of snapshots")
+
+
+def lost_backlog_resynchronizes(migration: Migration) -> None:
+    migration.server(SOURCE_PORT, "repl-backlog-size 16384")
+    ask(SOURCE_PORT, "SET deleted 1", "RPUSH list a b", "SELECT 15", "SET deleted 1")
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    importer.kill()
+    ask(SOURCE_PORT, "DEL deleted", "LPOP list", *[f"SET long {'x' * 50_000}"] * 100, "SELECT 15", "DEL deleted")
+    importer = migration.follow()
+    migration.until_logged("backlog no longer has")
+    migration.cut_over(importer)
+    expect(text_of(PORT, "KEYS *"), "list long", "the keys")
+
+
+def flushes_are_applied(migration: Migration) -> None:
+    migration.server()
+    ask(SOURCE_PORT, "DEBUG POPULATE 10000", "SELECT 2", "SET old 1")
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    ask(SOURCE_PORT, "FLUSHALL", "SET kept 1", "SELECT 15", "MULTI", "SET before 1", "FLUSHDB", "SET after 1", "EXEC")
+    migration.cut_over(importer)
+    expect(migration.tandem("count").strip(), "2", "the number of keys")
+
+
+def unsupported_commands_stop(migration: Migration) -> None:
+    migration.server()
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    ask(SOURCE_PORT, "SET before 1", "MULTI", "SET inside 1", "SWAPDB 5 6", "EXEC", "SET after 1")
+    expect(importer.wait(60), 5, "the importer's exit code")
+    expect_text(migration.log.read_text(), 'cannot apply SWAPDB "5" in database 0')
+    expect(text_of(PORT, "KEYS *"), "before", "the keys")
+    expect_text(migration.tandem("import", SOURCE_URL, "--dry-run", code=2), "SWAPDB has had 1 call")
+    importer = migration.follow(SOURCE_URL, "--skip-unsupported")
+    migration.until_logged('skipping SWAPDB "5"')
+    until_copied("KEYS *", "after before inside")
+    importer.kill()
+
+    # A command that fails in Tandem stops the import too, and a restart repairs its key.
+    importer = migration.follow()
+    ask(PORT, "SET list string")
+    ask(SOURCE_PORT, "RPUSH list a")
+    expect(importer.wait(60), 5, "the importer's exit code")
+    expect_text(migration.log.read_text(), 'cannot apply RPUSH "list"')
+    migration.cut_over(migration.follow())
+
+
+def failed_cutovers_change_nothing(migration: Migration) -> None:
+    migration.server(SOURCE_PORT, "min-replicas-max-lag 7")
+
+    def check_writable() -> None:
+        with closing(Connection(SOURCE_PORT, 0.9)) as connection:
+            expect(connection.ask(b"INCR", b"counter")[:1], b":", "a write")
+        expect(text_of(SOURCE_PORT, "CONFIG GET min-replicas-to-write").split()[1], "0", "the setting")
+
+    expect_text(migration.tandem("cutover", SOURCE_URL, code=2), "no import follows")
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    importer.send_signal(signal.SIGSTOP)
+    check_writable()
+    expect_text(migration.tandem("cutover", SOURCE_URL, "--timeout", "1s", code=3), "bytes behind")
+    check_writable()
+    importer.send_signal(signal.SIGCONT)
+
+    # A stale key that the importer may not read fails the attempt during its pause.
+    ask(SOURCE_PORT, "ACL SETUSER default -dump")
+    importer.send_signal(signal.SIGSTOP)
+    ask(SOURCE_PORT, "MULTI", "SET key 1 PX 500", "APPEND key 2", "PERSIST key", "SET clock 1 PX 500", "EXEC")
+    until("the expiry", 60, lambda: text_of(SOURCE_PORT, "EXISTS clock") == "0")
+    importer.send_signal(signal.SIGCONT)
+    if not migration.is_redis_6:
+        migration.until_logged("cannot read stale keys")
+        expect_text(migration.tandem("cutover", SOURCE_URL, code=3), "1 stale keys; the source accepts writes")
+        check_writable()
+    ask(SOURCE_PORT, "ACL SETUSER default +dump")
+    migration.cut_over(importer)
+
+    for command in ([b"SET", b"late", b"1"], [b"EVAL", b"return redis.call('set', 'late', 1)", b"0"]):
+        with closing(Connection(SOURCE_PORT, 1)) as connection:
+            try:
+                expect_text(connection.ask(*command).decode(), "NOREPLICAS")
+            except TimeoutError:
+                expect(migration.is_redis_6, True, "only Redis 6.2 stays paused")
+    expect_text(migration.tandem("cutover", SOURCE_URL), "already cut over")
+    expect_text(migration.tandem("import", SOURCE_URL, "--follow", code=5), "only --replace deletes")
+    expect_text(migration.tandem("import", SOURCE_URL, "--follow", "--replace", code=2), "Tandem has newer data")
+    migration.tandem("cutover", SOURCE_URL, "--undo")
+    check_writable()
+
+
+def differences_are_found(migration: Migration) -> None:
+    migration.server()
+    keys = ["missing", "type", "value", "ttl"]
+    ask(SOURCE_PORT, *(f"SET {key} 1" for key in keys), "RPUSH order a b", "ZADD score 1 a", "XADD group 1 a b")
+    ask(SOURCE_PORT, "XGROUP CREATE group g 0", "XREADGROUP GROUP g alice STREAMS group >", "SADD same a b")
+    migration.tandem("import", SOURCE_URL)
+    expect(migration.json("verify", SOURCE_URL)["compared"], 8, "the compared keys")
+    ask(PORT, "DEL missing type", "SADD type 1", "SET value 2", "EXPIRE ttl 500", "LMOVE order order LEFT RIGHT")
+    ask(PORT, "ZADD score 2 a", "XCLAIM group g bob 0 1", "SELECT 4", "SET extra 1")
+    output = migration.tandem("verify", SOURCE_URL, code=1)
+    for key in [*keys, "order", "score", "group", "extra"]:
+        expect_text(output, f'the key "{key}"')
+    expect_text(output, "8 different")
+
+
+SCENARIOS = [
+    restarts_continue,
+    lost_backlog_resynchronizes,
+    flushes_are_applied,
+    unsupported_commands_stop,
+    failed_cutovers_change_nothing,
+    differences_are_found,
+]

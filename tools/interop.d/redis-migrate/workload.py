@@ -1,0 +1,92 @@
+"""Sends the differential test's random commands to a source that is being followed.
+
+The generator's TTLs are far away, so other commands add TTLs that end during the lag, and pops that
+block. The importer and a Tandem server are killed in turn. Besides `verify`, the source's own
+DEBUG DIGEST is compared with that of an export.
+"""
+
+import random
+import signal
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+from launcher import until
+from migration import SOURCE_PORT, Migration, ask, expect, info, text_of
+from resp import Command, Connection
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "redis-diff"))
+from generate import Generator  # noqa: E402
+
+FAULTS = 6
+SHORT_LIVED_KEYS = 200
+BLOCKED = ["BLMOVE jobs taken LEFT RIGHT 0", "BZPOPMIN ranked 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS events >"]
+UNBLOCKING = ["RPUSH jobs a b", "ZADD ranked 1 a 2 b", "XADD events MAXLEN ~ 150 * a b"]
+
+
+def words(lines: list[str]) -> list[Command]:
+    return [line.encode().split() for line in lines]
+
+
+def short_lived(rng: random.Random) -> list[Command]:
+    key, other = (f"short:{rng.randrange(SHORT_LIVED_KEYS)}" for _ in range(2))
+    then = [f"PERSIST {key}", f"RENAME {key} {other}", f"SUNIONSTORE {other} {other} {key}", f"SPOP {key}"]
+    then += [f"COPY {key} kept:{rng.random()}\nPERSIST {key}", f"PEXPIRE {key} {rng.choice([2, 30, 300, 1500])}"]
+    return words([f"SADD {key} {rng.randrange(30)}", *rng.choices(then, [1, 1, 1, 1, 1, 10])[0].split("\n")])
+
+
+def batch_of(seed: int) -> list[Command]:
+    steps = Generator(seed).batch(int(time.time()))
+    commands = [it for step in steps if step.client == 0 for it in step.commands]
+    return [it for it in commands if it[0].upper() not in (b"KEYS", b"SCAN")]
+
+
+def random_commands(migration: Migration) -> None:
+    migration.server()
+    rng, total = random.Random(migration.options.seed), migration.options.commands
+    ask(SOURCE_PORT, "XGROUP CREATE events g $ MKSTREAM")
+    importer, sent, faults, seed = None, 0, 0, migration.options.seed
+    with closing(Connection(SOURCE_PORT)) as client, closing(Connection(SOURCE_PORT)) as blocked:
+        while sent < total:
+            commands = [*batch_of(seed), [b"RESET"], *short_lived(rng)]
+            seed += 1
+            if seed % 10 == 0:
+                kind = rng.randrange(len(BLOCKED))
+                blocked.send(words([BLOCKED[kind]]))
+                commands += words([UNBLOCKING[kind]])
+            client.send(commands)
+            for _ in commands:
+                client.read()
+            if seed % 10 == 0:
+                blocked.read()
+            sent += len(commands)
+            if sent > total * (faults + 1) // (FAULTS + 2):
+                faults += 1
+                if importer is None:
+                    importer = migration.follow()
+                    migration.until_logged("in sync")
+                elif faults % 3 == 2:
+                    importer.kill()
+                    importer = migration.follow()
+                elif faults % 3 == 0 and migration.store.kill:
+                    migration.store.kill(faults)
+                else:
+                    importer.send_signal(signal.SIGSTOP)
+            if importer and seed % 500 == 0:
+                importer.send_signal(signal.SIGCONT)
+    assert importer
+    importer.send_signal(signal.SIGCONT)
+    # No key may expire between the two digests.
+    names = [f"short:{it}" for it in range(SHORT_LIVED_KEYS)] + text_of(SOURCE_PORT, "KEYS kept:*").split()
+    ask(SOURCE_PORT, *(f"PERSIST {name}" for name in names))
+    migration.cut_over(importer)
+    expect(info(SOURCE_PORT, "sync_full"), "1", "the number of snapshots")
+
+    (target := migration.folder / str(SOURCE_PORT + 1)).mkdir()
+    version = "9" if migration.is_redis_6 else "10"
+    keys = migration.json("export", "--rdb", str(target / "dump.rdb"), "--rdb-version", version)["keys"]
+    migration.server(SOURCE_PORT + 1)
+    until("the end of loading", 300, lambda: info(SOURCE_PORT + 1, "loading") == "0")
+    expect(text_of(SOURCE_PORT + 1, "DEBUG DIGEST"), text_of(SOURCE_PORT, "DEBUG DIGEST"), "the digest")
+    print(f"{sent} commands, {keys} keys, equal digests")
