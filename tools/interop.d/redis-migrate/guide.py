@@ -33,7 +33,7 @@ def run(migration: Migration) -> None:
         expected = page.Example("", [it if it == "..." else without_numbers(it) for it in example.output])
         if example.command.endswith("&"):
             migration.enter_context(background(command, migration.log, folder, env))
-            until(example.command, 60, lambda it=expected: it.matches(without_numbers(migration.log.read_text())))  # type: ignore[misc]
+            until(example.command, 60, lambda it=expected: it.matches(without_numbers(migration.log.read_text())))
             continue
         output = subprocess.run(
             command, cwd=folder, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False

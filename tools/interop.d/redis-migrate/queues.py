@@ -112,7 +112,7 @@ def run(migration: Migration) -> None:
         expect(producer.wait(60), 0, "the producer's exit code")
         names, times = zip(*(line.split() for line in lines(home, "sent")), strict=True)
         with suppress(TimeoutError):
-            until("the last job", 90, lambda home=home, names=names: set(lines(home, "done")) >= set(names))  # type: ignore[misc]
+            until("the last job", 90, lambda home=home, names=names: set(lines(home, "done")) >= set(names))
         sent, done = Counter(names), Counter(lines(home, "done"))
         lost, duplicated = (sent - done).total(), (done - sent).total()
         gap = max(float(b) - float(a) for a, b in zip(times, times[1:], strict=False) if float(b) > cutover_at)

@@ -32,6 +32,6 @@ def run(migration: Migration) -> None:
         marker = str(loaded := time.monotonic())
         ask(SOURCE_PORT, f"SET marker {marker}")
         importer.send_signal(signal.SIGCONT)
-        until("the importer", 600, lambda marker=marker: text_of(PORT, "GET marker") == marker)  # type: ignore[misc]
+        until("the importer", 600, lambda marker=marker: text_of(PORT, "GET marker") == marker)
         source, own = WRITES / (loaded - started), WRITES / (time.monotonic() - loaded)
         print(f"{name}: {own:.0f} per second, {own / source:.2f} times the source's {source:.0f}", flush=True)

@@ -39,7 +39,9 @@ def short_lived(rng: random.Random) -> list[Command]:
 def batch_of(seed: int) -> list[Command]:
     steps = Generator(seed).batch(int(time.time()))
     commands = [it for step in steps if step.client == 0 for it in step.commands]
-    return [it for it in commands if it[0].upper() not in (b"KEYS", b"SCAN")]
+    # A failed AUTH can end a pipeline on Redis 8, and Redis 6.2 rounds a timeout of 1 ms to none.
+    commands = [it for it in commands if it[0].upper() not in (b"AUTH", b"KEYS", b"SCAN")]
+    return [[b"0.002" if word in (b"0.001", b".001", b"1e-3") else word for word in it] for it in commands]
 
 
 def random_commands(migration: Migration) -> None:
