@@ -4,9 +4,19 @@ import signal
 from contextlib import closing
 
 from launcher import until
-from migration import SOURCE_PORT, SOURCE_URL, Migration, ask, expect, expect_text, info, text_of
 from resp import Connection
 from stores import PORT
+
+from migration import (
+    SOURCE_PORT,
+    SOURCE_URL,
+    Migration,
+    ask,
+    expect,
+    expect_text,
+    info,
+    text_of,
+)
 
 
 def until_copied(command: str, expected: str) -> None:

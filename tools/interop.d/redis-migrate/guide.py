@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 
 from launcher import ENVIRONMENT, background, until
-from migration import SOURCE_PORT, Migration, expect, valkey_tools
 from stores import PORT
+
+from migration import SOURCE_PORT, Migration, expect, valkey_tools
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "job-guide"))
 import page  # noqa: E402

@@ -14,6 +14,7 @@ import speed
 import stores
 import workload
 from installer import Unavailable
+
 from migration import Migration
 
 SCENARIOS: dict[str, list[Callable[[Migration], None]]] = {

@@ -14,8 +14,18 @@ from pathlib import Path
 
 import installer
 from launcher import background, until
-from migration import SOURCE_PORT, SOURCE_URL, Migration, SentinelService, ask, expect, info, text_of
 from stores import PORT
+
+from migration import (
+    SOURCE_PORT,
+    SOURCE_URL,
+    Migration,
+    SentinelService,
+    ask,
+    expect,
+    info,
+    text_of,
+)
 
 PROXY_PORT = 14945
 SOURCES = Path(__file__).resolve().parent / "apps"

@@ -5,8 +5,19 @@ import subprocess
 from pathlib import Path
 
 from launcher import until
-from migration import SOURCE_PORT, SOURCE_URL, Migration, SentinelService, ask, expect, expect_text, info, text_of
 from stores import PORT
+
+from migration import (
+    SOURCE_PORT,
+    SOURCE_URL,
+    Migration,
+    SentinelService,
+    ask,
+    expect,
+    expect_text,
+    info,
+    text_of,
+)
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/migration.md"
 

@@ -5,8 +5,9 @@ import subprocess
 import time
 
 from launcher import until
-from migration import SOURCE_PORT, Migration, ask, text_of, valkey_tools
 from stores import PORT
+
+from migration import SOURCE_PORT, Migration, ask, text_of, valkey_tools
 
 WRITES = 400_000
 WORKLOADS = {

@@ -13,8 +13,9 @@ from contextlib import closing
 from pathlib import Path
 
 from launcher import until
-from migration import SOURCE_PORT, Migration, ask, expect, info, text_of
 from resp import Command, Connection
+
+from migration import SOURCE_PORT, Migration, ask, expect, info, text_of
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "redis-diff"))
 from generate import Generator  # noqa: E402
@@ -52,6 +53,9 @@ def random_commands(migration: Migration) -> None:
     with closing(Connection(SOURCE_PORT)) as client, closing(Connection(SOURCE_PORT)) as blocked:
         while sent < total:
             commands = [*batch_of(seed), [b"RESET"], *short_lived(rng)]
+            if migration.is_redis_6:
+                # It crashes Redis 6.2 with some ranges.
+                commands = [it for it in commands if b"ZRANGESTORE" not in map(bytes.upper, it)]
             seed += 1
             if seed % 10 == 0:
                 kind = rng.randrange(len(BLOCKED))
