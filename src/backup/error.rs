@@ -26,7 +26,7 @@ pub enum BackupErrorKind {
     UnknownOutcome,
 }
 
-#[derive(Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BackupError {
     pub kind: BackupErrorKind,
     pub message: String,

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use tandem_backup::text::counted;
 use tandem_client::{Session, block_on};
 use tandem_os::clock;
 use tandem_redis::follow::{FollowCheckpoint, FollowPhase, ShardPosition};
@@ -12,18 +13,11 @@ use crate::source::{ShardClient, StreamHead, has_same_slots};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What must hold besides the offsets.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub enum StaleKeys {
-    Allowed,
-    Repaired,
-}
-
-/// Returns the first checkpoint that includes all writes before the call.
+/// Returns the first checkpoint that includes all writes before the call and has no stale key,
+/// or that has ended.
 pub fn catch_up(
     session: &Session,
     shards: &mut [ShardClient],
-    stale: StaleKeys,
     timeout: Duration,
 ) -> io::Result<FollowCheckpoint> {
     let started = clock::now();
@@ -37,7 +31,7 @@ pub fn catch_up(
             Err(error) => error,
             Ok(None) => return Err(io::Error::other("no import follows the source")),
             Ok(Some(checkpoint)) => match &checkpoint.phase {
-                FollowPhase::CutOver => return Ok(checkpoint),
+                FollowPhase::CutOver(_) | FollowPhase::Reopened(_) => return Ok(checkpoint),
                 FollowPhase::Loading => "the import is loading a snapshot".to_owned(),
                 FollowPhase::Streaming(positions) if !has_same_slots(&primaries, positions) => {
                     "the import follows other shards".to_owned()
@@ -47,10 +41,12 @@ pub fn catch_up(
                         "the import follows another server ({}), or has not noticed a failover",
                         checkpoint.scope.source
                     ),
-                    Some(0) if stale == StaleKeys::Allowed || checkpoint.stale_keys == 0 => {
+                    Some(0) if checkpoint.stale_keys == 0 => {
                         return Ok(checkpoint);
                     }
-                    Some(0) => format!("the import has {} stale keys", checkpoint.stale_keys),
+                    Some(0) => {
+                        format!("the import has {}", counted(checkpoint.stale_keys, "stale key"))
+                    }
                     Some(bytes) => format!("the import is {bytes} bytes behind, or is not running"),
                 },
             },

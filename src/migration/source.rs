@@ -1,6 +1,7 @@
 //! Finds the current primaries of the source: one server, or one for each shard of a cluster.
 
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,12 @@ use tandem_backup::remote::url::RedisUrl;
 use tandem_backup::remote::{RedisServer, cluster};
 use tandem_protocol::database::Database;
 use tandem_redis::follow::{FollowScope, ShardPosition};
+
+/// The size of the keys whose payloads are in flight, unless one is larger.
+const PIPELINE_BYTES_MAX: u64 = 1 << 20;
+
+/// The assumed size of a key, if the server refuses `MEMORY USAGE`.
+const UNKNOWN_KEY_BYTES: u64 = 128 << 10;
 
 #[derive(Clone)]
 pub struct Source {
@@ -121,9 +128,36 @@ impl ShardClient {
         report.and_then(|report| StreamHead::of(&report)).map_err(|it| at(&self.primary.url, &it))
     }
 
-    /// A Redis Cluster has only database 0.
-    pub fn has_database(&self, database: Database) -> bool {
-        self.primary.slots.is_none() || database == Database::DEFAULT
+    /// The number of Tandem's databases that the server has. Most clusters have only one.
+    pub fn count_databases(&mut self) -> io::Result<u8> {
+        for database in &Database::ALL[1..] {
+            if self.connection.request(&[b"SELECT", database.to_string().as_bytes()])?.is_err() {
+                return Ok(database.index());
+            }
+            self.selected = *database;
+        }
+        Ok(Database::COUNT)
+    }
+
+    /// Divides names of the selected database into pipelines of `DUMP`. The replies count towards
+    /// the server's `maxmemory`, so a large pipeline would make it evict keys.
+    pub fn dump_pipelines(&mut self, names: &[Bytes]) -> io::Result<Vec<Range<usize>>> {
+        self.connection.send_all(names.iter().map(|name| [&b"MEMORY"[..], b"USAGE", name]))?;
+        let (mut pipelines, mut bytes) = (Vec::<Range<usize>>::new(), 0_u64);
+        for index in 0..names.len() {
+            let reply = self.connection.line()?;
+            let size = reply.strip_prefix(':').and_then(|size| size.parse().ok());
+            let size = size.unwrap_or(if reply.starts_with('-') { UNKNOWN_KEY_BYTES } else { 0 });
+            bytes = bytes.saturating_add(size);
+            match pipelines.last_mut() {
+                Some(last) if bytes <= PIPELINE_BYTES_MAX => last.end += 1,
+                _ => {
+                    pipelines.push(index..index + 1);
+                    bytes = size;
+                }
+            }
+        }
+        Ok(pipelines)
     }
 
     /// Selects the database of a stored key, and returns the key's name in it.

@@ -15,6 +15,17 @@ use crate::types::Key;
 /// A stored key cannot be empty. This one needs format 3.
 pub const EMPTY_NAME_KEY: &[u8] = b"\0tandem{db0}/";
 
+/// The keys of `import --follow` (rule 69): its checkpoint, its journal and the lock of a cutover.
+pub const IMPORT_CHECKPOINT_KEY: &[u8] = b"\0tandem{db15}/tandem:import";
+pub const IMPORT_JOURNAL_KEY: &[u8] = b"\0tandem{db15}/tandem:import:ttls";
+pub const IMPORT_LOCK_KEY: &[u8] = b"\0tandem{db15}/tandem:import:cutover";
+
+/// Whether a stored key belongs to an importer, and is therefore never copied from or to Redis.
+#[must_use]
+pub fn is_import_key(key: &[u8]) -> bool {
+    [IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, IMPORT_LOCK_KEY].contains(&key)
+}
+
 /// Indexed by the number of the database.
 const PREFIXES: [&[u8]; Database::COUNT as usize] = [
     b"",

@@ -94,6 +94,25 @@ impl PageSource for PageSpool {
     }
 }
 
+/// A file whose write errors are those of `temporary_file_error`.
+pub struct TemporaryFile<'a>(pub &'a File);
+
+impl io::Write for TemporaryFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|error| temporary_file_error(&error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl io::Seek for TemporaryFile<'_> {
+    fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
+        self.0.seek(to)
+    }
+}
+
 /// Adds the directory and the remedy to the error of a temporary file.
 pub fn temporary_file_error(error: &io::Error) -> io::Error {
     let directory = std::env::temp_dir();

@@ -85,7 +85,11 @@ impl RedisTarget<'_> {
         let mut write = || -> Result<u64, ExportError> {
             for primary in primaries.iter_mut().filter(|_| self.replaces) {
                 primary.connection.send(&[b"FLUSHALL"])?;
-                primary.connection.reply('+')?;
+                primary.connection.reply('+').map_err(|error| {
+                    io::Error::other(format!(
+                        "{error} (after a cutover, run `tandem cutover --undo`)"
+                    ))
+                })?;
             }
             let count = snapshot.for_each(prefix, &mut |key| {
                 let serves = |primary: &&mut TargetPrimary| {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_import_key};
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Revision};
@@ -142,7 +142,9 @@ impl Snapshot {
                     Some(key) => pages
                         .set(key.collection, key.page, row.value)
                         .map_err(|error| BackupError::local(error.to_string()))?,
-                    None if row.key.starts_with(prefix) => rows.push(row),
+                    None if row.key.starts_with(prefix) && !is_import_key(&row.key) => {
+                        rows.push(row)
+                    }
                     None => {}
                 }
             }

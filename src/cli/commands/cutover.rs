@@ -4,24 +4,22 @@ use std::time::Duration;
 
 use serde_json::json;
 use tandem_backup::remote::RedisServer;
-use tandem_migration::cutover::{self, CutoverOutcome, CutoverTimes};
+use tandem_migration::cutover::{self, CutoverOptions, CutoverOutcome};
 use tandem_server::Exit;
+use tandem_server::process::inherited;
 
-use crate::command::{
-    CliCommand, ClientTask, CommandSyntax, LocalTask, TaskProfile, ValidatedTask,
-};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
 use crate::parser::redis::SourceTlsArgs;
 use crate::parser::values::duration;
-use crate::terminal::Terminal;
+use crate::terminal::signal_error;
 
 /// End the migration from a Redis server.
 ///
-/// Waits for up to --timeout until `import --follow` has almost caught up, pauses the writes of
-/// the Redis server until the lag is zero, and makes it refuse all later writes. The applications
+/// Waits for up to --timeout (30s) until `import --follow` has almost caught up, pauses the writes
+/// of the Redis server until the lag is zero, and makes it refuse all later writes. The applications
 /// can then switch to Tandem. After a failure, the Redis server accepts writes as before.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -31,10 +29,10 @@ pub struct Args {
     /// Give up if writes have been paused for this long, from 100ms to 10m.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause)]
     max_pause: Duration,
-    /// Keep writes paused for this long after the cutover, instead of refusing them at once, while
-    /// you point a proxy or a DNS name at Tandem [default: refuse them at once]
-    #[arg(long, value_name = "TIME", value_parser = pause)]
-    hold: Option<Duration>,
+    /// Leave writes paused while you point a proxy or a DNS name at Tandem. Then run the command
+    /// again without this option.
+    #[arg(long)]
+    hold: bool,
     /// Let the Redis server accept writes again. It does not get the writes that Tandem has had.
     #[arg(long, conflicts_with_all = ["max_pause", "hold"])]
     undo: bool,
@@ -49,24 +47,22 @@ With a Redis server:
   tandem cutover redis://localhost:6380 --undo";
 
 #[derive(Debug)]
-struct CutoverTask {
-    server: RedisServer,
-    times: CutoverTimes,
-}
+struct CutoverTask(RedisServer, CutoverOptions);
 
 #[derive(Debug)]
 struct UndoCutoverTask(RedisServer);
 
 impl CliCommand for Args {
     // The URL may have a password.
-    const SYNTAX: CommandSyntax = CommandSyntax { takes_values: true, ..CommandSyntax::DEFAULT };
+    const SYNTAX: CommandSyntax =
+        CommandSyntax { takes_values: true, is_in_repl: false, ..CommandSyntax::DEFAULT };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let server = self.tls.required_server(&self.url)?;
-        let times = CutoverTimes { pause_max: self.max_pause, hold: self.hold.unwrap_or_default() };
+        let options = CutoverOptions { pause_max: self.max_pause, holds: self.hold };
         Ok(match self.undo {
-            true => ValidatedTask::local(UndoCutoverTask(server)),
-            false => ValidatedTask::client(CutoverTask { server, times }),
+            true => ValidatedTask::client(UndoCutoverTask(server)),
+            false => ValidatedTask::client(CutoverTask(server, options)),
         })
     }
 }
@@ -83,29 +79,31 @@ impl ClientTask for CutoverTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (paused_ms, text) = match cutover::run(&context.for_backup(), &self.server, self.times)?
-        {
+        // The end of an SSH session must not leave the source between two steps.
+        inherited::ignore_hangup().map_err(signal_error)?;
+        let CutoverTask(server, options) = self;
+        let (paused_ms, text) = match cutover::run(&context.for_backup(), server, *options)? {
             CutoverOutcome::Completed { paused } => {
                 let ms = paused.as_millis() as u64;
                 (ms, format!("cut over after a pause of {ms} ms"))
             }
             CutoverOutcome::AlreadyCompleted => (0, "already cut over".to_owned()),
         };
-        let text = format!("{text}: the source refuses writes, and the applications can switch");
+        let writes = if options.holds { "keeps writes paused" } else { "refuses writes" };
+        let text = format!("{text}: the source {writes}, and the applications can switch");
         context.print(|| json!({ "state": "cut over", "paused_ms": paused_ms }), &text)?;
         Ok(Exit::Success)
     }
 }
 
-impl LocalTask for UndoCutoverTask {
-    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
-        let is_reopened = cutover::undo(&self.0, timeout, &Terminal)?;
-        match globals.format {
-            OutputFormat::Json => output::json(&json!({ "reopened": is_reopened }))?,
-            OutputFormat::Table if is_reopened => output::line("the source accepts writes again")?,
-            OutputFormat::Table => output::line("the source has not been cut over")?,
-        }
+impl ClientTask for UndoCutoverTask {
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
+    }
+
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        cutover::undo(&context.for_backup(), &self.0)?;
+        context.print(|| json!({ "state": "reopened" }), "the source accepts writes again")?;
         Ok(Exit::Success)
     }
 }

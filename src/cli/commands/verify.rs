@@ -19,7 +19,7 @@ use crate::parser::redis::SourceTlsArgs;
 /// Compare all keys with those of a Redis server.
 ///
 /// Compares types, contents, TTLs and consumer groups, also while `import --follow` runs. Exits
-/// with 1 if a key differs.
+/// with 1 if a key differs. The default of --timeout is 30s.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -53,7 +53,7 @@ impl ClientTask for VerifyRedisTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let Verification { compared, different, changing, differences } =
+        let Verification { compared, different, changing, differences, changing_keys } =
             verify::run(&context.for_backup(), &self.0)?;
         let mut summary = format!("{} compared, {different} different", counted(compared, "key"));
         if changing > 0 {
@@ -62,10 +62,12 @@ impl ClientTask for VerifyRedisTask {
         let json = || {
             json!({
                 "compared": compared, "different": different, "changing": changing,
-                "differences": differences,
+                "differences": differences, "changing_keys": changing_keys,
             })
         };
-        context.print(json, &[&differences[..], &[summary]].concat().join("\n"))?;
+        let unsettled =
+            Vec::from_iter(changing_keys.iter().map(|key| format!("{key} keeps changing")));
+        context.print(json, &[&differences[..], &unsettled, &[summary]].concat().join("\n"))?;
         Ok(if different == 0 { Exit::Success } else { Exit::NotFound })
     }
 }

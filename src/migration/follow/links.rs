@@ -52,8 +52,6 @@ pub struct ShardLink {
     pub spool: StreamSpool,
     /// The end of the spool.
     pub received: StreamHead,
-    /// What the source is told. It is zero until the snapshot has been loaded.
-    pub applied_offset: u64,
     /// The latest offset that the source has reported, and its clock at that time.
     pub sample: Option<SourceSample>,
 }
@@ -80,14 +78,7 @@ impl Links {
         received: StreamHead,
     ) -> Arc<Mutex<ShardLink>> {
         let spool = StreamSpool::default();
-        let link = ShardLink {
-            primary,
-            is_connected: true,
-            spool,
-            received,
-            applied_offset: 0,
-            sample: None,
-        };
+        let link = ShardLink { primary, is_connected: true, spool, received, sample: None };
         let link = Arc::new(Mutex::new(link));
         self.shared.state.lock().shards.push(link.clone());
         let (shared, own) = (self.shared.clone(), link.clone());
@@ -189,8 +180,9 @@ impl SharedLinks {
                 if !self.is_running() || link.lock().primary != *primary {
                     return Ok(());
                 }
-                let offset = link.lock().applied_offset.to_string();
-                connection.send(&[b"REPLCONF", b"ACK", offset.as_bytes()])?;
+                // With its true offset, the importer would count for `WAIT`, and `FAILOVER` could
+                // choose it as the new primary.
+                connection.send(&[b"REPLCONF", b"ACK", b"0"])?;
                 acknowledged_at = Some(clock::now());
             }
             let count = match connection.input().fill_buf() {

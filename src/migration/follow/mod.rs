@@ -8,6 +8,7 @@
 //! The process can be killed at any time. If any shard cannot continue, all are loaded again. This
 //! thread may block, because the cluster's client and the links have threads of their own.
 
+mod admission;
 mod links;
 mod psync;
 mod repair;
@@ -23,21 +24,17 @@ use std::time::Duration;
 
 use tandem_backup::import::{ImportOptions, RdbFile};
 use tandem_backup::remote::RedisServer;
-use tandem_backup::remote::info::InfoReport;
-use tandem_backup::text::counted;
 use tandem_backup::{BackupContext, BackupError, Stage};
 use tandem_redis::follow::{
-    FollowCheckpoint, FollowEnd, FollowOptions, FollowPhase, ShardPosition, StreamApplier,
-    StreamPosition,
+    FollowCheckpoint, FollowEnd, FollowOptions, ShardPosition, StreamApplier, StreamPosition,
 };
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
+use self::admission::FollowStart;
 use self::links::Links;
-use self::psync::Discontinuity;
 use self::shard::ShardFollower;
 use self::warnings::Warnings;
-use crate::cutover::is_fenced;
 use crate::source::{Source, StreamHead, at, has_same_slots};
 
 /// An idle importer looks for a cutover at this interval.
@@ -71,6 +68,7 @@ pub struct StreamStatus {
     pub stale_keys: u64,
     /// The commands since the start of this process.
     pub applied: u64,
+    /// The unsupported commands since the snapshot.
     pub skipped: u64,
 }
 
@@ -81,6 +79,8 @@ enum Interruption {
     Source(String),
     Resync(String),
     Ended(FollowEnd),
+    /// The import cannot start.
+    Refused(BackupError),
 }
 
 struct Follower<'a> {
@@ -102,9 +102,11 @@ pub fn run(task: &FollowTask<'_>) -> Result<(), BackupError> {
         tasks: LocalSet::new(),
     };
     let end = follower.follow();
-    end.map_err(|error| BackupError {
-        message: format!("cannot follow {}: {}", task.server.url, error.message),
-        ..error
+    end.map_err(|error| {
+        let cause = error.message.strip_prefix(&format!("cannot import {}: ", task.server.url));
+        let message =
+            format!("cannot follow {}: {}", task.server.url, cause.unwrap_or(&error.message));
+        BackupError { message, ..error }
     })
 }
 
@@ -146,21 +148,10 @@ impl Follower<'_> {
                 "it needs format 3; run `tandem admin finalize-format`",
             ));
         }
-        let mut applier = None;
-        match self.stored_checkpoint()? {
-            Some(found) if found.phase == FollowPhase::CutOver && !self.task.replaces => {
-                return self.delete_checkpoint();
-            }
-            _ if self.task.replaces => {}
-            Some(found) => {
-                self.check_same_source(&found)?;
-                match self.take_over() {
-                    Ok(resumed) => applier = Some(resumed),
-                    Err(end) => return self.on_end(end, true),
-                }
-            }
-            None => self.check_empty()?,
-        }
+        let mut applier = match self.take_over(FollowStart::Continue) {
+            Ok(applier) => applier,
+            Err(interruption) => return result_of(interruption),
+        };
         loop {
             let links = Links::new(&self.source, self.warnings.clone());
             let shards = match &applier {
@@ -173,11 +164,6 @@ impl Follower<'_> {
             };
             drop(links);
             match (interruption, &mut applier) {
-                (Interruption::Ended(end), applier) => return self.on_end(end, applier.is_some()),
-                // Nothing has been written, and the URL may be wrong.
-                (Interruption::Source(cause) | Interruption::Resync(cause), None) => {
-                    return Err(BackupError::local(cause));
-                }
                 (Interruption::Source(cause), Some(_)) => {
                     self.warnings.warn(&format!("cannot reach the source: {cause}; retrying"));
                     std::thread::sleep(RETRY_DELAY);
@@ -185,91 +171,34 @@ impl Follower<'_> {
                 (Interruption::Resync(cause), Some(applier)) => {
                     self.task.context.frontend.warn(&format!("{cause}; loading a new snapshot"));
                     if let Err(end) = self.block_on(applier.discard_positions()) {
-                        return self.on_end(end, true);
+                        return result_of(end.into());
                     }
                 }
+                // Before the first write, the source's errors are final: the URL may be wrong.
+                (interruption, _) => return result_of(interruption),
             }
         }
     }
 
-    fn on_end(&self, end: FollowEnd, has_started: bool) -> Result<(), BackupError> {
-        match end {
-            FollowEnd::CutOver => self.delete_checkpoint(),
-            FollowEnd::Failed(cause) if has_started => Err(BackupError::refused(format!(
-                "{cause}; the import has stopped, and the same command continues it"
-            ))),
-            FollowEnd::Failed(cause) => Err(BackupError::local(cause)),
-            FollowEnd::Superseded | FollowEnd::SlotsMoved => Err(BackupError::refused(
-                "another importer has taken over, or the checkpoint was deleted",
-            )),
-        }
-    }
-
-    fn stored_checkpoint(&self) -> Result<Option<FollowCheckpoint>, BackupError> {
-        let read = self.block_on(FollowCheckpoint::read(&self.task.context.session()));
-        read.map_err(BackupError::unavailable)
-    }
-
-    fn delete_checkpoint(&self) -> Result<(), BackupError> {
-        let found = self.stored_checkpoint()?.filter(|found| found.phase == FollowPhase::CutOver);
-        let Some(found) = found else { return Ok(()) };
-        self.block_on(found.delete(&self.task.context.session())).map_err(BackupError::unavailable)
-    }
-
-    /// A snapshot replaces all keys of its databases.
-    fn check_empty(&self) -> Result<(), BackupError> {
-        let (session, database) = (self.task.context.session(), self.source.scope().database);
-        match self.block_on(session.count_keys_in(database))? {
-            0 => Ok(()),
-            keys => Err(BackupError::refused(format!(
-                "the cluster has {}{}, which only --replace deletes; after a cutover, the import \
-                 must not run again",
-                counted(keys, "key"),
-                database.map_or(String::new(), |database| format!(" in database {database}"))
-            ))),
-        }
-    }
-
-    /// Another URL may continue an import only if its servers have the import's history.
-    fn check_same_source(&mut self, found: &FollowCheckpoint) -> Result<(), BackupError> {
-        let scope = self.source.scope();
-        let mut has_history = || {
-            let FollowPhase::Streaming(positions) = &found.phase else { return Ok(false) };
-            let (mut clients, mut is_related) = (self.source.clients()?, true);
-            for (client, position) in clients.iter_mut().zip(positions) {
-                let report = InfoReport::read(&mut client.connection, "replication")?;
-                is_related &= Discontinuity::of(&report, &head_of(position))
-                    != Some(Discontinuity::Unrelated);
-            }
-            io::Result::Ok(is_related)
-        };
-        if found.scope == scope
-            || found.scope.database == scope.database
-                && has_history().map_err(|error| BackupError::local(error.to_string()))?
-        {
-            return Ok(());
-        }
-        Err(BackupError::refused(format!(
-            "the cluster has an unfinished import of {}, which only --replace discards",
-            found.scope.source
-        )))
-    }
-
-    /// A running importer changes the checkpoint all the time, so this may need several attempts.
-    fn take_over(&self) -> Result<StreamApplier, FollowEnd> {
-        let (context, mut had_checkpoint) = (self.task.context, false);
+    /// Returns none if the import needs a snapshot, unless `start` says that it has one. A running
+    /// importer changes the checkpoint all the time, so this may need several attempts.
+    fn take_over(&mut self, start: FollowStart) -> Result<Option<StreamApplier>, Interruption> {
+        let FollowTask { context, import, replaces, .. } = *self.task;
         loop {
+            let found = self.block_on(FollowCheckpoint::read(&context.session()));
             let found =
-                self.stored_checkpoint().map_err(|error| FollowEnd::Failed(error.message))?;
-            if had_checkpoint && found.is_none() {
-                return Err(FollowEnd::Superseded);
+                found.map_err(|cause| Interruption::Refused(BackupError::unavailable(cause)))?;
+            let decided = admission::decide(context, &mut self.source, found.as_ref(), replaces);
+            match decided.map_err(Interruption::Refused)? {
+                FollowStart::Finished => return Err(FollowEnd::CutOver.into()),
+                FollowStart::FromSnapshot if start == FollowStart::Continue => return Ok(None),
+                FollowStart::FromSnapshot | FollowStart::Continue => {}
             }
-            had_checkpoint = found.is_some();
             let warnings = self.warnings.clone();
             let options = FollowOptions {
                 scope: self.source.scope(),
                 timeout: context.timeout,
-                skips_unsupported: self.task.import.skips_unsupported,
+                skips_unsupported: import.skips_unsupported,
                 warn: Box::new(move |message| warnings.warn(message)),
             };
             match self.block_on(StreamApplier::take_over(
@@ -277,8 +206,8 @@ impl Follower<'_> {
                 options,
                 found.as_ref(),
             )) {
-                Err(FollowEnd::Superseded) => {}
-                result => return result,
+                Err(FollowEnd::Superseded | FollowEnd::CutOver) => {}
+                result => return Ok(Some(result?)),
             }
         }
     }
@@ -320,17 +249,12 @@ impl Follower<'_> {
         let progress = context.frontend.start(Stage::CopyRedis, None);
         for primary in primaries {
             let mut connection = self.source.open(&primary.url)?;
-            if is_fenced(&mut connection)? {
-                let cause = "a cutover has ended its writes, so Tandem has newer data; to start \
-                             again, run `tandem cutover --undo` first";
-                return Err(Interruption::failed(&cause));
-            }
             let started = psync::start(&mut connection, progress.clone());
             let (file, head) = started.map_err(|error| at(&primary.url, &error))?;
             let position = ShardPosition {
                 slots: primary.slots_text(),
                 replication_id: head.replication_id.clone(),
-                applied: StreamPosition { offset: head.offset, database: None },
+                applied: StreamPosition { offset: head.offset, database: 0 },
             };
             files.push(RdbFile { file, slots: primary.slots.clone() });
             shards.push(ShardFollower::new(
@@ -345,12 +269,12 @@ impl Follower<'_> {
         std::thread::scope(|scope| {
             let (mut keys, mut is_first) = (0, true);
             for batch in snapshot::parse(scope, import, context, files) {
-                let parts = batch.map_err(|error| Interruption::failed(&error))?;
+                let parts = batch.map_err(Interruption::Refused)?;
                 links.check()?;
                 report(FollowStatus::Loading { keys });
                 if applier.is_none() {
-                    self.delete_checkpoint().map_err(|error| Interruption::failed(&error))?;
-                    *applier = Some(self.take_over()?);
+                    // The cluster may have changed during the transfer, so this checks it again.
+                    *applier = self.take_over(FollowStart::FromSnapshot)?;
                 }
                 let applier = applier.as_mut().expect("it was just created");
                 if std::mem::take(&mut is_first) {
@@ -400,7 +324,7 @@ impl Follower<'_> {
         applier.forget_deadlines_before(
             shards.iter().map(|shard| shard.horizon_ms).min().unwrap_or(0),
         );
-        (status.applied, status.skipped) = (applier.applied, applier.skipped);
+        (status.applied, status.skipped) = (applier.applied, applier.skipped());
         status.stale_keys = applier.stale_keys().len() as u64;
         (self.task.report)(FollowStatus::Streaming(status));
         if !is_busy && !links.wait(IDLE_INTERVAL) {
@@ -408,6 +332,24 @@ impl Follower<'_> {
         }
         Ok(())
     }
+}
+
+fn result_of(interruption: Interruption) -> Result<(), BackupError> {
+    Err(match interruption {
+        Interruption::Ended(FollowEnd::CutOver) => return Ok(()),
+        Interruption::Ended(FollowEnd::Unapplied(cause)) => BackupError::refused(format!(
+            "{cause}; once that is fixed, the same command continues the import, and otherwise \
+             --skip-unsupported skips it, or --replace starts again"
+        )),
+        Interruption::Ended(FollowEnd::Failed(cause)) => {
+            BackupError::refused(format!("{cause}; the same command continues the import"))
+        }
+        Interruption::Ended(FollowEnd::Superseded | FollowEnd::SlotsMoved) => {
+            BackupError::refused("another importer has taken over, or the checkpoint was deleted")
+        }
+        Interruption::Source(cause) | Interruption::Resync(cause) => BackupError::local(cause),
+        Interruption::Refused(error) => error,
+    })
 }
 
 fn head_of(position: &ShardPosition) -> StreamHead {

@@ -7,7 +7,7 @@ use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::remote::snapshot;
 use tandem_backup::{Metered, Progress};
-use tandem_rdb::spool::temporary_file_error;
+use tandem_rdb::spool::{TemporaryFile, temporary_file_error};
 
 use crate::source::StreamHead;
 
@@ -22,7 +22,10 @@ pub enum Discontinuity {
 impl Discontinuity {
     pub fn cause(self) -> &'static str {
         match self {
-            Discontinuity::Unrelated => "the source has restarted, or was replaced",
+            Discontinuity::Unrelated => {
+                "the source has restarted, was replaced, or has \
+                 freed its backlog (see repl-backlog-ttl)"
+            }
             Discontinuity::Diverged => "the new primary lacks some writes of the former one",
             Discontinuity::BacklogGone => {
                 "the source's backlog no longer has the next write (see repl-backlog-size)"
@@ -80,7 +83,7 @@ pub fn start(
     let head =
         StreamHead { replication_id: id.to_owned(), offset: offset.ok_or_else(unexpected_reply)? };
     let file = tempfile::tempfile().map_err(|error| temporary_file_error(&error))?;
-    let mut out = BufWriter::new(Metered(&file, progress));
+    let mut out = BufWriter::new(Metered(TemporaryFile(&file), progress));
     let line = connection.line()?;
     snapshot::receive(connection, &line, &mut out)?;
     out.flush()?;

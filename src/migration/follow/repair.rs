@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use tandem_backup::remote::connection::unexpected_reply;
+use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::InfoReport;
 use tandem_protocol::database::Database;
 use tandem_redis::follow::{ReplicatedCommand, ReplicationStream};
@@ -11,7 +11,7 @@ use tandem_redis::follow::{ReplicatedCommand, ReplicationStream};
 use crate::source::{ShardClient, StreamHead};
 use crate::wall_ms;
 
-/// The keys of one round. The payloads beyond this size are left for the next round.
+/// The keys of one round. It ends early once their payloads have this size.
 pub const KEYS_MAX: usize = 512;
 const BYTES_MAX: usize = 64 << 20;
 
@@ -25,47 +25,55 @@ pub fn fetch(
     let mut bytes = 0;
     for keys in keys.chunk_by(|one, other| Database::split(one).0 == Database::split(other).0) {
         let names = keys.iter().map(|key| client.select(key)).collect::<io::Result<Vec<_>>>()?;
-        let (connection, database) = (&mut client.connection, Database::split(&keys[0]).0);
-        // A Redis Cluster refuses a transaction on several slots.
-        connection.send_all(names.iter().flat_map(|name| -> [Vec<&[u8]>; 5] {
-            let info = vec![&b"INFO"[..], b"replication"];
-            [vec![b"MULTI"], vec![b"PTTL", name], vec![b"DUMP", name], info, vec![b"EXEC"]]
-        }))?;
-        let asked_ms = wall_ms();
-        for name in &names {
-            (0..4).try_for_each(|_| connection.reply('+').map(drop))?;
-            if connection.number('*')? != 3 {
-                return Err(unexpected_reply());
-            }
-            let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
-            let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
-            let head = StreamHead::of(&report)?;
-            if head.replication_id != replication_id {
-                return Err(io::Error::other("the source has failed over"));
+        let database = Database::split(&keys[0]).0.index().into();
+        for pipeline in client.dump_pipelines(&names)? {
+            let (connection, names) = (&mut client.connection, &names[pipeline]);
+            // A Redis Cluster refuses a transaction on several slots.
+            connection.send_all(names.iter().flat_map(|name| -> [Vec<&[u8]>; 5] {
+                let info = vec![&b"INFO"[..], b"replication"];
+                [vec![b"MULTI"], vec![b"PTTL", name], vec![b"DUMP", name], info, vec![b"EXEC"]]
+            }))?;
+            let asked_ms = wall_ms();
+            for name in names {
+                let (args, head) = read_reply(connection, name, asked_ms)?;
+                if head.replication_id != replication_id {
+                    return Err(io::Error::other("the source has failed over"));
+                }
+                bytes += args.iter().map(Bytes::len).sum::<usize>();
+                stream.insert_repair(
+                    head.offset,
+                    vec![ReplicatedCommand { database, args: args.into() }],
+                );
             }
             if bytes > BYTES_MAX {
-                continue;
+                return Ok(());
             }
-            bytes += payload.as_ref().map_or(0, Vec::len);
-            let args = match payload {
-                None => vec!["DEL".into(), name.clone()],
-                Some(payload) => {
-                    let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
-                    let (name, deadline) = (name.clone(), deadline.to_string().into());
-                    vec![
-                        "RESTORE".into(),
-                        name,
-                        deadline,
-                        payload.into(),
-                        "REPLACE".into(),
-                        "ABSTTL".into(),
-                    ]
-                }
-            };
-            let command =
-                ReplicatedCommand { database: database.index().into(), args: args.into() };
-            stream.insert_repair(head.offset, vec![command]);
         }
     }
     Ok(())
+}
+
+/// Returns the command that replaces the key, and the point of the stream at which it applies.
+fn read_reply(
+    connection: &mut RedisConnection,
+    name: &Bytes,
+    asked_ms: i64,
+) -> io::Result<(Vec<Bytes>, StreamHead)> {
+    (0..4).try_for_each(|_| connection.reply('+').map(drop))?;
+    if connection.number('*')? != 3 {
+        return Err(unexpected_reply());
+    }
+    let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
+    let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
+    let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
+    let mut args = vec![if payload.is_some() { "RESTORE" } else { "DEL" }.into(), name.clone()];
+    if let Some(payload) = payload {
+        args.extend([
+            deadline.to_string().into(),
+            payload.into(),
+            "REPLACE".into(),
+            "ABSTTL".into(),
+        ]);
+    }
+    Ok((args, StreamHead::of(&report)?))
 }

@@ -12,7 +12,7 @@ use tandem_redis::follow::{ReplicationStream, ShardPosition, StreamApplier};
 use super::links::{ShardLink, SourceSample};
 use super::warnings::Warnings;
 use super::{Interruption, repair};
-use crate::source::{ShardClient, Source};
+use crate::source::{ShardClient, Source, SourcePrimary};
 use crate::{elapsed, wall_ms};
 
 /// The part of the stream that is parsed in advance. It fills a batch.
@@ -27,6 +27,9 @@ pub struct ShardFollower {
     index: usize,
     link: Arc<Mutex<ShardLink>>,
     stream: ReplicationStream,
+    /// The shard at the start. Its slots do not change.
+    first: SourcePrimary,
+    applied_offset: u64,
     replication_id: String,
     /// The sample that the applier has not reached yet.
     awaited: Option<SourceSample>,
@@ -45,8 +48,11 @@ pub struct ShardLag {
 
 impl ShardFollower {
     pub fn new(index: usize, link: Arc<Mutex<ShardLink>>, from: &ShardPosition) -> ShardFollower {
+        let first = link.lock().primary.clone();
         ShardFollower {
             index,
+            first,
+            applied_offset: from.applied.offset,
             link,
             stream: ReplicationStream::new(from.applied),
             replication_id: from.replication_id.clone(),
@@ -67,15 +73,14 @@ impl ShardFollower {
             applier.set_positions(positions).await?;
         }
         let has_units = self.stream.oldest_received_ms().is_some();
-        applier.apply(self.index, &mut self.stream).await?;
+        applier.apply(self.index, &|name| self.first.has_name(name), &mut self.stream).await?;
 
-        let (applied, mut link) =
-            (applier.positions()[self.index].applied.offset, self.link.lock());
-        link.applied_offset = applied;
+        let applied = applier.positions()[self.index].applied.offset;
+        self.applied_offset = applied;
         if let Some(sample) = self.awaited.take_if(|sample| sample.offset <= applied) {
             self.horizon_ms = sample.time_ms - CLOCK_MARGIN_MS;
         }
-        self.awaited = self.awaited.or(link.sample);
+        self.awaited = self.awaited.or(self.link.lock().sample);
         Ok(has_units)
     }
 
@@ -123,7 +128,7 @@ impl ShardFollower {
         let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
         ShardLag {
             is_connected: link.is_connected,
-            bytes: head.saturating_sub(link.applied_offset),
+            bytes: head.saturating_sub(self.applied_offset),
             time: Duration::from_millis(waited_ms.try_into().unwrap_or(0)),
         }
     }

@@ -1,7 +1,8 @@
 //! A summary of one key that is the same for Redis and Tandem, whatever their encodings.
 //!
 //! It omits what Redis does not replicate: the times and delivery counts of a consumer group, its
-//! counter of read entries, and its consumers without pending entries.
+//! counter of read entries, its consumers without pending entries, and the pending entries that
+//! were deleted from the stream.
 
 use std::hash::Hash;
 
@@ -16,6 +17,9 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 /// A TTL in Tandem starts at its commit, which a failover can delay.
 const TTL_TOLERANCE_MS: i64 = 5_000;
+
+/// Only the difference between the clocks lets a key expire earlier in Tandem.
+const EARLY_EXPIRY_MS: i64 = 200;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyContent {
@@ -46,7 +50,7 @@ impl KeyContent {
             }
             Some(Err(PayloadError::Unsupported(cause))) => KeyContent::Unreadable(cause),
             Some(Err(PayloadError::TooLarge)) => KeyContent::Unreadable("exceeds 1 GiB".to_owned()),
-            Some(Err(_)) => KeyContent::Unreadable("has an unknown type".to_owned()),
+            Some(Err(_)) => KeyContent::Unreadable("is invalid, or has an unknown type".to_owned()),
         }
     }
 
@@ -74,11 +78,21 @@ impl KeyContent {
         })
     }
 
+    /// Whether the two are equal, apart from their expiry times.
+    pub fn has_contents_of(&self, other: &KeyContent) -> bool {
+        match (self, other) {
+            (KeyContent::Present(own), KeyContent::Present(other)) => {
+                KeySummary { deadline_ms: other.deadline_ms, ..*own } == *other
+            }
+            _ => self == other,
+        }
+    }
+
     /// How Tandem's content differs from this one of the source, as a phrase about the key.
     pub fn difference(&self, tandem: &KeyContent, now_ms: i64) -> Option<String> {
         use KeyContent::{Absent, Present, Unreadable};
-        let is_expiring =
-            |key: &KeySummary| key.deadline_ms.is_some_and(|at| at < now_ms + TTL_TOLERANCE_MS);
+        let expires_within =
+            |key: &KeySummary, ms| key.deadline_ms.is_some_and(|at| at < now_ms + ms);
         let (source, tandem) = match (self, tandem) {
             (Unreadable(cause), _) => {
                 return Some(format!("cannot be compared: it {cause} on the source"));
@@ -87,7 +101,8 @@ impl KeyContent {
                 return Some(format!("cannot be compared: it {cause} in Tandem"));
             }
             (Absent, Absent) => return None,
-            (Present(key), Absent) | (Absent, Present(key)) if is_expiring(key) => return None,
+            (Present(key), Absent) if expires_within(key, EARLY_EXPIRY_MS) => return None,
+            (Absent, Present(key)) if expires_within(key, TTL_TOLERANCE_MS) => return None,
             (Present(_), Absent) => return Some("is missing in Tandem".to_owned()),
             (Absent, Present(_)) => return Some("exists only in Tandem".to_owned()),
             (Present(source), Present(tandem)) => (source, tandem),
@@ -129,6 +144,7 @@ impl KeyContent {
         let mut key =
             KeySummary { kind: view.kind, length: 0, elements: 0, groups: 0, deadline_ms };
         let (mut group, mut consumer) = Default::default();
+        let mut ids = Vec::new();
         let listed = list_elements(&view, &mut |element| {
             let rank = if key.kind == ValueKind::List { key.length } else { 0 };
             let (digest, counts, hash) = match element {
@@ -138,7 +154,10 @@ impl KeyContent {
                 Element::Scored(member, score) => {
                     (&mut key.elements, 1, digest_of((member, (score + 0.0).to_bits())))
                 }
-                Element::Entry { id, fields } => (&mut key.elements, 1, digest_of((id, fields))),
+                Element::Entry { id, fields } => {
+                    ids.push(id);
+                    (&mut key.elements, 1, digest_of((id, fields)))
+                }
                 Element::Position { last_id, .. } => (&mut key.elements, 0, digest_of(last_id)),
                 Element::Group { name, last_id, .. } => {
                     group = name;
@@ -148,6 +167,7 @@ impl KeyContent {
                     consumer = name;
                     return Ok(());
                 }
+                Element::Pending { id, .. } if ids.binary_search(&id).is_err() => return Ok(()),
                 Element::Pending { id, .. } => {
                     (&mut key.groups, 0, digest_of((&group, &consumer, id)))
                 }

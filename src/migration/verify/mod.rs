@@ -5,7 +5,7 @@
 
 mod content;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use tandem_rdb::reader::describe_key;
 use tandem_redis::follow::{FollowCheckpoint, FollowScope};
 
 use self::content::KeyContent;
-use crate::lag::{StaleKeys, catch_up};
+use crate::lag::catch_up;
 use crate::source::{ShardClient, Source};
 use crate::wall_ms;
 
@@ -29,8 +29,8 @@ const BATCH_KEYS: usize = 256;
 /// The keys that are compared again are collected up to this number.
 const SUSPECTS_MAX: usize = 16_384;
 
-/// How often all suspects are compared again, and then each of them under `WATCH`.
-const ROUNDS: usize = 2;
+/// How often a key is compared under `WATCH`.
+const WATCHED_ATTEMPTS: usize = 2;
 
 /// Once this many differences are confirmed and listed, further ones are only counted.
 const LISTED_MAX: usize = 100;
@@ -43,6 +43,13 @@ pub struct Verification {
     /// The keys that the source changed during every comparison.
     pub changing: u64,
     pub differences: Vec<String>,
+    pub changing_keys: Vec<String>,
+}
+
+struct KeyDifference {
+    key: Bytes,
+    source: KeyContent,
+    difference: String,
 }
 
 struct Verifier<'a> {
@@ -50,8 +57,11 @@ struct Verifier<'a> {
     session: Session,
     scope: FollowScope,
     shards: Vec<ShardClient>,
+    /// The number of databases that the source has.
+    databases: u8,
     is_followed: bool,
-    suspects: BTreeSet<Bytes>,
+    /// The keys that have differed once, with their content on the source at that time.
+    suspects: BTreeMap<Bytes, KeyContent>,
     result: Verification,
     progress: Progress,
 }
@@ -79,13 +89,15 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
         let (mut source, session) = (Source::new(server, context.timeout), context.session());
         let checkpoint =
             block_on(FollowCheckpoint::read(&session)).map_err(BackupError::unavailable)?;
+        let mut shards = source.clients()?;
         let mut verifier = Verifier {
+            databases: shards[0].count_databases()?,
             context,
             session,
             scope: source.scope(),
-            shards: source.clients()?,
-            is_followed: checkpoint.is_some(),
-            suspects: BTreeSet::new(),
+            shards,
+            is_followed: checkpoint.is_some_and(|found| !found.phase.has_ended()),
+            suspects: BTreeMap::new(),
             result: Verification::default(),
             progress: context.frontend.start(Stage::Compare, None),
         };
@@ -104,7 +116,7 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
 impl Verifier<'_> {
     fn catch_up(&mut self) -> io::Result<()> {
         if self.is_followed {
-            catch_up(&self.session, &mut self.shards, StaleKeys::Repaired, self.context.timeout)?;
+            catch_up(&self.session, &mut self.shards, self.context.timeout)?;
         }
         Ok(())
     }
@@ -132,7 +144,7 @@ impl Verifier<'_> {
                 let keys = Vec::from_iter(names.into_iter().map(|name| database.key(&name.into())));
                 self.result.compared += keys.len() as u64;
                 self.progress.advance(keys.len() as u64);
-                let differing = self.differing(&keys)?;
+                let differing = self.differences(&keys)?.into_iter().map(|it| (it.key, it.source));
                 self.suspect(differing)?;
             }
         }
@@ -161,7 +173,9 @@ impl Verifier<'_> {
                         }
                         Ok(())
                     })?;
-                self.suspect([missing, foreign].concat())?;
+                self.suspect(
+                    missing.into_iter().chain(foreign).map(|key| (key, KeyContent::Absent)),
+                )?;
             }
             if is_last {
                 return Ok(());
@@ -169,35 +183,46 @@ impl Verifier<'_> {
         }
     }
 
-    fn suspect(&mut self, keys: Vec<Bytes>) -> Result<(), VerifyError> {
+    fn suspect(
+        &mut self,
+        keys: impl Iterator<Item = (Bytes, KeyContent)>,
+    ) -> Result<(), VerifyError> {
         self.suspects.extend(keys);
         if self.suspects.len() < SUSPECTS_MAX { Ok(()) } else { self.settle_suspects() }
     }
 
     fn settle_suspects(&mut self) -> Result<(), VerifyError> {
-        let mut keys = Vec::from_iter(std::mem::take(&mut self.suspects));
-        for _ in 0..ROUNDS {
+        let suspects = std::mem::take(&mut self.suspects);
+        for keys in Vec::from_iter(suspects.keys().cloned()).chunks(BATCH_KEYS) {
             self.catch_up()?;
-            let batches = keys.chunks(BATCH_KEYS).map(|keys| self.differing(keys));
-            keys = batches.collect::<Result<Vec<_>, _>>()?.concat();
-        }
-        for key in keys {
-            if self.result.differences.len() < LISTED_MAX {
-                self.confirm(&key)?;
-            } else {
-                self.result.different += 1;
+            for KeyDifference { key, source, .. } in self.differences(keys)? {
+                if !source.has_contents_of(&suspects[&key]) {
+                    self.add_changing(&key);
+                } else if self.result.differences.len() < LISTED_MAX {
+                    self.confirm(&key)?;
+                } else {
+                    self.result.different += 1;
+                }
             }
         }
         Ok(())
+    }
+
+    fn add_changing(&mut self, key: &[u8]) {
+        self.result.changing += 1;
+        if self.result.changing_keys.len() < LISTED_MAX {
+            let (database, name) = Database::split(key);
+            self.result.changing_keys.push(describe_key(name, database.index().into()));
+        }
     }
 
     fn confirm(&mut self, key: &Bytes) -> Result<(), VerifyError> {
         let (database, name) = Database::split(key);
         let shard = self.shards.iter().position(|shard| shard.primary.has_name(name));
         let (shard, keys) = (shard.expect("every slot has a primary"), std::slice::from_ref(key));
-        for _ in 0..ROUNDS {
+        for _ in 0..WATCHED_ATTEMPTS {
             let client = &mut self.shards[shard];
-            if client.has_database(database) {
+            if database.index() < self.databases {
                 client.select(key)?;
                 client.connection.send(&[b"WATCH", name])?;
                 client.connection.reply('+')?;
@@ -209,7 +234,7 @@ impl Verifier<'_> {
             connection.send(&[b"EXEC"])?;
             match (difference, connection.number('*')?) {
                 (None, _) => return Ok(()),
-                (Some((_, difference)), 0) => {
+                (Some(KeyDifference { difference, .. }), 0) => {
                     self.add_difference(format!(
                         "{} {difference}",
                         describe_key(name, database.index().into())
@@ -219,7 +244,7 @@ impl Verifier<'_> {
                 (Some(_), _) => {}
             }
         }
-        self.result.changing += 1;
+        self.add_changing(key);
         Ok(())
     }
 
@@ -228,24 +253,23 @@ impl Verifier<'_> {
         self.result.differences.push(difference);
     }
 
-    fn differing(&mut self, keys: &[Bytes]) -> Result<Vec<Bytes>, VerifyError> {
-        Ok(self.differences(keys)?.into_iter().map(|(key, _)| key).collect())
-    }
-
-    fn differences(&mut self, keys: &[Bytes]) -> Result<Vec<(Bytes, String)>, VerifyError> {
+    fn differences(&mut self, keys: &[Bytes]) -> Result<Vec<KeyDifference>, VerifyError> {
         let mut found = Vec::new();
         let foreign = self.for_groups(keys, |client, keys, names| {
-            let connection = &mut client.connection;
-            connection
-                .send_all(names.iter().flat_map(|name| [[&b"PTTL"[..], name], [b"DUMP", name]]))?;
-            let asked_ms = wall_ms();
-            for key in keys {
-                let ttl_ms = connection.number(':')?;
-                let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
-                found.push((
-                    key.clone(),
-                    KeyContent::of_payload(connection.payload()?.as_deref(), deadline_ms),
-                ));
+            for pipeline in client.dump_pipelines(names)? {
+                let (connection, names) = (&mut client.connection, &names[pipeline.clone()]);
+                connection.send_all(
+                    names.iter().flat_map(|name| [[&b"PTTL"[..], name], [b"DUMP", name]]),
+                )?;
+                let asked_ms = wall_ms();
+                for key in &keys[pipeline] {
+                    let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
+                    let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
+                    found.push((
+                        key.clone(),
+                        KeyContent::of_payload(payload.as_deref(), deadline_ms),
+                    ));
+                }
             }
             Ok(())
         })?;
@@ -257,9 +281,10 @@ impl Verifier<'_> {
         };
         let own = block_on(try_join_all(found.iter().map(|(key, _)| read(key))))?;
         let (pairs, now_ms) = (found.into_iter().zip(own), wall_ms());
-        Ok(pairs
-            .filter_map(|((key, source), own)| Some((key, source.difference(&own, now_ms)?)))
-            .collect())
+        let compare = |((key, source), own): ((Bytes, KeyContent), KeyContent)| {
+            Some(KeyDifference { difference: source.difference(&own, now_ms)?, key, source })
+        };
+        Ok(pairs.filter_map(compare).collect())
     }
 
     /// Passes the keys of each shard and database, with their names, once the database is selected.
@@ -269,7 +294,7 @@ impl Verifier<'_> {
         keys: &[Bytes],
         mut visit: impl FnMut(&mut ShardClient, &[Bytes], &[Bytes]) -> io::Result<()>,
     ) -> io::Result<Vec<Bytes>> {
-        let has_database = |key: &Bytes| self.shards[0].has_database(Database::split(key).0);
+        let has_database = |key: &Bytes| Database::split(key).0.index() < self.databases;
         let (keys, foreign): (Vec<_>, _) = keys.iter().cloned().partition(has_database);
         for client in &mut self.shards {
             let mut own = keys.clone();

@@ -6,13 +6,11 @@ use bytes::Bytes;
 use tandem_client::{Action, Client, Only, Ttl, Update, When};
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::raw::{RawChunk, RawOperation};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_import_key};
 
 use super::FollowEnd;
 use super::batch::BatchPlanner;
-use super::checkpoint::{
-    FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, is_state_key, message_of,
-};
+use super::checkpoint::{FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, message_of};
 use super::deadlines::DeadlineIndex;
 use super::stream::{ReplicatedCommand, ReplicationStream};
 use super::writer::{CheckpointWriter, CommitAttempt, FollowOptions};
@@ -50,9 +48,8 @@ pub struct StreamApplier {
     /// Halves after a refusal, which also finds the unit that has caused it.
     commands_max: usize,
     warned: BTreeSet<String>,
-    /// The commands that this process has applied, and those that it has skipped on request.
+    /// The number of commands that this process has applied.
     pub applied: u64,
-    pub skipped: u64,
 }
 
 /// What a batch was planned from.
@@ -81,7 +78,7 @@ impl StreamApplier {
     ) -> Result<StreamApplier, FollowEnd> {
         let writer = CheckpointWriter::take_over(client, options, found).await?;
         let (commands_max, warned) = (BATCH_COMMANDS_MAX, BTreeSet::new());
-        Ok(StreamApplier { writer, commands_max, warned, applied: 0, skipped: 0 })
+        Ok(StreamApplier { writer, commands_max, warned, applied: 0 })
     }
 
     /// The position of each shard. It is empty until a snapshot has been loaded.
@@ -89,8 +86,14 @@ impl StreamApplier {
     pub fn positions(&self) -> &[ShardPosition] {
         match &self.writer.checkpoint.phase {
             FollowPhase::Streaming(positions) => positions,
-            FollowPhase::Loading | FollowPhase::CutOver => &[],
+            _ => &[],
         }
+    }
+
+    /// The number of commands that were skipped on request, since the snapshot.
+    #[must_use]
+    pub fn skipped(&self) -> u64 {
+        self.writer.checkpoint.skipped
     }
 
     /// The stored keys that need `ReplicationStream::insert_repair`.
@@ -125,7 +128,7 @@ impl StreamApplier {
     /// # Errors
     /// The import has ended.
     pub async fn delete_all(&mut self) -> Result<(), FollowEnd> {
-        self.delete(self.writer.options.scope.databases()).await
+        self.delete(self.writer.options.scope.databases(), &|_| true).await
     }
 
     /// Writes the next parts of a snapshot, after `discard_positions` and `delete_all`.
@@ -152,7 +155,7 @@ impl StreamApplier {
                 }
             }
         };
-        let parts = || parts.iter().filter(|part| !is_state_key(&part.key));
+        let parts = || parts.iter().filter(|part| !is_import_key(&part.key));
         let add_all = |planner: &mut BatchPlanner<'_>| parts().for_each(|part| add(planner, part));
         self.writer.write(&FollowPhase::Loading, add_all).await
     }
@@ -166,12 +169,14 @@ impl StreamApplier {
     }
 
     /// Makes one attempt to apply the first units of a shard's stream, and removes those applied.
+    /// `has_name` tells whether the shard serves the key with a name.
     ///
     /// # Errors
     /// The import has ended.
     pub async fn apply(
         &mut self,
         shard: usize,
+        has_name: &dyn Fn(&[u8]) -> bool,
         stream: &mut ReplicationStream,
     ) -> Result<(), FollowEnd> {
         let Some(first) = stream.units.front_mut() else { return Ok(()) };
@@ -184,7 +189,7 @@ impl StreamApplier {
             let mut databases = self.writer.options.scope.databases();
             databases.retain(|it| flush.is("flushall") || u64::from(it.index()) == flush.database);
             // The position advances afterwards, so a restart repeats an incomplete flush.
-            self.delete(databases).await?;
+            self.delete(databases, has_name).await?;
             first.commands.clear();
         }
         let (batch, planned) = self.writer.plan(|planner| self.plan(planner, stream));
@@ -248,6 +253,7 @@ impl StreamApplier {
             }
             for command in &unit.commands {
                 if let Err(cause) = planner.add_replicated(command) {
+                    planner.batch.skipped += 1;
                     planned.unsupported.push((planned.count, command, cause));
                 }
                 planned.sources.resize(planner.batch.commands.len(), command);
@@ -267,32 +273,34 @@ impl StreamApplier {
         let mut failed = Vec::new();
         for (index, error) in errors {
             let cause = message_of(&error);
-            match sources.get(index) {
-                Some(command) if self.writer.options.skips_unsupported => {
-                    self.skip(command, &cause)
-                }
-                Some(command) => failed.push((*command, cause)),
-                None => {
-                    return Err(FollowEnd::Failed(format!("cannot write the journal: {cause}")));
-                }
-            }
+            let journal_error = || FollowEnd::Failed(format!("cannot write the journal: {cause}"));
+            failed.push((*sources.get(index).ok_or_else(journal_error)?, cause));
         }
         let Some((command, cause)) = failed.first() else { return Ok(()) };
-        let mark = |planner: &mut BatchPlanner<'_>| {
-            failed.iter().for_each(|(command, _)| planner.mark_keys_stale(command));
+        let skips = self.writer.options.skips_unsupported;
+        let record = |planner: &mut BatchPlanner<'_>| match skips {
+            true => planner.batch.skipped = failed.len() as u64,
+            false => failed.iter().for_each(|(command, _)| planner.mark_keys_stale(command)),
         };
-        self.writer.write(&self.writer.checkpoint.phase.clone(), mark).await?;
-        Err(unapplied(command, cause))
+        self.writer.write(&self.writer.checkpoint.phase.clone(), record).await?;
+        if !skips {
+            return Err(unapplied(command, cause));
+        }
+        failed.iter().for_each(|(command, cause)| self.skip(command, cause));
+        Ok(())
     }
 
     fn skip(&mut self, command: &ReplicatedCommand, cause: &str) {
-        self.skipped += 1;
         if self.warned.len() < WARNINGS_MAX && self.warned.insert(command.describe()) {
             (self.writer.options.warn)(&format!("skipping {}: {cause}", command.describe()));
         }
     }
 
-    async fn delete(&mut self, databases: Vec<Database>) -> Result<(), FollowEnd> {
+    async fn delete(
+        &mut self,
+        databases: Vec<Database>,
+        has_name: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<(), FollowEnd> {
         let (session, phase) =
             (self.writer.session().clone(), self.writer.checkpoint.phase.clone());
         let failed = |error| error_reply(&error);
@@ -302,7 +310,7 @@ impl StreamApplier {
             while let Some(mut keys) =
                 self.writer.retry(async || scan.next(&session).await.map_err(failed)).await?
             {
-                keys.retain(|key| !is_state_key(key));
+                keys.retain(|key| !is_import_key(key) && has_name(Database::split(key).1));
                 let longest = keys.iter().map(Bytes::len).max().unwrap_or(1);
                 for keys in keys.chunks((BATCH_BYTES_MAX / longest).clamp(1, BATCH_COMMANDS_MAX)) {
                     let delete = |planner: &mut BatchPlanner<'_>| {
@@ -318,5 +326,5 @@ impl StreamApplier {
 }
 
 fn unapplied(command: &ReplicatedCommand, cause: &str) -> FollowEnd {
-    FollowEnd::Failed(format!("cannot apply {}: {cause}", command.describe()))
+    FollowEnd::Unapplied(format!("cannot apply {}: {cause}", command.describe()))
 }

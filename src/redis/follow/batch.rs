@@ -28,6 +28,8 @@ pub struct FollowBatch {
     /// Those of them that have a TTL, and must still exist at the commit.
     pub expiring: BTreeSet<Bytes>,
     pub changes: TrackedChanges,
+    /// The number of commands that are left out on request.
+    pub skipped: u64,
 }
 
 /// Builds a batch while the wall clock stands still at `now_ms`.

@@ -6,24 +6,19 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tandem_client::{Action, BatchOutcome, Only, Session, Ttl, Update};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{
+    Database, IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, is_import_key,
+};
 use tandem_protocol::message::{Batch, Condition, Step};
 
 use crate::commands::errors::error_reply;
 use crate::resp::reply::RespReply;
 
-/// Both keys are in database 15, which puts them in one key set.
-pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(b"\0tandem{db15}/tandem:import");
-pub(super) const JOURNAL_KEY: Bytes = Bytes::from_static(b"\0tandem{db15}/tandem:import:ttls");
+pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(IMPORT_CHECKPOINT_KEY);
+pub(super) const JOURNAL_KEY: Bytes = Bytes::from_static(IMPORT_JOURNAL_KEY);
 
 /// The first byte of the stored value (docs/formats.md).
 const VERSION: u8 = 1;
-
-/// Whether a stored key belongs to the importer itself.
-#[must_use]
-pub fn is_state_key(key: &[u8]) -> bool {
-    CHECKPOINT_KEY == key || JOURNAL_KEY == key
-}
 
 /// What an import copies.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -43,6 +38,8 @@ pub struct FollowCheckpoint {
     pub phase: FollowPhase,
     /// The number of keys that must be read from the source again.
     pub stale_keys: u64,
+    /// The unsupported commands that were skipped since the snapshot.
+    pub skipped: u64,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -51,7 +48,18 @@ pub enum FollowPhase {
     Loading,
     /// Has the position of each shard.
     Streaming(Vec<ShardPosition>),
-    CutOver,
+    /// It stays stored, so that no importer deletes what the applications write from now on.
+    CutOver(CutoverRecord),
+    /// The cutover was undone.
+    Reopened(CutoverRecord),
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CutoverRecord {
+    /// The hosts and ports of the source's primaries and replicas.
+    pub servers: Vec<(String, u16)>,
+    /// The replication IDs of the primaries that were left paused instead of refusing writes.
+    pub held_ids: Vec<String>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -66,8 +74,8 @@ pub struct ShardPosition {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct StreamPosition {
     pub offset: u64,
-    /// The argument of the last `SELECT`. The stream after a snapshot has one before any write.
-    pub database: Option<u64>,
+    /// The argument of the last `SELECT`.
+    pub database: u64,
 }
 
 impl FollowScope {
@@ -79,8 +87,19 @@ impl FollowScope {
     /// Whether a stored key is copied from the source.
     #[must_use]
     pub fn has_key(&self, key: &[u8]) -> bool {
+        self.has_database_of(key) && !is_import_key(key)
+    }
+
+    #[must_use]
+    pub fn has_database_of(&self, key: &[u8]) -> bool {
         self.database.is_none_or(|database| database == Database::split(key).0)
-            && !is_state_key(key)
+    }
+}
+
+impl FollowPhase {
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        matches!(self, FollowPhase::CutOver(_) | FollowPhase::Reopened(_))
     }
 }
 
@@ -91,21 +110,12 @@ impl FollowCheckpoint {
         FollowCheckpoint::fetch(session).await.map_err(|error| message_of(&error))
     }
 
-    /// Ends the import, unless the checkpoint has changed. Returns whether it has ended.
+    /// Stores a phase that `has_ended`, unless the checkpoint has changed. Returns whether it has.
     ///
     /// # Errors
-    /// The cluster did not respond. The import may have ended.
-    pub async fn cut_over(&self, session: &Session) -> Result<bool, String> {
-        let next = self.next(FollowPhase::CutOver);
-        swap(session, Some(self), Some(&next)).await.map_err(|error| message_of(&error))
-    }
-
-    /// Deletes the importer's keys, unless the checkpoint has changed.
-    ///
-    /// # Errors
-    /// The cluster did not respond.
-    pub async fn delete(&self, session: &Session) -> Result<(), String> {
-        swap(session, Some(self), None).await.map(drop).map_err(|error| message_of(&error))
+    /// The cluster did not respond. The phase may have been stored.
+    pub async fn end(&self, session: &Session, phase: FollowPhase) -> Result<bool, String> {
+        swap(session, Some(self), &self.next(phase)).await.map_err(|error| message_of(&error))
     }
 
     pub(super) async fn fetch(session: &Session) -> Result<Option<FollowCheckpoint>, RespReply> {
@@ -133,15 +143,14 @@ impl FollowCheckpoint {
 pub(super) async fn swap(
     session: &Session,
     old: Option<&FollowCheckpoint>,
-    new: Option<&FollowCheckpoint>,
+    new: &FollowCheckpoint,
 ) -> Result<bool, RespReply> {
     let update =
         |key, action, value| Step::update(key, Update { only: Only::Always, action }, value);
-    let delete = |key| update(key, Action::UNCONDITIONAL_DELETE, Bytes::new());
-    let steps = match new {
-        Some(new) => vec![update(CHECKPOINT_KEY, Action::Put(Ttl::Endless), new.encode())],
-        None => vec![delete(CHECKPOINT_KEY), delete(JOURNAL_KEY)],
-    };
+    let mut steps = vec![update(CHECKPOINT_KEY, Action::Put(Ttl::Endless), new.encode())];
+    if new.phase.has_ended() {
+        steps.push(update(JOURNAL_KEY, Action::UNCONDITIONAL_DELETE, Bytes::new()));
+    }
     let only = old.map_or(Only::Absent, |old| Only::Value(old.encode()));
     let batch = Batch { conditions: vec![Condition::new(CHECKPOINT_KEY, only)], steps };
     let outcome = session.execute_batch(batch).await.map_err(|error| error_reply(&error))?;

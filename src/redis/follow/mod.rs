@@ -17,7 +17,7 @@ mod writer;
 
 pub use self::applier::{SnapshotContent, SnapshotPart, StreamApplier};
 pub use self::checkpoint::{
-    FollowCheckpoint, FollowPhase, FollowScope, ShardPosition, StreamPosition, is_state_key,
+    CutoverRecord, FollowCheckpoint, FollowPhase, FollowScope, ShardPosition, StreamPosition,
 };
 pub use self::stream::{ReplicatedCommand, ReplicationStream};
 pub use self::writer::FollowOptions;
@@ -31,6 +31,7 @@ pub enum FollowEnd {
     Superseded,
     /// Keys have moved between shards, whose streams have no common order.
     SlotsMoved,
-    /// The text names the cause, and the command and its key if there is one.
+    /// The text names a command that Tandem cannot apply, its key and the cause.
+    Unapplied(String),
     Failed(String),
 }

@@ -50,6 +50,9 @@ pub fn rewrite(args: Args, received_ms: i64) -> Option<Args> {
         {
             Some([&[word("HSET"), key.clone()], pairs].concat())
         }
+        (b"hsetex", [key, fields, _count, pairs @ ..]) if is_keyword(fields, "fields") => {
+            Some([&[word("HSET"), key.clone()], pairs].concat())
+        }
         (b"xadd" | b"xtrim", [_, _, ..]) => Some(exact_trim(&args)),
         _ => None,
     };

@@ -150,18 +150,14 @@ impl ReplicationStream {
         let mut commands = Vec::new();
         if is("select") {
             let number = args.get(1).and_then(|arg| integer(arg)?.try_into().ok());
-            self.position.database = Some(number.ok_or("SELECT has no valid database")?);
+            self.position.database = number.ok_or("SELECT has no valid database")?;
         } else if is("multi") {
             self.block.get_or_insert_default();
         } else if is("exec") {
             // A restart within a block that a flush has divided finds no `MULTI`.
             commands = self.block.take().unwrap_or_default().0;
         } else if let Some(args) = rewrite(args, self.received_ms) {
-            // Commands without keys, such as `FLUSHALL`, need no `SELECT`.
-            let is_global = ["flushall", "function"].iter().any(|name| is_keyword(&args[0], name));
-            let database = self.position.database.or(is_global.then_some(0));
-            let database = database.ok_or("a write precedes the first SELECT")?;
-            let command = ReplicatedCommand { database, args };
+            let command = ReplicatedCommand { database: self.position.database, args };
             match &mut self.block {
                 // A flush takes many transactions, so it is a unit of its own.
                 Some(block) if command.is_flush() => {
@@ -214,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    const START: StreamPosition = StreamPosition { offset: 100, database: None };
+    const START: StreamPosition = StreamPosition { offset: 100, database: 0 };
 
     fn units_of(stream: &ReplicationStream) -> Vec<(u64, String)> {
         let describe = |unit: &StreamUnit| {
@@ -255,7 +251,7 @@ mod tests {
 
     #[test]
     fn an_invalid_stream_is_refused() {
-        for text in ["DEL a\n", "SELECT x\n", "*1\r\n+a\r\n"] {
+        for text in ["SELECT x\n", "*1\r\n+a\r\n"] {
             assert!(ReplicationStream::new(START).feed(text.as_bytes(), 0).is_err(), "{text}");
         }
     }

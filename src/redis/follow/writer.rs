@@ -90,19 +90,19 @@ impl CheckpointWriter {
         );
         let no_info = Rc::new(|_| Box::pin(async { RespReply::Null }) as _);
         let executor = Executor::new(cluster.clone(), cluster.session.clone(), no_info);
+        let continued = found.filter(|found| !found.phase.has_ended());
         let checkpoint = FollowCheckpoint {
             owner: random_number(),
             sequence: 0,
             scope: options.scope.clone(),
-            phase: found.map_or(FollowPhase::Loading, |found| found.phase.clone()),
-            stale_keys: found.map_or(0, |found| found.stale_keys),
+            phase: continued.map_or(FollowPhase::Loading, |found| found.phase.clone()),
+            stale_keys: continued.map_or(0, |found| found.stale_keys),
+            skipped: continued.map_or(0, |found| found.skipped),
         };
         let index = DeadlineIndex::default();
         let mut writer = CheckpointWriter { executor, options, checkpoint, index, margin_ms: 0 };
         writer.retry(async || cluster.fetch_format_2().await).await?;
-        writer
-            .retry(async || swap(writer.session(), found, Some(&writer.checkpoint)).await)
-            .await?;
+        writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
         writer.check_ownership().await?;
         writer.read_journal().await?;
         Ok(writer)
@@ -157,8 +157,13 @@ impl CheckpointWriter {
     ) -> Result<CommitAttempt, FollowEnd> {
         let element_bytes_max = self.session().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
         let mut journal = self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
-        let next =
-            FollowCheckpoint { stale_keys: journal.stale_keys, ..self.checkpoint.next(phase) };
+        let skipped = self.checkpoint.skipped + batch.skipped;
+        let skipped = if phase == FollowPhase::Loading { 0 } else { skipped };
+        let next = FollowCheckpoint {
+            stale_keys: journal.stale_keys,
+            skipped,
+            ..self.checkpoint.next(phase)
+        };
         if !journal.appended.is_empty() {
             let appended = std::mem::take(&mut journal.appended);
             batch.commands.push(self.on_journal("RPUSH", appended));
@@ -202,7 +207,7 @@ impl CheckpointWriter {
     /// Fails unless the stored checkpoint is still this importer's.
     pub async fn check_ownership(&mut self) -> Result<(), FollowEnd> {
         match self.retry(async || FollowCheckpoint::fetch(self.session()).await).await? {
-            Some(stored) if stored.phase == FollowPhase::CutOver => Err(FollowEnd::CutOver),
+            Some(stored) if stored.phase.has_ended() => Err(FollowEnd::CutOver),
             Some(stored) if stored.owner == self.checkpoint.owner => {
                 self.checkpoint = stored;
                 Ok(())
@@ -237,7 +242,7 @@ impl CheckpointWriter {
     async fn is_committed(&mut self, attempted: &FollowCheckpoint) -> Result<bool, FollowEnd> {
         let old = self.checkpoint.clone();
         let fence = FollowCheckpoint { sequence: attempted.sequence + 1, ..old.clone() };
-        self.retry(async || swap(self.session(), Some(&old), Some(&fence)).await).await?;
+        self.retry(async || swap(self.session(), Some(&old), &fence).await).await?;
         self.check_ownership().await?;
         Ok(self.checkpoint == *attempted)
     }

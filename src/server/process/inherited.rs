@@ -126,6 +126,14 @@ impl Drop for SignalCatchGuard {
     }
 }
 
+/// Keeps SIGHUP from terminating the process.
+///
+/// # Errors
+/// The handler cannot be installed.
+pub fn ignore_hangup() -> io::Result<()> {
+    flag::register(SIGHUP, std::sync::Arc::default()).map(drop)
+}
+
 /// Reaps all children of a server: its script executors, those that it has inherited through
 /// `exec`, and the orphans that PID 1 of a container adopts.
 pub fn reap_children() {

@@ -66,7 +66,7 @@ def flushes_are_applied(migration: Migration) -> None:
     migration.until_logged("in sync")
     ask(SOURCE_PORT, "FLUSHALL", "SET kept 1", "SELECT 15", "MULTI", "SET before 1", "FLUSHDB", "SET after 1", "EXEC")
     migration.cut_over(importer)
-    expect(migration.tandem("count").strip(), "2", "the number of keys")
+    expect(migration.tandem("count").strip(), "3", "the keys, with the record of the cutover")
 
 
 def unsupported_commands_stop(migration: Migration) -> None:
@@ -109,7 +109,7 @@ def failed_cutovers_change_nothing(migration: Migration) -> None:
     check_writable()
     importer.send_signal(signal.SIGCONT)
 
-    # A stale key that the importer may not read fails the attempt during its pause.
+    # A cutover waits for a stale key.
     ask(SOURCE_PORT, "ACL SETUSER default -dump")
     importer.send_signal(signal.SIGSTOP)
     ask(SOURCE_PORT, "MULTI", "SET key 1 PX 500", "APPEND key 2", "PERSIST key", "SET clock 1 PX 500", "EXEC")
@@ -117,9 +117,10 @@ def failed_cutovers_change_nothing(migration: Migration) -> None:
     importer.send_signal(signal.SIGCONT)
     if not migration.is_redis_6:
         migration.until_logged("cannot read stale keys")
-        expect_text(migration.tandem("cutover", SOURCE_URL, code=3), "1 stale keys; the source accepts writes")
+        expect_text(migration.tandem("cutover", SOURCE_URL, "--timeout", "2s", code=3), "1 stale key")
         check_writable()
     ask(SOURCE_PORT, "ACL SETUSER default +dump")
+    expect_text(migration.tandem("export", "--to", SOURCE_URL, "--replace", code=5), "unfinished import")
     migration.cut_over(importer)
 
     for command in ([b"SET", b"late", b"1"], [b"EVAL", b"return redis.call('set', 'late', 1)", b"0"]):
@@ -129,10 +130,79 @@ def failed_cutovers_change_nothing(migration: Migration) -> None:
             except TimeoutError:
                 expect(migration.is_redis_6, True, "only Redis 6.2 stays paused")
     expect_text(migration.tandem("cutover", SOURCE_URL), "already cut over")
-    expect_text(migration.tandem("import", SOURCE_URL, "--follow", code=5), "only --replace deletes")
-    expect_text(migration.tandem("import", SOURCE_URL, "--follow", "--replace", code=2), "Tandem has newer data")
+    expect_text(migration.tandem("import", SOURCE_URL, "--follow"), "the import has ended")
     migration.tandem("cutover", SOURCE_URL, "--undo")
     check_writable()
+    expect_text(migration.tandem("cutover", SOURCE_URL, code=2), "no import follows")
+    expect_text(migration.tandem("import", SOURCE_URL, "--follow", "--replace", code=5), "since a cutover")
+
+
+def an_attempt_that_fails_late_is_undone(migration: Migration) -> None:
+    """A write to an omitted database arrives while the cutover waits, and fails its last check."""
+    migration.server()
+    url = f"{SOURCE_URL}/0"
+    importer = migration.follow(url)
+    migration.until_logged("in sync")
+    importer.send_signal(signal.SIGSTOP)
+    ask(SOURCE_PORT, "SET key 1")
+    cutover = migration.spawn("cutover", url)
+    migration.until_logged("waiting")
+    expect_text(migration.tandem("cutover", url, code=3), "another cutover is running")
+    cutover.send_signal(signal.SIGHUP)
+    ask(SOURCE_PORT, "SELECT 3", "SET omitted 1")
+    importer.send_signal(signal.SIGCONT)
+    expect(cutover.wait(60), 3, "the cutover's exit code")
+    migration.until_logged("the source accepts writes")
+    expect(text_of(SOURCE_PORT, "SELECT 3", "DEL omitted"), "1", "a write")
+    migration.cut_over(importer, url)
+
+
+def held_writes_wait(migration: Migration) -> None:
+    """Also: an importer whose snapshot arrives after the cutover deletes nothing."""
+    migration.server()
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    ask(SOURCE_PORT, "CONFIG SET repl-diskless-sync yes", "CONFIG SET repl-diskless-sync-delay 1000")
+    late = migration.follow(SOURCE_URL, "--replace")
+    until("the second importer", 60, lambda: "wait_bgsave" in text_of(SOURCE_PORT, "INFO replication"))
+    migration.tandem("cutover", SOURCE_URL, "--hold")
+    ask(PORT, "SET production 1")
+    with closing(Connection(SOURCE_PORT)) as connection:
+        connection.send([[b"SET", b"held", b"1"]])
+        until("the write to wait", 60, lambda: info(SOURCE_PORT, "blocked_clients") == "1")
+        expect_text(migration.tandem("cutover", SOURCE_URL), "already cut over: the source refuses")
+        if not migration.is_redis_6:
+            expect_text(connection.read_first_line().decode(), "NOREPLICAS")
+    ask(SOURCE_PORT, "CONFIG SET repl-diskless-sync-delay 0")
+    expect((importer.wait(60), late.wait(60)), (0, 5), "the importers' exit codes")
+    expect(text_of(PORT, "GET production"), "1", "the write after the cutover")
+
+
+def undo_names_missing_servers(migration: Migration) -> None:
+    migration.server()
+    replica = migration.server(SOURCE_PORT + 1, f"replicaof 127.0.0.1 {SOURCE_PORT}")
+    until("the replica", 60, lambda: info(SOURCE_PORT + 1, "master_link_status") == "up")
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    ask(SOURCE_PORT, "SET key 1")
+    until_copied("GET key", "1")
+    expect(text_of(SOURCE_PORT, "SET key 2", "WAIT 2 1500"), "1", "the replicas that count")
+    migration.cut_over(importer)
+    expect_text(text_of(SOURCE_PORT + 1, "CONFIG GET min-replicas-to-write"), "1000000")
+    replica.kill()
+    replica.wait()
+    expect_text(migration.tandem("cutover", SOURCE_URL, "--undo", code=3), f"127.0.0.1:{SOURCE_PORT + 1}")
+    expect(text_of(SOURCE_PORT, "SET key 3"), "OK", "a write")
+
+
+def verify_evicts_nothing(migration: Migration) -> None:
+    migration.server(SOURCE_PORT, "rdbcompression no")
+    ask(SOURCE_PORT, *(f"SETRANGE key{number} 200000 x" for number in range(200)))
+    migration.tandem("import", SOURCE_URL)
+    limit = int(info(SOURCE_PORT, "used_memory")) + (12 << 20)
+    ask(SOURCE_PORT, "CONFIG SET maxmemory-policy allkeys-lru", f"CONFIG SET maxmemory {limit}")
+    migration.tandem("verify", SOURCE_URL)
+    expect(info(SOURCE_PORT, "evicted_keys"), "0", "the evicted keys")
 
 
 def differences_are_found(migration: Migration) -> None:
@@ -144,10 +214,11 @@ def differences_are_found(migration: Migration) -> None:
     expect(migration.json("verify", SOURCE_URL)["compared"], 8, "the compared keys")
     ask(PORT, "DEL missing type", "SADD type 1", "SET value 2", "EXPIRE ttl 500", "LMOVE order order LEFT RIGHT")
     ask(PORT, "ZADD score 2 a", "XCLAIM group g bob 0 1", "SELECT 4", "SET extra 1")
+    ask(SOURCE_PORT, "SET expiring 1 PX 4900")
     output = migration.tandem("verify", SOURCE_URL, code=1)
-    for key in [*keys, "order", "score", "group", "extra"]:
+    for key in [*keys, "order", "score", "group", "extra", "expiring"]:
         expect_text(output, f'the key "{key}"')
-    expect_text(output, "8 different")
+    expect_text(output, "9 different")
 
 
 SCENARIOS = [
@@ -156,5 +227,9 @@ SCENARIOS = [
     flushes_are_applied,
     unsupported_commands_stop,
     failed_cutovers_change_nothing,
+    an_attempt_that_fails_late_is_undone,
+    held_writes_wait,
+    undo_names_missing_servers,
+    verify_evicts_nothing,
     differences_are_found,
 ]

@@ -93,7 +93,10 @@ class Migration(ExitStack):
         return process
 
     def follow(self, *arguments: str) -> Process:
-        command = [self.binary, "import", "--follow", *(arguments or [SOURCE_URL])]
+        return self.spawn("import", "--follow", *(arguments or [SOURCE_URL]))
+
+    def spawn(self, *arguments: str) -> Process:
+        command = [self.binary, *arguments]
         return self.enter_context(background(command, self.log, self.cluster_folder, ENVIRONMENT))
 
     def until_logged(self, text: str, count: int = 1, seconds: float = 120) -> None:
@@ -113,13 +116,13 @@ class Migration(ExitStack):
         return result
 
     def cut_over(self, importer: Process, *arguments: str) -> None:
-        """Also requires equal data, and an importer that exits and leaves no keys of its own."""
+        """Also requires equal data, and an importer that exits and leaves only the record."""
         arguments = arguments or (SOURCE_URL,)
-        self.tandem("cutover", *arguments, "--max-pause", "20s", "--timeout", "10m")
+        self.tandem("cutover", *arguments, "--max-pause", "20s", "--timeout", "3m")
         expect(importer.wait(60), 0, "the importer's exit code")
         result = self.json("verify", *arguments)
         expect((result["different"], result["changing"]), (0, 0), "different and changing keys")
-        expect(text_of(stores.PORT, "SELECT 15", "KEYS tandem:*"), "", "the importer's keys")
+        expect(text_of(stores.PORT, "SELECT 15", "KEYS tandem:*"), "tandem:import", "the importer's keys")
 
 
 class SentinelService:

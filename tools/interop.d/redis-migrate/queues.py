@@ -109,13 +109,14 @@ def run(migration: Migration) -> None:
         until_more_jobs()
         print(f"snapshots of the new primary: {info(primary(), 'sync_full')}")
     started = time.monotonic()
-    print(migration.tandem("verify", url).strip(), f"in {time.monotonic() - started:.0f} s", flush=True)
+    print(migration.tandem("verify", url).splitlines()[-1], f"in {time.monotonic() - started:.0f} s", flush=True)
     until_more_jobs()
 
     cutover_at = time.time()
-    paused_ms = migration.json("cutover", url, "--hold", "30s")["paused_ms"]
+    paused_ms = migration.json("cutover", url, "--hold")["paused_ms"]
     proxy.switch(PORT)
     until_more_jobs()
+    migration.tandem("cutover", url)
     expect(importer.wait(60), 0, "the importer's exit code")
     for home, producer in homes:
         (home / "stop").touch()

@@ -35,7 +35,7 @@ def sentinel(migration: Migration) -> None:
 
 
 def cluster(migration: Migration) -> None:
-    """A slot moves, and then the primary that the URL names is lost."""
+    """A slot moves, the primary that the URL names is lost, and one shard is flushed."""
     one, other, replica = ports = [SOURCE_PORT, SOURCE_PORT + 1, SOURCE_PORT + 2]
     processes = [migration.server(port, "cluster-enabled yes", "cluster-node-timeout 2000") for port in ports]
     ids = {port: text_of(port, "CLUSTER MYID") for port in ports}
@@ -68,6 +68,7 @@ def cluster(migration: Migration) -> None:
     migration.until_logged(f"continuing from 127.0.0.1:{replica}")
     until("the cluster", 60, lambda: all("cluster_state:ok" in text_of(it, "CLUSTER INFO") for it in ports[1:]))
     increment_all([replica, other])
+    ask(replica, "FLUSHALL")
     migration.cut_over(importer, f"redis://127.0.0.1:{other}")
     expect(set(text_of(PORT, "MGET b " + " ".join(f"key{it}" for it in range(100))).split()), {"4"}, "the counters")
 

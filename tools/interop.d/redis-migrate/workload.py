@@ -22,6 +22,8 @@ from generate import Generator  # noqa: E402
 
 FAULTS = 6
 SHORT_LIVED_KEYS = 200
+# With some arguments, these crash Redis 6.2, overflow unnoticed, or leave an empty key.
+BROKEN_IN_REDIS_6 = {b"ZRANGESTORE", b"DECRBY", b"HINCRBYFLOAT"}
 BLOCKED = ["BLMOVE jobs taken LEFT RIGHT 0", "BZPOPMIN ranked 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS events >"]
 UNBLOCKING = ["RPUSH jobs a b", "ZADD ranked 1 a 2 b", "XADD events MAXLEN ~ 150 * a b"]
 
@@ -54,8 +56,7 @@ def random_commands(migration: Migration) -> None:
         while sent < total:
             commands = [*batch_of(seed), [b"RESET"], *short_lived(rng)]
             if migration.is_redis_6:
-                # It crashes Redis 6.2 with some ranges.
-                commands = [it for it in commands if b"ZRANGESTORE" not in map(bytes.upper, it)]
+                commands = [it for it in commands if BROKEN_IN_REDIS_6.isdisjoint(map(bytes.upper, it))]
             seed += 1
             if seed % 10 == 0:
                 kind = rng.randrange(len(BLOCKED))

@@ -18,7 +18,7 @@ use crate::remote::info::{self, RedisInfo, RedisRole};
 use crate::remote::slots::HashSlots;
 use crate::remote::url::RedisUrl;
 use crate::remote::{RedisServer, cluster, snapshot};
-use crate::transfer::spool::temporary_file_error;
+use crate::transfer::spool::{TemporaryFile, temporary_file_error};
 
 const REPLICA_WARNING: &str =
     "the server is a replica, so the copy lacks any writes that it has not received";
@@ -79,7 +79,7 @@ fn copy_server(
     progress: &Progress,
 ) -> io::Result<RdbFile> {
     let file = tempfile::tempfile().map_err(|error| temporary_file_error(&error))?;
-    let mut out = BufWriter::new(Metered(&file, progress.clone()));
+    let mut out = BufWriter::new(Metered(TemporaryFile(&file), progress.clone()));
     match source.method {
         LiveCopyMethod::Replication => {
             // A replica that hides the state of its link still refuses `SYNC` without a primary.

@@ -104,6 +104,11 @@ space_soft = 97
 space_high = 98
 space_hard = 99
 
+[limits]
+key_bytes_max = "63KiB"
+value_bytes_max = "64MiB"
+inline_bytes_max = "1MiB"
+
 [metrics]
 listen = "127.0.0.1:{port}"
 

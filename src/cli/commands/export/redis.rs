@@ -11,6 +11,8 @@ use tandem_backup::BackupError;
 use tandem_backup::export::{ExportError, RdbVersion, RedisTarget, Snapshot};
 use tandem_backup::remote::url::RedisUrl;
 use tandem_backup::remote::{RedisServer, RedisTlsFiles};
+use tandem_client::block_on;
+use tandem_redis::follow::FollowCheckpoint;
 use tandem_server::Exit;
 
 use crate::command::{ClientTask, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
@@ -110,6 +112,18 @@ impl ClientTask for RedisExportTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        // Its target may be the import's source, which has writes that Tandem lacks.
+        if let Destination::Server { replaces: true, .. } = self.destination
+            && let Some(found) = block_on(FollowCheckpoint::read(&context.session()))
+                .map_err(CommandError::unavailable)?
+            && !found.phase.has_ended()
+        {
+            return Err(CommandError::refused(format!(
+                "--replace is refused while the cluster has an unfinished import of {}; cut over \
+                 first, or export to an empty server",
+                found.scope.source
+            )));
+        }
         self.export(context.format, context.timeout, || Snapshot::of_cluster(&context.for_backup()))
     }
 }

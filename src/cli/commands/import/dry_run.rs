@@ -36,7 +36,7 @@ impl ClientTask for DryRunTask {
         let types =
             Vec::from_iter(preview.keys.iter().map(|(kind, count)| format!(", {kind} {count}")));
         let mut lines = vec![format!(
-            "{} of {}{}",
+            "can import {} of {}{}",
             counted(keys, "key"),
             HumanBytes(preview.bytes),
             types.concat()

@@ -168,7 +168,7 @@ async fn take_over(
     let replication_id = source.borrow().replication_id.clone();
     if applier.positions().first().is_none_or(|it| it.replication_id != replication_id) {
         applier.discard_positions().await?;
-        let applied = StreamPosition { offset: 0, database: None };
+        let applied = StreamPosition { offset: 0, database: 0 };
         applier.set_positions(vec![ShardPosition { slots: None, replication_id, applied }]).await?;
     }
     let position = applier.positions()[0].applied;
@@ -190,7 +190,7 @@ async fn take_over(
             fed = source.stream.len();
         }
         match stream.oldest_received_ms() {
-            Some(_) => applier.apply(0, &mut stream).await?,
+            Some(_) => applier.apply(0, &|_| true, &mut stream).await?,
             None => sleep(IDLE_INTERVAL).await,
         }
     }
