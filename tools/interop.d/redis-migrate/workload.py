@@ -13,7 +13,7 @@ from contextlib import closing
 from pathlib import Path
 
 from launcher import until
-from resp import Command, Connection
+from resp import Command, Connection, Reply
 
 from migration import SOURCE_PORT, Migration, ask, expect, info, text_of
 
@@ -45,6 +45,20 @@ def batch_of(seed: int) -> list[Command]:
     # A failed AUTH can end a pipeline on Redis 8, and Redis 6.2 rounds a timeout of 1 ms to none.
     commands = [it for it in commands if it[0].upper() not in (b"AUTH", b"KEYS", b"SCAN")]
     return [[b"0.002" if word in (b"0.001", b".001", b"1e-3") else word for word in it] for it in commands]
+
+
+def first_difference() -> str:
+    with closing(Connection(SOURCE_PORT)) as source, closing(Connection(SOURCE_PORT + 1)) as copy:
+
+        def both(*command: bytes) -> list[Reply]:
+            for connection in (source, copy):
+                connection.send([command])
+            return [source.read(), copy.read()]
+
+        for _, key in both(b"KEYS", b"*")[0][1]:
+            if len({str(it) for it in both(b"DEBUG", b"DIGEST-VALUE", key)}) > 1:
+                return f"{key!r}: {both(b'DUMP', key)}"
+    return "no key"
 
 
 def random_commands(migration: Migration) -> None:
@@ -87,6 +101,8 @@ def random_commands(migration: Migration) -> None:
     # No key may expire between the two digests.
     names = [f"short:{it}" for it in range(SHORT_LIVED_KEYS)] + text_of(SOURCE_PORT, "KEYS kept:*").split()
     ask(SOURCE_PORT, *(f"PERSIST {name}" for name in names))
+    # A scan deletes the expired keys, which the digest would include. Redis 6.2 stays paused later.
+    ask(SOURCE_PORT, *(line for number in (0, 1) for line in (f"SELECT {number}", "SCAN 0 COUNT 100000000")))
     migration.cut_over(importer)
     expect(info(SOURCE_PORT, "sync_full"), "1", "the number of snapshots")
 
@@ -95,5 +111,6 @@ def random_commands(migration: Migration) -> None:
     keys = migration.json("export", "--rdb", str(target / "dump.rdb"), "--rdb-version", version)["keys"]
     migration.server(SOURCE_PORT + 1)
     until("the end of loading", 300, lambda: info(SOURCE_PORT + 1, "loading") == "0")
-    expect(text_of(SOURCE_PORT + 1, "DEBUG DIGEST"), text_of(SOURCE_PORT, "DEBUG DIGEST"), "the digest")
+    if text_of(SOURCE_PORT + 1, "DEBUG DIGEST") != text_of(SOURCE_PORT, "DEBUG DIGEST"):
+        raise RuntimeError(f"the digests differ; in database 0: {first_difference()}")
     print(f"{sent} commands, {keys} keys, equal digests")
