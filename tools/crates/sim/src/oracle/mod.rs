@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use tandem_protocol::message::{Batch, BatchRole, ChangeEvent, Command, Outcome, Reply, Request};
-use tandem_protocol::placement::key_set;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
@@ -408,7 +408,7 @@ impl GroundTruth {
     /// The key set that stores `key`.
     #[must_use]
     pub fn key_set(&self, key: &Key) -> KeySet {
-        key_set(key, self.configurations.len() as u16)
+        Partitioner::from(self.configurations.len() as u16).key_set(key)
     }
 
     fn replica(&mut self, process: Process, set: KeySet) -> &mut ReplicaState {
