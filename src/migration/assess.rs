@@ -52,8 +52,8 @@ impl Assessment {
                 report.number("repl_backlog_size").filter(|it| *it < BACKLOG_BYTES_MIN)
             {
                 self.note(format!(
-                    "repl-backlog-size is {bytes} bytes: an importer that is interrupted for longer \
-                     than the backlog lasts needs a new snapshot"
+                    "repl-backlog-size is {bytes} bytes: an importer that is interrupted for \
+                     longer than the backlog lasts needs a new snapshot"
                 ));
             }
             if setting(&mut shard.connection, "min-replicas-to-write")?.is_none() {

@@ -19,8 +19,9 @@ use crate::terminal::signal_error;
 /// End the migration from a Redis server.
 ///
 /// Waits for up to --timeout (30s) until `import --follow` has almost caught up, pauses the writes
-/// of the Redis server until the lag is zero, and makes it refuse all later writes. The applications
-/// can then switch to Tandem. After a failure, the Redis server accepts writes as before.
+/// of the Redis server until the lag is zero, and makes it refuse all later writes. The
+/// applications can then switch to Tandem. After a failure, the Redis server accepts writes as
+/// before.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

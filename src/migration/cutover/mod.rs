@@ -1,7 +1,7 @@
 //! Ends an import so that the source has no write that Tandem lacks.
 //!
 //! ```text
-//!   small lag -> pause writes -> zero lag -> fence or hold -> zero lag -> end the import -> unpause
+//!   small lag -> pause -> zero lag -> fence or hold -> zero lag -> end the import -> unpause
 //! ```
 //!
 //! The first pause hides a failed attempt from the applications. Safety does not depend on it: the
@@ -234,8 +234,8 @@ impl<'a> Cutover<'a> {
         {
             if !node.was_fenced && !record.held_ids.contains(&shard.head()?.replication_id) {
                 return Err(failure(
-                    "an earlier cutover has ended the import, but this server accepts writes, which \
-                     Tandem lacks; it has restarted, or is not that import's source",
+                    "an earlier cutover has ended the import, but this server accepts writes, \
+                     which Tandem lacks; it has restarted, or is not that import's source",
                 ));
             }
         }

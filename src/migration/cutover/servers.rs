@@ -1,4 +1,5 @@
-//! The servers of the source that are primaries or may become one, and how their writes are stopped.
+//! The servers of the source that are primaries or may become one, and how their writes are
+//! stopped.
 //!
 //! A server is fenced by requiring more replicas than it can have. That also holds for scripts, and
 //! for a replica that is promoted. Redis checks it before a pause, so a fenced server never pauses.

@@ -67,8 +67,8 @@ pub fn decide(
     refuse(match found {
         None => format!("the cluster has {keys}{place}, which only --replace deletes"),
         Some(_) => format!(
-            "the cluster has {keys}{place}, which applications may have written since a cutover; to \
-             delete them, first delete the key tandem:import of database 15, and use --replace"
+            "the cluster has {keys}{place}, which applications may have written since a cutover; \
+             to delete them, first delete the key tandem:import of database 15, and use --replace"
         ),
     })
 }

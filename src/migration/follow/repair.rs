@@ -1,4 +1,5 @@
-//! Reads stale keys from the source again, each together with the offset at which it has that state.
+//! Reads stale keys from the source again, each together with the offset at which it has that
+//! state.
 
 use std::io;
 
