@@ -60,6 +60,11 @@ impl ThreadClock {
 /// and the protocol never depends on it.
 #[must_use]
 pub fn wall_clock() -> OffsetDateTime {
+    #[cfg(feature = "hooks")]
+    if let Some(time) = virtual_now() {
+        let since_1970 = Duration::from_millis(wall_ahead_ms()) + Duration::from_nanos(time.0);
+        return OffsetDateTime::UNIX_EPOCH + since_1970;
+    }
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads it")]
     let reading = SystemTime::now();
     reading.into()
