@@ -14,7 +14,7 @@ use crate::source::{Source, setting};
 
 /// The commands of operators, replicas and Sentinels, which say nothing about an application.
 const OPERATOR_COMMANDS: &str = "acl asking bgrewriteaof bgsave commandlog debug failover host: \
-    lastsave lolwut migrate monitor pfdebug pfselftest post replicaof restore-asking save shutdown \
+    lastsave lolwut migrate pfdebug pfselftest post replicaof restore-asking save shutdown \
     slaveof";
 
 /// A smaller backlog lasts less than a minute at 20,000 small writes per second.

@@ -302,6 +302,8 @@ mutants! {
         "the elements of a blocking pop are dropped if its client has disconnected";
     OversizedWriteSkipped "oversized-write-skipped"
         "a script or MULTI commits its other writes if one exceeds a size limit";
+    TrackingUnchecked "tracking-unchecked"
+        "client-side caching relies on its long polls, and does not notice that they stall";
     ImportUnfenced "import-unfenced"
         "an importer applies a batch without comparing the checkpoint";
     ImportIgnoresExpiry "import-ignores-expiry"

@@ -19,7 +19,7 @@
 //! | `executor/` | runs scripts next to a primary, in a child process of its server |
 //! | `execution/` | runs commands against the cluster |
 //! | `follow/` | applies the replication stream of a Redis server, for `import --follow` |
-//! | `pubsub/` | delivers published messages and keyspace notifications |
+//! | `pubsub/` | delivers published messages, keyspace notifications and invalidations |
 //! | `state/` | what the connections of a thread share, and what all threads share |
 //! | `introspection/` | `INFO`, `CONFIG`, `COMMAND` and the readiness probe |
 //! | `connection/` | one client: buffers, command order, `MULTI`, blocking and subscriptions |
@@ -44,6 +44,7 @@ mod script;
 mod server;
 mod state;
 
+pub use commands::hyperloglogs::hyperloglog_registers;
 pub use commands::missing_feature;
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 pub use executor::{PrimaryLink, ScriptExecutor};

@@ -13,6 +13,7 @@ use tandem_protocol::types::Key;
 use tandem_rdb::element::Element;
 use tandem_rdb::list::list_elements;
 use tandem_rdb::payload::{self, DecodedValue, PayloadError};
+use tandem_redis::hyperloglog_registers;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 /// A TTL in Tandem starts at its commit, which a failover can delay.
@@ -134,6 +135,8 @@ impl KeyContent {
     }
 
     fn of_string(value: &[u8], deadline_ms: Option<i64>) -> KeyContent {
+        let registers = hyperloglog_registers(value);
+        let value = registers.as_deref().unwrap_or(value);
         let (kind, length, elements) = (ValueKind::String, value.len() as u64, xxh3_128(value));
         KeyContent::Present(KeySummary { kind, length, elements, groups: 0, deadline_ms })
     }

@@ -32,9 +32,6 @@ pub const COMMANDS: &[CommandSpec] = &[
         Ok(ParsedCommand::Local(LocalCommand::Select(database(&args[1])?), Vec::new()))
     })
     .with(SelectsDatabase),
-    write("swapdb", 3, NO_KEYS, |_| {
-        Err(RespReply::error("ERR SWAPDB is not supported: a database is a prefix of its keys"))
-    }),
 ];
 
 /// A shortened key keeps the prefix of its database.
@@ -93,6 +90,10 @@ struct DatabaseExecutor<'a> {
 impl StepExecutor for DatabaseExecutor<'_> {
     fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {
         self.inner.get_range(&self.database.key(key), range)
+    }
+
+    fn announce(&mut self, keys: Vec<Bytes>) -> Result<(), Interrupted> {
+        self.inner.announce(keys.iter().map(|name| self.database.key(name)).collect())
     }
 
     fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {

@@ -32,22 +32,26 @@ pub enum CommandFlag {
     Overwrites,
     /// Removes elements from any of its keys, so blocked clients go first (rule 55).
     RemovesElements,
+    /// Its arguments can be patterns of further keys, and any key after its first is a destination.
+    ReadsUndeclaredKeys,
+    /// An earlier `CLIENT CACHING` applies to the command after this one.
+    KeepsCachingChoice,
     /// Like `RemovesElements` for its first key. It adds the elements to its second key.
     MovesElements,
 }
 
 /// A set of `CommandFlag`s.
 #[derive(Clone, Copy)]
-pub(super) struct CommandFlags(u16);
+pub(super) struct CommandFlags(u32);
 
 impl CommandFlags {
     pub const NONE: CommandFlags = CommandFlags(0);
 
     pub const fn with(self, flag: CommandFlag) -> CommandFlags {
-        CommandFlags(self.0 | 1 << flag as u16)
+        CommandFlags(self.0 | 1 << flag as u32)
     }
 
     pub fn contains(self, flag: CommandFlag) -> bool {
-        self.0 & 1 << flag as u16 != 0
+        self.0 & 1 << flag as u32 != 0
     }
 }

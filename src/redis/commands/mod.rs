@@ -16,7 +16,9 @@ mod elements;
 pub mod errors;
 mod expiry;
 mod flags;
+mod geo;
 pub mod hashes;
+pub mod hyperloglogs;
 pub mod key_command;
 mod key_details;
 mod keys;
@@ -30,6 +32,7 @@ pub mod scripts;
 mod server;
 pub mod set_algebra;
 pub mod sets;
+mod sort;
 pub mod sorted_sets;
 mod steps;
 pub mod streams;
@@ -40,6 +43,7 @@ pub mod subscribers;
 mod table;
 pub mod time;
 pub mod transactional;
+mod unsupported;
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -60,10 +64,10 @@ use blocking::BlockingPlan;
 use flags::CommandFlags;
 use parsed::{ParsedCommand, ReplyAggregation};
 use subcommands::Subcommands;
-use table::{REFUSED, UNSUPPORTED};
 
 pub use flags::CommandFlag;
-pub use table::COMMANDS;
+pub use table::{COMMANDS, category_of};
+pub use unsupported::{missing_feature, unsupported};
 
 /// A parsed command, or the error reply.
 type ParseResult = Result<ParsedCommand, RespReply>;
@@ -135,7 +139,7 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
         }
         table
     });
-    let mut lower = [0; 16];
+    let mut lower = [0; 24];
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
@@ -185,6 +189,17 @@ impl CommandSpec {
         self.blocking?(args)
     }
 
+    #[must_use]
+    pub fn has_movable_keys(&self) -> bool {
+        self.movable_keys.is_some()
+    }
+
+    /// The names and arities of the subcommands.
+    #[must_use]
+    pub fn subcommands(&self) -> &'static [(&'static str, i32)] {
+        self.subcommands
+    }
+
     /// The arguments that are keys.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         let KeySpec { first, last, stride } = self.keys;
@@ -220,26 +235,6 @@ impl CommandSpec {
 fn counted_keys<const AT: usize>(args: &[Bytes]) -> Range<usize> {
     let count = args.get(AT).and_then(|it| integer(it)).unwrap_or(0);
     AT + 1..AT + 1 + count.clamp(0, args.len() as i64) as usize
-}
-
-/// The error for a command of a Redis feature that Tandem does not have.
-#[must_use]
-pub fn unsupported(name: &[u8]) -> Option<RespReply> {
-    let has_name = |names: &str| names.split(' ').any(|known| is_keyword(name, known));
-    let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| has_name(names))?;
-    let name = String::from_utf8_lossy(name).to_uppercase();
-    Some(RespReply::error(format!("ERR {name} is not supported: Tandem does not have {feature}")))
-}
-
-/// Why an application cannot use a command, which is named as in `INFO commandstats`, such as
-/// `get` or `client|list`. Returns none if it can.
-#[must_use]
-pub fn missing_feature(name: &str) -> Option<&'static str> {
-    let command = name.split('|').next().unwrap_or(name);
-    let is_listed = |names: &str| names.split(' ').any(|known| known == name || known == command);
-    let listed = UNSUPPORTED.iter().chain(REFUSED).find(|(_, names)| is_listed(names));
-    let unknown = find(command.as_bytes()).is_none().then_some("this command");
-    listed.map(|(feature, _)| *feature).or(unknown)
 }
 
 /// The error for an unknown or unsupported command.
@@ -366,7 +361,7 @@ mod tests {
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("XINFO groups k x", "ERR wrong number of arguments for 'xinfo|groups' command"),
             ("SELECT 16", "ERR DB index is out of range"),
-            ("PFADD k", "ERR PFADD is not supported: Tandem does not have HyperLogLogs"),
+            ("FCALL f 0", "ERR FCALL is not supported: Tandem does not have functions; use EVAL"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

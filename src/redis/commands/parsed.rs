@@ -6,9 +6,12 @@ use tandem_protocol::row::ValueKind;
 
 use super::databases::DatabaseProcedure;
 use super::dump::DumpProcedure;
+use super::geo::GeoProcedure;
+use super::hyperloglogs::SketchProcedure;
 use super::lists::ListProcedure;
 use super::scripts::ScriptInvocation;
 use super::sets::SetProcedure;
+use super::sort::SortProcedure;
 use super::sorted_sets::SortedSetProcedure;
 use super::streams::{StreamProcedure, merge_reads};
 use super::string_procedures::StringProcedure;
@@ -91,8 +94,11 @@ pub enum AtomicCommand {
     },
     Database(DatabaseProcedure),
     Dump(DumpProcedure),
+    Geo(GeoProcedure),
     List(ListProcedure),
     Set(SetProcedure),
+    Sketch(SketchProcedure),
+    Sort(Box<SortProcedure>),
     SortedSet(SortedSetProcedure),
     Stream(StreamProcedure),
 }
@@ -125,6 +131,7 @@ pub enum LocalCommand {
     Exec,
     Hello,
     Info,
+    Monitor,
     Multi,
     PubSub,
     Quit,

@@ -17,9 +17,42 @@ use crate::resp::reply::RespReply;
 #[derive(Clone, Copy, Debug)]
 pub struct Interrupted;
 
+/// Why a procedure ends early.
+pub enum ProcedureStop {
+    Interrupted,
+    /// The command's error reply.
+    Failed(RespReply),
+}
+
+pub type ProcedureResult<T = RespReply> = Result<T, ProcedureStop>;
+
+impl From<Interrupted> for ProcedureStop {
+    fn from(_: Interrupted) -> ProcedureStop {
+        ProcedureStop::Interrupted
+    }
+}
+
+impl From<RespReply> for ProcedureStop {
+    fn from(error: RespReply) -> ProcedureStop {
+        ProcedureStop::Failed(error)
+    }
+}
+
+pub fn reply_of(result: ProcedureResult) -> Result<RespReply, Interrupted> {
+    match result {
+        Ok(reply) | Err(ProcedureStop::Failed(reply)) => Ok(reply),
+        Err(ProcedureStop::Interrupted) => Err(Interrupted),
+    }
+}
+
 /// Runs steps that take effect atomically. Each sees the changes of the earlier ones.
 pub trait StepExecutor {
     fn step(&mut self, step: Step) -> Result<StepResult, Interrupted>;
+
+    /// Names keys that the command has not declared, so that they are read together.
+    fn announce(&mut self, _keys: Vec<Bytes>) -> Result<(), Interrupted> {
+        Ok(())
+    }
 
     /// Some bytes of a key that holds a string or does not exist, as far as it has them.
     fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {

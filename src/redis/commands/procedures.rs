@@ -9,7 +9,7 @@ use tandem_protocol::message::KeyMetadata;
 use super::key_details;
 use super::parsed::AtomicCommand;
 use crate::commands::errors::unexpected_result;
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{Interrupted, StepExecutor, reply_of};
 use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
 
@@ -64,6 +64,9 @@ impl AtomicCommand {
             },
             AtomicCommand::Database(procedure) => procedure.run(keys)?,
             AtomicCommand::Dump(procedure) => procedure.run(keys)?,
+            AtomicCommand::Geo(procedure) => reply_of(procedure.run(keys))?,
+            AtomicCommand::Sketch(procedure) => reply_of(procedure.run(keys))?,
+            AtomicCommand::Sort(procedure) => reply_of(procedure.run(keys))?,
             AtomicCommand::List(procedure) => procedure.run(keys)?,
             AtomicCommand::Set(procedure) => procedure.run(keys)?,
             AtomicCommand::SortedSet(procedure) => procedure.run(keys)?,

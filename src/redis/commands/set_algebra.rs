@@ -16,7 +16,7 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 use super::elements::{bulks, count_from, count_reply};
 use super::sorted_sets::SortedSetFormat;
 use crate::commands::errors::{unexpected_result, wrong_type};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{Interrupted, ProcedureStop, StepExecutor};
 use crate::resp::reply::RespReply;
 
 const SET_SCORE: f64 = 1.0;
@@ -68,24 +68,6 @@ struct CombinedInput<'a> {
     weight: f64,
     kind: ValueKind,
     len: usize,
-}
-
-/// Why a combination ends without a result.
-enum CombinationStop {
-    Interrupted,
-    Failed(RespReply),
-}
-
-impl From<Interrupted> for CombinationStop {
-    fn from(_: Interrupted) -> CombinationStop {
-        CombinationStop::Interrupted
-    }
-}
-
-impl From<RespReply> for CombinationStop {
-    fn from(error: RespReply) -> CombinationStop {
-        CombinationStop::Failed(error)
-    }
 }
 
 /// Parses the `LIMIT` of `SINTERCARD` and `ZINTERCARD`, where 0 stands for no limit.
@@ -144,8 +126,8 @@ impl SetCombination {
     pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
         let scores = match self.evaluate(keys) {
             Ok(scores) => scores,
-            Err(CombinationStop::Interrupted) => return Err(Interrupted),
-            Err(CombinationStop::Failed(error)) => return Ok(error),
+            Err(ProcedureStop::Interrupted) => return Err(Interrupted),
+            Err(ProcedureStop::Failed(error)) => return Ok(error),
         };
         let mut members: Vec<ScoredMember> =
             scores.into_iter().map(|(member, score)| ScoredMember { member, score }).collect();
@@ -165,10 +147,7 @@ impl SetCombination {
         })
     }
 
-    fn evaluate(
-        &self,
-        keys: &mut dyn StepExecutor,
-    ) -> Result<BTreeMap<Bytes, f64>, CombinationStop> {
+    fn evaluate(&self, keys: &mut dyn StepExecutor) -> Result<BTreeMap<Bytes, f64>, ProcedureStop> {
         let mut inputs = Vec::with_capacity(self.inputs.len());
         for (key, weight) in &self.inputs {
             let (kind, len) =
@@ -225,7 +204,7 @@ impl SetCombination {
 
 impl CombinedInput<'_> {
     /// All members, with their weighted scores.
-    fn read(&self, keys: &mut dyn StepExecutor) -> Result<Vec<(Bytes, f64)>, CombinationStop> {
+    fn read(&self, keys: &mut dyn StepExecutor) -> Result<Vec<(Bytes, f64)>, ProcedureStop> {
         let operation = match self.kind {
             ValueKind::Set => Operation::Set(SetOperation::Members),
             _ => Operation::SortedSet(SortedSetOperation::ALL),
@@ -247,7 +226,7 @@ impl CombinedInput<'_> {
         &self,
         keys: &mut dyn StepExecutor,
         candidates: &BTreeMap<Bytes, f64>,
-    ) -> Result<Vec<Option<f64>>, CombinationStop> {
+    ) -> Result<Vec<Option<f64>>, ProcedureStop> {
         let members = candidates.keys().cloned().collect();
         let operation = match self.kind {
             ValueKind::Set => Operation::Set(SetOperation::Contains(members)),

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update, When};
 
 use super::CommandFlag::{
-    AllowedBeforeAuth, AllowedForSubscriber, CountsLookups, MovesElements, NeverQueued, Overwrites,
-    ReadsClock, RefusedInMulti, RefusedInScript, RemovesElements, RepliesAsMessage,
-    RunsTransaction, StartsTransaction, UsesScriptCache,
+    AllowedBeforeAuth, AllowedForSubscriber, CountsLookups, KeepsCachingChoice, MovesElements,
+    NeverQueued, Overwrites, ReadsClock, RefusedInMulti, RefusedInScript, RemovesElements,
+    RepliesAsMessage, RunsTransaction, StartsTransaction, UsesScriptCache,
 };
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::diagnostics::{cluster, latency, module, read_mode, role};
@@ -26,8 +26,9 @@ use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
 use super::{
-    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, dump, hashes, lists,
-    multi_key, number, sets, single_key, sorted_sets, streams, subcommands,
+    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, dump, geo, hashes,
+    hyperloglogs, lists, multi_key, number, sets, single_key, sort, sorted_sets, streams,
+    subcommands,
 };
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
@@ -75,20 +76,32 @@ macro_rules! local {
     };
 }
 
+/// The tables of the other modules, each with the ACL category of its commands.
+const GROUPS: [(&str, &[CommandSpec]); 11] = [
+    ("@pubsub", channels::COMMANDS),
+    ("@keyspace", databases::COMMANDS),
+    ("@keyspace", dump::COMMANDS),
+    ("@geo", geo::COMMANDS),
+    ("@hash", hashes::COMMANDS),
+    ("@hyperloglog", hyperloglogs::COMMANDS),
+    ("@list", lists::COMMANDS),
+    ("@set", sets::COMMANDS),
+    ("@list", sort::COMMANDS),
+    ("@sortedset", sorted_sets::COMMANDS),
+    ("@stream", streams::COMMANDS),
+];
+
+/// The ACL category of a command's data type, unless it is one of the general commands.
+#[must_use]
+pub fn category_of(command: &CommandSpec) -> Option<&'static str> {
+    let group = GROUPS.iter().find(|(_, all)| all.iter().any(|it| it.name == command.name));
+    group.map(|(category, _)| *category)
+}
+
 /// All supported commands, sorted by name.
 pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
-    let mut commands = [
-        GENERAL_COMMANDS,
-        channels::COMMANDS,
-        databases::COMMANDS,
-        dump::COMMANDS,
-        hashes::COMMANDS,
-        lists::COMMANDS,
-        sets::COMMANDS,
-        sorted_sets::COMMANDS,
-        streams::COMMANDS,
-    ]
-    .concat();
+    let groups = GROUPS.iter().map(|(_, commands)| *commands);
+    let mut commands = Vec::from_iter(groups.chain([GENERAL_COMMANDS]).flatten().copied());
     commands.sort_unstable_by_key(|it| it.name);
     commands
 });
@@ -102,7 +115,9 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
     write("bitop", -4, KeySpec { first: 2, ..ALL }, bitop),
     read("bitpos", -3, ONE, bitpos),
-    read("client", -2, NO_KEYS, local!(Client)).with_subcommands(subcommands::CLIENT),
+    read("client", -2, NO_KEYS, local!(Client))
+        .with_subcommands(subcommands::CLIENT)
+        .with(KeepsCachingChoice),
     read("cluster", -2, NO_KEYS, cluster),
     read("command", -1, NO_KEYS, local!(Command)),
     read("config", -2, NO_KEYS, local!(Config)).with_subcommands(subcommands::CONFIG),
@@ -167,11 +182,15 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     })
     .with(CountsLookups),
     read("module", -2, NO_KEYS, module),
+    read("monitor", 1, NO_KEYS, local!(Monitor)).with(RefusedInMulti),
     write("mset", -3, PAIRS, mset).with(Overwrites),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
     }),
-    read("multi", 1, NO_KEYS, local!(Multi)).with(RefusedInMulti).with(StartsTransaction),
+    read("multi", 1, NO_KEYS, local!(Multi))
+        .with(RefusedInMulti)
+        .with(StartsTransaction)
+        .with(KeepsCachingChoice),
     read("object", -2, SECOND, object).with_subcommands(subcommands::OBJECT),
     write("persist", 2, ONE, |args| {
         Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], Ttl::Endless, When::Expiring)))
@@ -226,29 +245,4 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("unwatch", 1, NO_KEYS, local!(Unwatch)),
     read("wait", 3, NO_KEYS, local!(Wait)),
     read("watch", -2, ALL, local!(Watch)).with(RefusedInMulti),
-];
-
-/// Redis commands for unsupported features, by feature.
-pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        "TTLs of hash fields",
-        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
-         hsetex httl",
-    ),
-    ("HyperLogLogs", "pfadd pfcount pfdebug pfmerge pfselftest"),
-    (
-        "geospatial indexes",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
-         georadiusbymember_ro geosearch geosearchstore",
-    ),
-    ("this command; use a sorted set", "sort sort_ro"),
-    ("functions; use EVAL", "fcall fcall_ro"),
-    ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
-];
-
-/// Like `UNSUPPORTED`, for the commands and subcommands whose own code refuses them.
-pub(super) const REFUSED: &[(&str, &str)] = &[
-    ("client-side caching", "client|caching client|tracking client|trackinginfo"),
-    ("functions; use EVAL", "function|delete function|load function|restore"),
-    ("this command", "swapdb"),
 ];

@@ -178,6 +178,10 @@ impl StepExecutor for Evaluation {
         }
     }
 
+    fn announce(&mut self, keys: Vec<Bytes>) -> Result<(), Interrupted> {
+        self.keys.read_in_advance(keys).map_err(|abort| self.interrupt(abort))
+    }
+
     fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {
         self.read_range(key, range).map_err(|abort| self.interrupt(abort))
     }

@@ -18,6 +18,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_session::blocking::AttemptOutcome;
 
 use super::RespConnection;
+use super::socket::invalidate_all;
 use crate::commands::blocking::{BlockingMode, BlockingPlan};
 use crate::commands::errors::{cancelled, is_unavailable};
 use crate::execution::attempt::{BlockingAttempt, BlockingProgress, BlockingReply};
@@ -100,7 +101,7 @@ impl RespConnection {
                 // Nothing shows that the keys are empty.
                 BlockingProgress::Failed(error) if has_expired() => return Some(error.into()),
                 BlockingProgress::Failed(_) => {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    self.socket.while_invalidating(tokio::time::sleep(RETRY_DELAY)).await;
                     if !self.may_wait() {
                         return None;
                     }
@@ -170,6 +171,7 @@ impl RespConnection {
                 *place = None;
             }
         };
+        let is_caching = self.socket.is_caching();
         let departure = async {
             tokio::time::sleep(HALF_CLOSE_GRACE).await;
             // Further pops must read these keys first, so that they can be abandoned.
@@ -181,6 +183,8 @@ impl RespConnection {
             biased;
             _ = join(stall, departure) => {}
             progress = &mut running => return Some(progress),
+            never = invalidate_all(&self.socket.record.pushes, &mut self.socket.output),
+                if is_caching => never,
         }
         if !attempt.is_popping() && !planted(Mutant::AttemptOutlivesClient) {
             return None;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::pending::ClientReplyMode;
 use super::socket::ClientSocket;
+use super::tracking;
 use crate::commands::{is_keyword, number, quoted, syntax_error, unknown_subcommand};
 use crate::introspection::client_filter::ClientFilter;
 use crate::resp::reply::RespReply;
@@ -17,8 +18,22 @@ use crate::state::clients::ClientRecord;
 const LABEL_BYTES_MAX: usize = 4 << 10;
 
 const SUBCOMMANDS: &[&str] = &[
-    "capa", "getname", "getredir", "id", "info", "kill", "list", "no-evict", "no-touch", "reply",
-    "setinfo", "setname", "unblock",
+    "caching",
+    "capa",
+    "getname",
+    "getredir",
+    "id",
+    "info",
+    "kill",
+    "list",
+    "no-evict",
+    "no-touch",
+    "reply",
+    "setinfo",
+    "setname",
+    "tracking",
+    "trackinginfo",
+    "unblock",
 ];
 
 /// Runs `CLIENT` with the arguments after its name.
@@ -27,7 +42,9 @@ pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> Result<Res
     let labels = &record.labels;
     match (quoted(&args[0]).to_lowercase().as_str(), &args[1..]) {
         ("id", []) => return Ok(RespReply::Integer(socket.record.id as i64)),
-        ("getredir", []) => return Ok(RespReply::Integer(-1)),
+        (name @ ("caching" | "getredir" | "tracking" | "trackinginfo"), args) => {
+            return tracking::run(socket, name, args).await;
+        }
         ("getname", []) => {
             let name = labels.borrow().name.clone();
             return Ok(RespReply::value(Some(name).filter(|it| !it.is_empty())));
@@ -70,10 +87,11 @@ pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> Result<Res
         }),
         // As in Valkey, unknown capabilities are ignored.
         ("capa", [_, ..]) => {}
-        ("tracking", [switch]) if is_keyword(switch, "off") => {}
-        (name @ ("caching" | "pause" | "tracking" | "trackinginfo" | "unpause"), _) => {
+        (name @ ("pause" | "unpause"), _) => {
             let name = name.to_uppercase();
-            return Err(RespReply::error(format!("ERR CLIENT {name} is not supported")));
+            return Err(RespReply::error(format!(
+                "ERR CLIENT {name} is not supported; stop the sidecar instead"
+            )));
         }
         _ => return Err(unknown_subcommand("client", &args[0], SUBCOMMANDS)),
     }

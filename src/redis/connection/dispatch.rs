@@ -42,6 +42,16 @@ impl RespConnection {
             }
         };
         self.socket.unanswered.on_admitted(&call);
+        self.server.shared.monitors.on_command(&call, &self.socket.record);
+        if let Some(tracking) = &mut self.socket.tracking {
+            match &self.multi {
+                None => tracking.on_commands(std::slice::from_ref(&call)),
+                Some(multi) if call.spec.has(CommandFlag::RunsTransaction) => {
+                    tracking.on_commands(multi.calls())
+                }
+                Some(_) => {}
+            }
+        }
         let blocked = &self.server.cluster.blocked;
         if self.awaited_keys.on_command(blocked, &call, self.multi.is_some()) {
             self.queue.flush(&mut self.socket).await;

@@ -37,6 +37,10 @@ impl RespConnection {
             },
             LocalCommand::Hello => self.hello(&args[1..]),
             LocalCommand::Info => Ok(info::run(&self.server, &args[1..]).await),
+            LocalCommand::Monitor => {
+                self.server.shared.monitors.add(&self.socket.record.pushes);
+                Ok(RespReply::OK)
+            }
             LocalCommand::Multi => {
                 self.multi = Some(MultiState::default());
                 Ok(RespReply::OK)
@@ -79,6 +83,7 @@ impl RespConnection {
             input_bytes: self.socket.input.buffered_bytes(),
             output_bytes: self.socket.output.buffer.len(),
             version: self.socket.version,
+            redirect: self.socket.tracking.as_ref().map(|tracking| tracking.redirect_id()),
         });
     }
 
@@ -88,7 +93,10 @@ impl RespConnection {
         self.multi = None;
         self.watched = WatchedKeys::default();
         self.database = self.server.cluster.options.database;
+        self.server.shared.monitors.remove(&self.socket.record.pushes);
         let socket = &mut self.socket;
+        socket.tracking = None;
+        socket.record.pushes.take();
         let mut labels = socket.record.labels.borrow_mut();
         labels.name.clear();
         labels.no_evict = false;

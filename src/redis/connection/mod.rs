@@ -20,6 +20,7 @@ mod queue;
 mod snapshot;
 mod socket;
 mod subscriptions;
+mod tracking;
 mod yielding;
 
 use std::io;
@@ -33,6 +34,7 @@ use tandem_session::pipeline::ConnectionId;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::executor::{Executor, InfoSource};
+use crate::pubsub::PushMessage;
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
 use crate::state::clients::ClientRecord;
@@ -46,6 +48,9 @@ use yielding::AwaitedKeys;
 
 /// While the sidecar drains, a socket is closed once its client has been silent for this long.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// With more unsent replies, pushes stay in their queue, which is bounded.
+const PUSH_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 pub struct RespConnection {
     server: Rc<RespServer>,
@@ -134,14 +139,33 @@ impl RespConnection {
                 Ok(Some(received)) => self.dispatch(received).await,
                 Ok(None) if self.queue.is_empty() => break,
                 // More commands may be read ahead meanwhile.
-                Ok(None) => self.flush().await,
+                Ok(None) => {
+                    self.flush().await;
+                    self.buffer_pushes();
+                }
                 Err(ProtocolError(message)) => {
                     self.flush().await;
                     self.socket.close_with(RespReply::error(message));
                 }
             }
         }
+        self.buffer_pushes();
         self.socket.output.try_write();
+    }
+
+    /// Is called only while no read is running, so an invalidation follows the reply that it
+    /// affects.
+    fn buffer_pushes(&mut self) {
+        let RespConnection { socket, subscriptions, .. } = self;
+        if socket.record.pushes.has_messages() && socket.output.buffer.len() < PUSH_BUFFER_BYTES_MAX
+        {
+            for message in socket.record.pushes.take() {
+                socket.is_closing |= message == PushMessage::CommandsMissed;
+                if let Some(reply) = message.into_reply(socket.version, !subscriptions.is_empty()) {
+                    socket.output.push(&reply, socket.version);
+                }
+            }
+        }
     }
 
     /// Runs the queued commands, and buffers their replies.
@@ -171,6 +195,7 @@ impl RespConnection {
             () = socket.output.write_some(), if !is_sent => Ok(()),
             () = socket.input.read() => Ok(()),
             messages = subscriptions.ready(is_sent) => messages,
+            () = socket.record.pushes.ready(), if is_sent => Ok(()),
             () = server.until_draining() => Ok(()),
         };
         if is_sent {
@@ -186,5 +211,6 @@ impl RespConnection {
             Err(error) if is_sent => socket.close_with(error),
             Err(_) => socket.abort(),
         }
+        self.buffer_pushes();
     }
 }

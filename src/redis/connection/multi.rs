@@ -36,6 +36,10 @@ impl MultiState {
         self.calls.len()
     }
 
+    pub fn calls(&self) -> &[CommandCall] {
+        &self.calls
+    }
+
     /// Makes `EXEC` fail.
     pub fn abort(&mut self) {
         self.is_aborted = true;
@@ -104,7 +108,9 @@ impl RespConnection {
         let result = match self.queue.is_cancelled(&self.socket, None) {
             true => Err(cancelled()),
             false => {
-                multi::watch(&self.executor, self.database, keys, &mut self.watched.guards).await
+                let watch =
+                    multi::watch(&self.executor, self.database, keys, &mut self.watched.guards);
+                self.socket.while_invalidating(watch).await
             }
         };
         self.watched.is_incomplete |= result.is_err();

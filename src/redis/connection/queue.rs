@@ -131,7 +131,9 @@ impl CommandQueue {
         if self.coalesced.is_empty() {
             return;
         }
-        self.coalesced.run(&self.executor.session, &mut self.requests).await;
+        socket
+            .while_invalidating(self.coalesced.run(&self.executor.session, &mut self.requests))
+            .await;
         match self.coalesced.unavailable() {
             Some((_, true)) => self.on_failure(socket),
             Some((key, false)) => Box::pin(self.on_failed_read(socket, &key)).await,

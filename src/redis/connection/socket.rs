@@ -1,6 +1,7 @@
 //! A client's socket: its buffers, the replies that go into them, and the client's departure.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use tandem_client::RecipientGuard;
 use tandem_os::clock;
@@ -9,8 +10,10 @@ use tandem_protocol::time::Time;
 use super::input::ConnectionReader;
 use super::output::ConnectionWriter;
 use super::pending::UnansweredCommands;
+use super::tracking::ClientTracking;
 use crate::execution::offload::{YIELD_INTERVAL, has_many_elements};
 use crate::memory::BufferReservation;
+use crate::pubsub::{PushMessage, PushQueue};
 use crate::resp::failure::Failure;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::RespServer;
@@ -19,6 +22,9 @@ use crate::state::shared::ClientStreamHalves;
 
 /// Buffered replies are written to the socket once they reach this size.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// Invalidations wait this long for the replies that should precede them.
+const INVALIDATION_DELAY_MAX: Duration = Duration::from_millis(100);
 
 pub struct ClientSocket {
     pub server: Rc<RespServer>,
@@ -30,6 +36,7 @@ pub struct ClientSocket {
     pub version: RespVersion,
     /// The client has not authenticated.
     pub needs_auth: bool,
+    pub tracking: Option<Box<ClientTracking>>,
     /// No further command runs.
     pub is_closing: bool,
     /// Dropped when the client no longer waits for a reply.
@@ -59,6 +66,7 @@ impl ClientSocket {
             record,
             version: RespVersion::Resp2,
             needs_auth,
+            tracking: None,
             is_closing: false,
             recipient: Some(recipient),
             polled_at: now,
@@ -147,6 +155,7 @@ impl ClientSocket {
     /// Runs commands that do not block. If they may have removed data, they outlast `--timeout`
     /// only while the client is connected (rule 49).
     pub async fn while_connected<T>(&mut self, work: impl AsyncFnOnce() -> T) -> T {
+        let is_caching = self.is_caching();
         let departure = async {
             tokio::time::sleep(self.server.cluster.options.timeout).await;
             tokio::select! {
@@ -161,7 +170,22 @@ impl ClientSocket {
             biased;
             output = work() => output,
             never = departure => never,
+            never = invalidate_all(&self.record.pushes, &mut self.output), if is_caching => never,
         }
+    }
+
+    /// Waits for the cluster, without delaying the invalidation of the client's cache.
+    pub async fn while_invalidating<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let is_caching = self.is_caching();
+        tokio::select! {
+            biased;
+            output = work => output,
+            never = invalidate_all(&self.record.pushes, &mut self.output), if is_caching => never,
+        }
+    }
+
+    pub fn is_caching(&self) -> bool {
+        self.tracking.is_some() && self.version == RespVersion::Resp3
     }
 
     /// Adds the reason to `NOPERM` if the sidecar's certificate is revoked. `client::Error` does
@@ -210,5 +234,18 @@ impl ClientSocket {
     pub fn close_with(&mut self, error: RespReply) {
         self.output.push(&self.explain_denial(error), self.version);
         self.is_closing = true;
+    }
+}
+
+/// Clears the client's cache while its invalidations wait for a slow command. They stay queued,
+/// because that command's reply may need them.
+pub async fn invalidate_all<T>(pushes: &PushQueue, output: &mut ConnectionWriter) -> T {
+    let message = PushMessage::InvalidateAll.into_reply(RespVersion::Resp3, false).map(Box::new);
+    loop {
+        Box::pin(tokio::time::sleep(INVALIDATION_DELAY_MAX)).await;
+        if let Some(message) = message.as_ref().filter(|_| pushes.has_messages()) {
+            output.push(message, RespVersion::Resp3);
+            output.try_write();
+        }
     }
 }

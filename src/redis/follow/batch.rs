@@ -77,7 +77,11 @@ impl BatchPlanner<'_> {
             }
             parsed => {
                 let keys = self.keys_of(&call, &parsed);
-                self.add_parsed(parsed, keys);
+                // The keys that its patterns name may have expired, so its result is read instead.
+                match spec.has(CommandFlag::ReadsUndeclaredKeys) {
+                    true => keys.iter().skip(1).for_each(|key| self.mark_stale(key)),
+                    false => self.add_parsed(parsed, keys),
+                }
                 Ok(())
             }
         }

@@ -21,6 +21,8 @@ pub fn rewrite(args: Args, received_ms: i64) -> Option<Args> {
     };
     let unit = if name.starts_with(b"p") { 1 } else { 1_000 };
     let rewritten = match (&*name, &args[1..]) {
+        // `PFCOUNT` changes only the cached count.
+        (b"pfcount", _) => return None,
         (b"ping" | b"publish" | b"replconf" | b"script" | b"spublish", _) => return None,
         (b"set", [_, _, _, ..]) => set(&args, deadline),
         (b"setex" | b"psetex", [key, ttl, value]) => deadline(ttl, unit)

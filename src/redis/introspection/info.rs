@@ -118,7 +118,8 @@ fn clients(info: &mut InfoWriter) {
     info.field("pubsub_clients", clients.subscribers);
     info.field("watching_clients", clients.watching);
     info.field("total_blocking_keys", info.server.cluster.blocked.key_count());
-    info.zeros(&["cluster_connections", "tracking_clients"]);
+    info.field("tracking_clients", clients.tracking);
+    info.zeros(&["cluster_connections"]);
 }
 
 /// A field of `/proc/self/status`, in bytes.

@@ -24,6 +24,7 @@ pub struct SidecarClientCounts {
     pub blocked: usize,
     pub subscribers: usize,
     pub watching: usize,
+    pub tracking: usize,
 }
 
 impl SharedSidecar {
@@ -41,6 +42,7 @@ impl SharedSidecar {
             blocked: sum.blocked + it.blocked,
             subscribers: sum.subscribers + it.subscribers,
             watching: sum.watching + it.watching,
+            tracking: sum.tracking + it.tracking,
         })
     }
 
@@ -68,6 +70,7 @@ impl RespServer {
             blocked: clients.iter().filter(|it| self.is_blocked(it.id)).count(),
             subscribers: clients.iter().filter(|it| it.activity.get().is_subscriber()).count(),
             watching: clients.iter().filter(|it| it.activity.get().watched_keys > 0).count(),
+            tracking: clients.iter().filter(|it| it.activity.get().redirect.is_some()).count(),
         }
     }
 

@@ -28,10 +28,10 @@ use crate::commands::subscribers::SubscriptionKind;
 use crate::resp::reply::RespReply;
 
 /// The timeout of a poll. Servers answer sooner, even without a message.
-const POLL_TIMEOUT: Duration = Duration::from_secs(70);
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The maximum bytes of a reply to a poll. Its last entry may exceed the limit.
-const PAGE_BYTES_MAX: u32 = 256 << 10;
+pub const PAGE_BYTES_MAX: u32 = 256 << 10;
 
 /// The task of a feed ends when the feed is dropped.
 pub struct Feed {

@@ -10,15 +10,20 @@
 //! | `feed.rs` | the long polls that subscriptions share |
 //! | `inbox.rs` | the bounded queue of one connection |
 //! | `key_events.rs` | converts changes to keyspace notifications |
+//! | `tracking.rs`, `key_changes.rs` | client-side caching: its table, and its watch |
+//! | `pushes.rs` | the queue of one connection's invalidations and `MONITOR` lines |
 
 mod feed;
 mod inbox;
+mod key_changes;
 mod key_events;
+mod pushes;
 mod topic;
+mod tracking;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -38,8 +43,11 @@ use feed::{Feed, FeedListener};
 use topic::{FeedScope, TopicSource};
 
 pub use inbox::SubscriberInbox;
+pub use key_changes::KeyTracker;
 pub use key_events::NotificationClasses;
+pub use pushes::{PushMessage, PushQueue};
 pub use topic::Topic;
+pub use tracking::TrackingTarget;
 
 /// The limit on the feeds of a thread. Each has a session, and a poll for each of its key sets.
 const FEEDS_MAX: usize = 1_000;
@@ -56,6 +64,7 @@ pub struct PubSub {
     cluster: Rc<ClusterAccess>,
     shared: Arc<SharedPubSub>,
     feeds: RefCell<BTreeMap<FeedScope, Rc<Feed>>>,
+    tracker: tokio::sync::Mutex<Weak<KeyTracker>>,
 }
 
 /// The subscriptions of all threads.
@@ -173,7 +182,21 @@ impl Drop for Subscription {
 
 impl PubSub {
     pub fn new(cluster: Rc<ClusterAccess>, shared: Arc<SharedPubSub>) -> Rc<PubSub> {
-        Rc::new(PubSub { cluster, shared, feeds: RefCell::default() })
+        Rc::new(PubSub { cluster, shared, feeds: RefCell::default(), tracker: Default::default() })
+    }
+
+    /// Returns the thread's tracker, and starts it if necessary.
+    ///
+    /// # Errors
+    /// See `KeyTracker::start`.
+    pub async fn tracker(&self) -> Result<Rc<KeyTracker>, RespReply> {
+        let mut known = self.tracker.lock().await;
+        let tracker = match known.upgrade() {
+            Some(tracker) => tracker,
+            None => KeyTracker::start(&self.cluster).await?,
+        };
+        *known = Rc::downgrade(&tracker);
+        Ok(tracker)
     }
 
     /// Returns the feed for a scope, and starts it if necessary.

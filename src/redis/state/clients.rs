@@ -3,12 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
+use crate::pubsub::PushQueue;
 use crate::resp::reply::RespVersion;
 
 /// The two ends of a connection, as `HOST:PORT` or `PATH:0`, and its file descriptor.
@@ -44,6 +46,8 @@ pub struct ClientActivity {
     pub input_bytes: usize,
     pub output_bytes: usize,
     pub version: RespVersion,
+    /// While tracking is on: the connection that gets the invalidations, or 0 for this one.
+    pub redirect: Option<u64>,
 }
 
 impl ClientActivity {
@@ -63,6 +67,7 @@ pub struct ClientRecord {
     pub commands: Cell<u64>,
     pub received_bytes: Cell<u64>,
     pub sent_bytes: Cell<u64>,
+    pub pushes: Arc<PushQueue>,
     is_killed: Cell<bool>,
     /// The task that waits to read, and the task that waits to write.
     pub(super) reader: AtomicWaker,
@@ -89,6 +94,7 @@ impl ClientRecord {
             ('P', activity.is_subscriber()),
             ('x', activity.queued.is_some()),
             ('b', is_blocked),
+            ('t', activity.redirect.is_some()),
             ('U', self.addresses.is_unix),
             ('e', labels.no_evict),
             ('T', labels.no_touch),
@@ -110,6 +116,7 @@ impl ClientRecord {
         let (id, age, idle) = (self.id, self.age_seconds(), self.idle_seconds());
         let (flags, command) = (self.flags(is_blocked), self.last_command.get().0);
         let multi = activity.queued.map_or(-1, |it| it as i64);
+        let redirect = activity.redirect.map_or(-1, |id| id as i64);
         let memory = input_bytes + output_bytes;
         let resp = if activity.version == RespVersion::Resp2 { 2 } else { 3 };
         let [received, sent, commands] =
@@ -119,7 +126,7 @@ impl ClientRecord {
              flags={flags} db={database} sub={channels} psub={patterns} ssub={shard_channels} \
              multi={multi} watch={watched_keys} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
              multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={memory} events=r \
-             cmd={command} user=default redir=-1 resp={resp} lib-name={library} \
+             cmd={command} user=default redir={redirect} resp={resp} lib-name={library} \
              lib-ver={library_version} tot-net-in={received} tot-net-out={sent} \
              tot-cmds={commands}\n"
         )
@@ -145,6 +152,7 @@ impl ClientRegistry {
             commands: Cell::new(0),
             received_bytes: Cell::new(0),
             sent_bytes: Cell::new(0),
+            pushes: Arc::default(),
             is_killed: Cell::new(false),
             reader: AtomicWaker::new(),
             writer: AtomicWaker::new(),
@@ -155,6 +163,11 @@ impl ClientRegistry {
 
     pub fn remove(&self, record: &ClientRecord) {
         self.open.borrow_mut().remove(&record.id);
+        record.pushes.close();
+    }
+
+    pub fn pushes_of(&self, id: u64) -> Option<Arc<PushQueue>> {
+        self.open.borrow().get(&id).map(|record| record.pushes.clone())
     }
 
     /// Makes a connection end as if its client had disconnected. A command that is running

@@ -3,6 +3,7 @@
 pub mod clients;
 pub mod cluster_usage;
 mod drain;
+mod monitors;
 pub mod shared;
 pub mod slowlog;
 pub mod stats;

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use super::monitors::Monitors;
 use super::slowlog::Slowlog;
 use super::stats::CommandRate;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
@@ -66,6 +67,7 @@ pub struct SharedSidecar {
     pub(super) execution: Arc<SharedExecution>,
     pub(crate) pubsub: Arc<SharedPubSub>,
     pub(crate) slowlog: Slowlog,
+    pub(crate) monitors: Monitors,
     pub(crate) tuning: Mutex<TuningParameters>,
     pub(crate) command_rate: Mutex<CommandRate>,
     http_reported_at: Mutex<Option<Time>>,
@@ -98,6 +100,7 @@ impl SharedSidecar {
             execution: SharedExecution::new(pubsub.counts.clone()),
             pubsub,
             slowlog: Slowlog::new(options.slowlog_threshold),
+            monitors: Monitors::default(),
             tuning: Mutex::default(),
             command_rate: Mutex::default(),
             http_reported_at: Mutex::default(),

@@ -167,7 +167,7 @@ impl SlowlogEntry {
 }
 
 /// Whether a word may be a user name or a password, even if its command is invalid.
-fn is_secret(words: &[Bytes], index: usize) -> bool {
+pub(super) fn is_secret(words: &[Bytes], index: usize) -> bool {
     let [name, earlier @ ..] = &words[..index] else { return false };
     if is_keyword(name, "hello") {
         earlier.iter().rev().take(2).any(|it| is_keyword(it, "auth"))

@@ -6,13 +6,9 @@ use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::placement::key_set;
 
-use super::{small_cluster, text};
+use super::{small_cluster, text, texts};
 use crate::cluster::harness::sidecar::{Sidecar, ok};
 use crate::cluster::harness::{TestCluster, client, until_healthy};
-
-fn texts(all: &[&str]) -> OwnedFrame {
-    OwnedFrame::Array(all.iter().copied().map(text).collect())
-}
 
 fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
     OwnedFrame::Array(vec![text(kind), text(name), OwnedFrame::Integer(count)])

@@ -5,6 +5,7 @@
 //! Method: send commands as client libraries do, over a Unix socket in the cluster's directory.
 
 mod blocking;
+mod caching;
 mod channels;
 mod databases;
 mod dumps;
@@ -15,9 +16,11 @@ mod large;
 mod leases;
 mod limits;
 mod long_scripts;
+mod monitors;
 mod outages;
 mod paged_values;
 mod pipelines;
+mod procedures;
 mod revocation;
 mod round_trips;
 mod scan;
@@ -55,6 +58,10 @@ fn assert_error(reply: &OwnedFrame, start: &str) {
 
 fn text(it: &str) -> OwnedFrame {
     OwnedFrame::BulkString(it.into())
+}
+
+fn texts(all: &[&str]) -> OwnedFrame {
+    OwnedFrame::Array(all.iter().copied().map(text).collect())
 }
 
 #[test]

@@ -46,11 +46,15 @@ def check(protocol):
         told = changes.get_message(timeout=30)
         assert (told["channel"], told["data"]) == ("__keyspace@0__:watched:1", "set")
 
+    client.delete("visitors")
+    assert client.pfadd("visitors", "a", "b", "a") == 1
+    assert client.pfcount("visitors") == 2
+    assert client.command()["get"]["arity"] == 2
     try:
-        client.pfadd("visitors", 1)
-        raise AssertionError("there are no HyperLogLogs")
+        client.swapdb(0, 1)
+        raise AssertionError("there is no SWAPDB")
     except redis.ResponseError as error:
-        assert "HyperLogLogs" in str(error)
+        assert "use MOVE" in str(error)
 
 
 for protocol in (2, 3):

@@ -1,9 +1,9 @@
 """Templates of the commands on collections, in the syntax of generate.py.
 
 Further kinds of words: m member, s score, r score bound, l lexical bound, c count, d stream ID,
-e stream range bound, p start of XREAD, g group or consumer, w timeout. `a+b` is two words. Random
-members and approximate trimming are requested only in numbers that make the result certain; the unit
-tests cover the others.
+e stream range bound, p start of XREAD, g group or consumer, w timeout, o longitude, a latitude.
+`a+b` is two words. Random members and approximate trimming are requested only in numbers that make the
+result certain; the unit tests cover the others.
 """
 
 MEMBERS = [b"", b"1", b"7", b"-3", b"y" * 600, b"y" * 2_500, *(b"m%d" % it for it in range(25))]
@@ -16,13 +16,18 @@ READ_STARTS = [b"$", b"+", b"0", b"5", b"30"]
 GROUPS = [b"g", b"g", b"h"]
 # Nothing wakes a blocked client, so a blocking command succeeds at once or times out.
 TIMEOUTS = [b"0.001", b"0.002", b"0.005", b".001", b"1e-3", b"-1", b"abc"]
+# No two members have the same distance, so a sorted search has one result.
+DEGREES = {b"o": (12, 15), b"a": (37, 39)}
 
+SORTS = """;
+SORT|SORT_RO k ?ALPHA ?ASC|DESC ?LIMIT+n+n ?GET+#; SORT k ALPHA ?DESC STORE k
+"""
 LISTS = """
 LPUSH k m ?m+m+m; RPUSH k m ?m+m+m; LPUSHX k m ?m; RPUSHX k m; LPOP k ?c; RPOP k ?c; LLEN k;
 LINDEX k n; LSET k n m; LINSERT k BEFORE|AFTER m m; LREM k n m; LRANGE k n n; LRANGE k i i;
 LTRIM k n n; LPOS k m ?RANK+n ?COUNT+c ?MAXLEN+c; LMOVE k k LEFT|RIGHT LEFT|RIGHT; RPOPLPUSH k k;
 LMPOP 2 k k LEFT|RIGHT ?COUNT+c; BLPOP|BRPOP k ?k w; BLMOVE k k LEFT|RIGHT LEFT|RIGHT w;
-BRPOPLPUSH k k w; BLMPOP w 2 k k LEFT|RIGHT ?COUNT+c
+BRPOPLPUSH k k w; BLMPOP w 2 k k LEFT|RIGHT ?COUNT+c; SORT k BY nosort ?DESC ?LIMIT+n+n
 """
 HASHES = """
 HSET k m v ?m+v+m+v; HSET k m n; HMSET k m v; HSETNX k m v; HGET k m; HMGET k m m ?m; HDEL k m ?m+m;
@@ -52,6 +57,13 @@ LEXICAL_SETS = """
 ZADD k 0 m ?0+m+0+m; ZREM k m; ZLEXCOUNT k l l; ZRANGE k l l BYLEX ?REV ?LIMIT+0|1|3+c;
 ZRANGEBYLEX|ZREVRANGEBYLEX k l l ?LIMIT+0|1|3+c; ZREMRANGEBYLEX k l l; ZRANGESTORE k k l l BYLEX
 """
+POSITIONS = """
+GEOADD k ?NX|XX ?CH o a m ?o+a+m; GEOADD k 181|1 86|-85.1 m; GEODIST k m m ?M|KM|FT|MI; GEOHASH k m ?m;
+GEOPOS k m ?m; GEOSEARCH k FROMMEMBER m BYRADIUS 0|40|90|900 KM|MI ASC|DESC ?COUNT+1|3 ?WITHDIST ?WITHHASH;
+GEOSEARCH k FROMLONLAT o a BYBOX 50|150|900 50|150 KM ASC|DESC ?WITHCOORD ?WITHDIST;
+GEOSEARCHSTORE k k FROMLONLAT o a BYRADIUS 90|900 KM ?COUNT+c; GEORADIUS k o a 90 KM ?COUNT+c STORE k;
+GEORADIUS|GEORADIUS_RO k o a 40|900 KM ASC ?WITHDIST; GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO k m 90 KM DESC
+"""
 STREAMS = """
 XADD k ?NOMKSTREAM ?MAXLEN+c d m v ?m+v; XADD k ?MINID+d d m v; XLEN k; XDEL k d ?d;
 XRANGE|XREVRANGE k e e ?COUNT+c; XTRIM k MAXLEN ?= c; XTRIM k MINID d; XSETID k d;
@@ -71,11 +83,12 @@ BLMPOP w 2 k k LEFT|RIGHT; BZPOPMIN|BZPOPMAX k k w; BZMPOP w 2 k k MIN|MAX ?COUN
 
 # For each family: its templates, and the command that fills a key, with the words of one element.
 FAMILIES = [
-    (LISTS, b"RPUSH", b"m"),
+    (LISTS + SORTS, b"RPUSH", b"m"),
     (HASHES, b"HSET", b"m v"),
-    (SETS, b"SADD", b"m"),
-    (SORTED_SETS, b"ZADD", b"0|1|2|2.5|-1 m"),
+    (SETS + SORTS, b"SADD", b"m"),
+    (SORTED_SETS + SORTS, b"ZADD", b"0|1|2|2.5|-1 m"),
     (LEXICAL_SETS, b"ZADD", b"0 m"),
+    (POSITIONS, b"GEOADD", b"o a m"),
     (STREAMS, b"XADD", b"m v"),
 ]
 
@@ -89,3 +102,5 @@ UNORDERED += b"SSCAN HSCAN ZSCAN HKEYS HVALS HGETALL".split()
 NEVER_MUTATED = {*UNORDERED, *b"BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX HGETDEL ~".split()}
 # With a minimum idle time, the result of a claim would depend on timing.
 NEVER_MUTATED |= {b"XCLAIM", b"XAUTOCLAIM"}
+# Without ASC or DESC, the order of a search is undefined. Other numbers could make distances equal.
+NEVER_MUTATED |= {b"ASC", b"DESC", b"GEOADD", b"GEOSEARCHSTORE", b"GEORADIUS"}

@@ -17,7 +17,7 @@ from servers import servers
 # Enough to send every command.
 DEFAULT_COMMANDS = 30_000
 # The sidecar's commands whose replies describe the server, are random, or are documented to differ.
-NOT_COMPARED = b"COMMAND DELEX FUNCTION INFO MODULE OBJECT QUIT RANDOMKEY SWAPDB TIME WAIT".split()
+NOT_COMPARED = b"COMMAND DELEX FUNCTION INFO MODULE MONITOR OBJECT QUIT RANDOMKEY TIME WAIT".split()
 # Payloads and snapshots have other encodings. `tools/interop redis-export` compares their contents.
 NOT_COMPARED += b"DUMP PSYNC REPLCONF RESTORE SYNC".split()
 # These run after each group, and are not counted.

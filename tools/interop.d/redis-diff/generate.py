@@ -19,7 +19,8 @@ ODD = [b"", b"007", b"+1", b"-0", b" 1", b"1 ", b"1.5", b"abc", b"92233720368547
 FLOATS = [b"0.5", b"-2.25", b"3", b"1e2", b"5.0E-1", b".5", b"5.", b"inf", b"-inf", b"nan", b"1e"]
 OPTIONS = b"NX XX GT LT GET KEEPTTL PERSIST EX PX EXAT PXAT REPLACE BIT BYTE IFEQ DB".split()
 
-# k key, v value, i integer, n small integer, b bit, f float, t time, a|b a choice, ?x optional.
+# k key, h key of a HyperLogLog, v value, i integer, n small integer, b bit, f float, t time,
+# a|b a choice, ?x optional. PFCOUNT has two keys, because with one it updates the cached count.
 SYNTAX = """
 SET k v; SET k v; SET k i; SET k v ?NX|XX ?GET ?KEEPTTL; SET k v ?NX|XX EX|PX|EXAT|PXAT t ?GET;
 SET k v IFEQ v ?GET; GET k; GET k; GETSET k v; GETDEL k; GETEX k ?PERSIST; GETEX k EX|PX|EXAT|PXAT t;
@@ -32,7 +33,8 @@ COPY k k ?REPLACE; COPY k k DB b; EXPIRE k t ?NX|XX ?GT|LT; PEXPIRE k t ?NX|XX|G
 EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETIME k; PERSIST k;
 PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v; MOVE k b; BITOP AND|OR|XOR|NOT k k ?k; LCS k k ?LEN|IDX;
 BITFIELD k ?OVERFLOW+WRAP|SAT|FAIL SET|INCRBY u8|i5|i64 n n ?GET+u4+n; BITFIELD_RO k GET i8|u3 n;
-SETRANGE k 1023|2500 v; SETBIT k 20000 b; GETBIT k 20000
+SETRANGE k 1023|2500 v; SETBIT k 20000 b; GETBIT k 20000; PFADD h ?v ?i+n+m; PFADD h m m;
+PFCOUNT h h; PFMERGE h ?h ?h; PFCOUNT h k; GET h
 """
 
 
@@ -105,6 +107,8 @@ class Generator:
         names = [b"%d:%s" % (seed, name) for name in (b"a", b"b", b"c \xff")]
         tags = [[b"{%s}%s" % (tag, name) for name in names] for tag in (b"x", b"y", b"z")]
         self.all_keys = [key for keys in tags for key in keys]
+        # No other command damages these. What a damaged HyperLogLog does is undefined.
+        self.sketch_keys = [b"{%s}%d:h" % (tag, seed) for tag in (b"x", b"y")]
         self.channel_prefix = b"channel %d:" % seed
         # A batch mainly uses three keys, of one tag or of any.
         self.keys = self.random.choice(tags) if self.chance(0.3) else self.random.sample(self.all_keys, 3)
@@ -121,6 +125,10 @@ class Generator:
         match kind:
             case b"k":
                 return choice(keys)
+            case b"h":
+                return choice(self.sketch_keys)
+            case b"o" | b"a":
+                return b"%.6f" % self.random.uniform(*collections.DEGREES[kind])
             case b"v":
                 return choice(choice([INTEGERS, ODD, [b"hello", b"x" * 50, b"xy" * 600], FLOATS[:4]]))
             case b"i":
@@ -192,7 +200,7 @@ class Generator:
             return self.collection_command(self.family[0])
         template = self.random.choice(TEMPLATES)
         words = self.fill(template, self.all_keys if self.chance(0.2) else self.keys)
-        if self.chance(0.2):
+        if self.chance(0.2) and b"h" not in template:
             self.mutate(words)
         self.fix_times(words, now)
         return words
@@ -200,6 +208,9 @@ class Generator:
     def script(self, now: int) -> list[Command]:
         source = self.random.choice(SCRIPTS)
         command = self.command(now)
+        # A read-only script of Valkey refuses PFCOUNT, because it can write.
+        if command[0].upper() == b"PFCOUNT":
+            command = [b"GET", command[1]]
         # The second call would compare a TTL with itself.
         if source.count(PCALL) > 1 and b"EXPIRE" in command[0].upper():
             source = SCRIPTS[0]

@@ -85,7 +85,7 @@ def run_group(seeds: range, clients: list[Clients], now: int, findings: Findings
     batches = []
     for seed, own in zip(seeds, clients, strict=False):
         generator = Generator(seed)
-        batches.append(Batch(seed, own, generator.all_keys, generator.batch(now)))
+        batches.append(Batch(seed, own, generator.all_keys + generator.sketch_keys, generator.batch(now)))
     findings.batches += len(batches)
     while batches := [it for it in batches if it.steps]:
         alone = [[it] for it in batches if it.steps[0].is_alone]

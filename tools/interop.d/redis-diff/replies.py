@@ -81,6 +81,11 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
         unit = next((TTL_COMMANDS[it.upper()] for it in command if it.upper() in TTL_COMMANDS), 0)
         if min(int(one), int(other)) > 0 and abs(int(one) - int(other)) <= TTL_TOLERANCE * unit:
             return True
+    is_position = any(it.upper() in (b"GEOPOS", b"WITHCOORD") for it in command)
+    if is_position and kind == other_kind and isinstance(one, bytes) and isinstance(other, bytes):
+        # Valkey prints more digits than a 64-bit float has.
+        if all(re.fullmatch(rb"[0-9]+\.[0-9]{6,}", it) for it in (one, other)) and float(one) == float(other):
+            return True
     if kind == other_kind == "-" and isinstance(one, bytes) and isinstance(other, bytes):
         if normalize_error(one) == normalize_error(other):
             return True
@@ -115,6 +120,7 @@ def normalize_error(text: bytes) -> bytes:
     """Removes the parts of an error message whose wording is documented to differ."""
     text = text.decode(errors="replace").encode()
     text = re.sub(rb"^(ERR unknown command '[^']*').*", rb"\1", text, flags=re.DOTALL)
+    text = re.sub(rb"^(ERR member .{128}).*( does not exist)", rb"\1\2", text)
     return re.sub(rb"^(ERR string exceeds maximum allowed size).*", rb"\1", text)
 
 

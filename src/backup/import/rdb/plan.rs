@@ -100,7 +100,6 @@ impl<R: Read> RdbItemReader<R> {
         };
         out.push(match (key, string, content) {
             (Err(cause), ..) => unsupported(&cause),
-            (_, Some(value), _) if is_hyperloglog(&value) => unsupported("is a HyperLogLog"),
             (_, Some(value), _) if value.len() > value_max => unsupported(&format!(
                 "has {} bytes, which exceeds value_bytes_max {}",
                 value.len(),
@@ -142,9 +141,4 @@ impl<R: Read> RdbItemReader<R> {
         }
         Ok(key)
     }
-}
-
-/// Redis stores a HyperLogLog as a string with a header of 16 bytes.
-fn is_hyperloglog(value: &[u8]) -> bool {
-    value.len() >= 16 && matches!(value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..])
 }

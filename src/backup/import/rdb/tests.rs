@@ -128,7 +128,7 @@ fn what_cannot_be_imported_is_named() {
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",
             "'session' in database 0: it has fields with a TTL",
-            "'visitors' in database 0: it is a HyperLogLog",
+            "visitors=$'HYLL",
         ],
     );
 }

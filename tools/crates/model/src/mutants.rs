@@ -230,6 +230,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::ScriptPassesLock
         | Mutant::ScriptIgnoresUncommitted
         | Mutant::ScriptRetryUnlogged
+        | Mutant::TrackingUnchecked
         | Mutant::ImportUnfenced
         | Mutant::ImportIgnoresExpiry
         | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),

@@ -28,11 +28,12 @@ impl Invariant for MessagesOnce {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
+            // The empty prefix watches keys instead, which `redis-cache-fresh` checks.
             Fact::Invoked {
                 operation,
-                command: &Command::Watch { set, after: Some(after), .. },
+                command: &Command::Watch { set, after: Some(after), ref prefix, .. },
                 ..
-            } => {
+            } if !prefix.is_empty() => {
                 self.polls.insert(operation, (set, after.revision()));
             }
             Fact::Ended { operation, ending, .. } => {

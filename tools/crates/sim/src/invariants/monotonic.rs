@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Reply;
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
@@ -30,6 +30,10 @@ impl Invariant for Monotonic {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
+            // A sidecar watches keys in a session of its own, but is one process here.
+            Fact::Invoked { command: Command::Watch { prefix, .. }, .. } if prefix.is_empty() => {
+                Ok(())
+            }
             Fact::Invoked { by, operation, set, .. } => {
                 let seen = self.seen.get(&(by, set)).copied().unwrap_or_default();
                 self.pending.insert(operation, (by, set, seen));

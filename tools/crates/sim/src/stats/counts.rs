@@ -169,6 +169,8 @@ counts! {
     RedisMoves "redis_moves";
     /// Keys that an importer read from its source again.
     RedisImportRepairs "redis_import_repairs";
+    /// Writes after which a caching client got an invalidation.
+    RedisInvalidations "redis_invalidations";
     /// Writes of paged strings.
     PagedStrings "paged_strings";
     /// Acknowledged pushes of elements that need extents.

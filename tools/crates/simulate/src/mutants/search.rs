@@ -47,6 +47,7 @@ const NEED_REDIS: &[Mutant] = &[
     Mutant::AttemptOutlivesClient,
     Mutant::PopNotPushedBack,
     Mutant::OversizedWriteSkipped,
+    Mutant::TrackingUnchecked,
 ];
 
 /// The bugs of staged transactions, moves, paged values and scripts.

@@ -9,10 +9,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::future::{join, join_all};
-use redis_protocol::resp2::decode::decode_bytes_mut;
-use redis_protocol::resp2::encode::extend_encode;
+use bytes::Bytes;
+use futures_util::future::{join_all, join3};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -21,10 +19,11 @@ use tandem_protocol::types::KeySet;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::caching;
+use super::connection::Connection;
 use super::import::{self, SharedSource};
 use super::ledger::{Broken, Ledger, Push, WriteOutcome};
 use super::sidecar::Listener;
@@ -188,7 +187,9 @@ impl Round {
             clients.push(client.run(Rng::new(seed), is_serving.clone()));
         }
         drop(is_serving);
-        let (_, imported) = join(join_all(clients), self.import(Rng::new(!common_seed))).await;
+        let import = self.import(Rng::new(!common_seed));
+        let caching = caching::run(&self, Rng::new(common_seed.rotate_left(32)));
+        let (_, imported, ()) = join3(join_all(clients), import, caching).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -227,7 +228,7 @@ impl Round {
     }
 
     /// A key of this round, in a random key set.
-    fn key(&self, rng: &mut Rng, name: &str) -> String {
+    pub fn key(&self, rng: &mut Rng, name: &str) -> String {
         self.key_in(KeySet(rng.below(self.key_sets.into()) as u16), name)
     }
 
@@ -241,19 +242,17 @@ impl Round {
         String::from_utf8(key.into()).expect("the names are text")
     }
 
-    fn connect(&self, rng: &mut Rng, is_serving: mpsc::Sender<()>) -> Connection {
+    pub fn connect(&self, rng: &mut Rng, is_serving: mpsc::Sender<()>) -> Connection {
         let (stream, peer) = tokio::io::duplex(PIPE_BYTES);
         let listeners = self.listeners.borrow();
         drop(rng.pick(&listeners).expect("a sidecar runs").send((peer, is_serving)));
-        Connection { stream, received: BytesMut::new() }
+        Connection::new(stream)
     }
 
     /// Repeats an idempotent command until it succeeds.
-    async fn insist(&self, rng: &mut Rng, text: &str) -> Frame {
+    pub async fn insist(&self, rng: &mut Rng, text: &str) -> Frame {
         loop {
-            let mut connection = self.connect(rng, mpsc::channel(1).0);
-            connection.send(text).await;
-            match connection.receive(text).await {
+            match self.connect(rng, mpsc::channel(1).0).ask(text).await {
                 Some(Frame::Error(_)) | None => sleep(PAUSE).await,
                 Some(reply) => return reply,
             }
@@ -526,36 +525,5 @@ fn elements_of(reply: &Frame) -> Vec<Bytes> {
         }
         Frame::Array(replies) => replies.iter().flat_map(elements_of).collect(),
         _ => Vec::new(),
-    }
-}
-
-/// The client's end of a connection. A text has one command on each line.
-struct Connection {
-    stream: DuplexStream,
-    received: BytesMut,
-}
-
-impl Connection {
-    async fn send(&mut self, text: &str) {
-        let mut bytes = BytesMut::new();
-        for line in text.lines() {
-            let words = line.split(' ').map(|word| Frame::BulkString(word.to_owned().into()));
-            extend_encode(&mut bytes, &Frame::Array(words.collect()), false).expect("it is valid");
-        }
-        // `receive` reports a sidecar that has crashed.
-        let _ = self.stream.write_all(&bytes).await;
-    }
-
-    /// Reads the replies to `text`, and returns the last. None if the connection was closed.
-    async fn receive(&mut self, text: &str) -> Option<Frame> {
-        let mut missing = text.lines().count();
-        loop {
-            match decode_bytes_mut(&mut self.received).expect("the sidecar speaks RESP") {
-                Some((reply, ..)) if missing == 1 => return Some(reply),
-                Some(_) => missing -= 1,
-                None if self.stream.read_buf(&mut self.received).await.ok()? == 0 => return None,
-                None => {}
-            }
-        }
     }
 }

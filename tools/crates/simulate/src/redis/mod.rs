@@ -9,7 +9,9 @@
 //! run until none can continue, so a seed still determines the run. The world's invariants check
 //! every operation of a sidecar, and the ledger checks what its Redis clients see.
 
+mod caching;
 mod clients;
+mod connection;
 mod executors;
 mod import;
 mod ledger;

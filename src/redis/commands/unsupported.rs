@@ -1,0 +1,75 @@
+//! The commands of Redis, Valkey and their modules that Tandem refuses, each with an alternative.
+
+use super::{find, is_keyword, quoted};
+use crate::resp::reply::RespReply;
+
+/// Completes "Tandem does not have ...". A name that ends in a dot is the prefix of a module.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    (
+        "TTLs of hash fields; use a key for each field",
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
+         hsetex httl",
+    ),
+    ("functions; use EVAL", "fcall fcall_ro function|delete function|load function|restore"),
+    ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
+    ("this command, because a database is a prefix of its keys; use MOVE", "swapdb"),
+    ("this command; use several commands in MULTI or a script", "digest increx msetex"),
+    ("this command; use XACK, XCLAIM and XDEL", "xackdel xdelex xnack"),
+    ("idempotent producers; use XADD with an explicit ID", "xcfgset xidmprecord"),
+    (
+        "arrays; use a list or a hash",
+        "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
+         armset arnext arop arring arscan arseek arset",
+    ),
+    (
+        "vector sets; keep them in another store",
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
+         vsim",
+    ),
+    (
+        "modules; use strings, collections and scripts",
+        "bf. cf. cms. ft. graph. json. search. tdigest. topk. ts.",
+    ),
+    ("Redis users; use [access] in cluster.toml, and a sidecar for each application", "acl"),
+    (
+        "snapshots or an append-only file of its own; use `tandem admin backup`",
+        "bgrewriteaof bgsave lastsave save",
+    ),
+    ("this command; every acknowledged write is already replicated", "waitaof"),
+    (
+        "Redis replication, because it replicates and fails over by itself; to migrate, use \
+         `tandem import --follow`",
+        "failover replicaof sentinel slaveof",
+    ),
+    (
+        "cluster mode, because a sidecar serves all keys; use a standalone client",
+        "asking clusterscan restore-asking sflush trimslots",
+    ),
+    ("this command; send SIGTERM to the sidecar", "shutdown"),
+    ("this command; use SLOWLOG and INFO", "commandlog hotkeys"),
+    ("Redis's debugging commands; use `tandem status`", "debug lolwut pfdebug pfselftest"),
+];
+
+fn listed(name: &[u8]) -> Option<&'static str> {
+    let module = name.split_inclusive(|byte| *byte == b'.').next().unwrap_or_default();
+    let has_name = |names: &str| {
+        names.split(' ').any(|known| is_keyword(name, known) || is_keyword(module, known))
+    };
+    UNSUPPORTED.iter().find(|(_, names)| has_name(names)).map(|(feature, _)| *feature)
+}
+
+/// The error for a command of a Redis feature that Tandem does not have.
+#[must_use]
+pub fn unsupported(name: &[u8]) -> Option<RespReply> {
+    let (feature, name) = (listed(name)?, quoted(name).to_uppercase());
+    Some(RespReply::error(format!("ERR {name} is not supported: Tandem does not have {feature}")))
+}
+
+/// Why an application cannot use a command, which is named as in `INFO commandstats`, such as
+/// `get` or `client|list`. Returns none if it can.
+#[must_use]
+pub fn missing_feature(name: &str) -> Option<&'static str> {
+    let command = name.split('|').next().unwrap_or(name).as_bytes();
+    let unknown = find(command).is_none().then_some("this command");
+    listed(name.as_bytes()).or_else(|| listed(command)).or(unknown)
+}

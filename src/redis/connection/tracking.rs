@@ -1,0 +1,278 @@
+//! `CLIENT TRACKING` and its related subcommands, and the names that a connection's commands read.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::socket::ClientSocket;
+use crate::commands::{
+    CommandCall, CommandFlag, is_keyword, number, quoted, syntax_error, wrong_arity,
+};
+use crate::pubsub::{KeyTracker, TrackingTarget};
+use crate::resp::reply::RespReply;
+use crate::state::RespServer;
+
+/// The limits on the prefixes of one connection.
+const PREFIXES_MAX: usize = 1_024;
+const PREFIX_BYTES_MAX: usize = 4 << 10;
+
+/// Which reads are tracked.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+enum TrackingMode {
+    #[default]
+    AllReads,
+    /// Only the command after `CLIENT CACHING YES`.
+    OptIn,
+    OptOut,
+    /// None, because all changes of the prefixes are reported.
+    Broadcast,
+}
+
+/// The state of a connection whose tracking is on.
+pub struct ClientTracking {
+    id: u64,
+    tracker: Rc<KeyTracker>,
+    target: Rc<TrackingTarget>,
+    mode: TrackingMode,
+    ignores_own_writes: bool,
+    /// `CLIENT CACHING` applies to the next command or transaction.
+    is_exception: bool,
+}
+
+#[derive(Default)]
+struct TrackingOptions {
+    redirect: Option<u64>,
+    prefixes: Vec<Bytes>,
+    is_broadcast: bool,
+    opts_in: bool,
+    opts_out: bool,
+    ignores_own_writes: bool,
+}
+
+fn error(message: &str) -> RespReply {
+    RespReply::error(format!("ERR {message}"))
+}
+
+impl ClientTracking {
+    /// Is called before the commands run: one, or those of a transaction.
+    pub fn on_commands(&mut self, calls: &[CommandCall]) {
+        if let [call] = calls
+            && call.spec.has(CommandFlag::KeepsCachingChoice)
+        {
+            return;
+        }
+        let tracks_reads = match (self.mode, std::mem::take(&mut self.is_exception)) {
+            (TrackingMode::Broadcast, _) => return,
+            (TrackingMode::AllReads, _) => true,
+            (mode, is_exception) => is_exception == (mode == TrackingMode::OptIn),
+        };
+        for (call, name) in calls.iter().flat_map(|call| call.key_names().map(move |it| (call, it)))
+        {
+            if call.spec.is_write {
+                self.tracker.table.on_own_write(self.id, name, self.ignores_own_writes);
+            } else if tracks_reads {
+                self.tracker.table.on_read(self.id, name);
+            }
+        }
+    }
+
+    pub fn redirect_id(&self) -> u64 {
+        self.target.redirect.as_ref().map_or(0, |(id, _)| *id)
+    }
+}
+
+impl Drop for ClientTracking {
+    fn drop(&mut self) {
+        self.tracker.table.remove_connection(self.id);
+    }
+}
+
+/// Runs a subcommand of `CLIENT`.
+pub async fn run(
+    socket: &mut ClientSocket,
+    name: &str,
+    args: &[Bytes],
+) -> Result<RespReply, RespReply> {
+    let tracking = socket.tracking.as_deref_mut();
+    match (name, args) {
+        ("tracking", [switch, options @ ..]) => {
+            let options = TrackingOptions::parse(options)?;
+            if is_keyword(switch, "on") {
+                Box::pin(enable(socket, options)).await?;
+            } else if is_keyword(switch, "off") {
+                socket.tracking = None;
+            } else {
+                return Err(syntax_error());
+            }
+        }
+        ("caching", [choice]) => set_caching(tracking, choice)?,
+        ("getredir", []) => return Ok(RespReply::Integer(redirect_of(tracking.as_deref()))),
+        ("trackinginfo", []) => return Ok(describe(tracking.as_deref())),
+        _ => return Err(wrong_arity(&format!("client|{name}"))),
+    }
+    Ok(RespReply::OK)
+}
+
+/// The value of `CLIENT GETREDIR`.
+fn redirect_of(tracking: Option<&ClientTracking>) -> i64 {
+    tracking.map_or(-1, |tracking| tracking.redirect_id() as i64)
+}
+
+impl TrackingOptions {
+    fn parse(args: &[Bytes]) -> Result<TrackingOptions, RespReply> {
+        let (mut options, mut rest) = (TrackingOptions::default(), args.iter());
+        while let Some(option) = rest.next() {
+            let mut value = || rest.next().ok_or_else(syntax_error);
+            match quoted(option).to_lowercase().as_str() {
+                "redirect" if options.redirect.is_some() => {
+                    return Err(error("A client can only redirect to a single other client"));
+                }
+                "redirect" => options.redirect = Some(number(value()?)? as u64),
+                "prefix" => options.prefixes.push(Bytes::copy_from_slice(value()?)),
+                "bcast" => options.is_broadcast = true,
+                "optin" => options.opts_in = true,
+                "optout" => options.opts_out = true,
+                "noloop" => options.ignores_own_writes = true,
+                _ => return Err(syntax_error()),
+            }
+        }
+        Ok(options)
+    }
+
+    fn mode(&self, current: Option<TrackingMode>) -> Result<TrackingMode, RespReply> {
+        let must_disable = |mode| {
+            Err(error(&format!(
+                "You can't switch {mode} before disabling tracking for this client, and then \
+                 re-enabling it with a different mode."
+            )))
+        };
+        if !self.is_broadcast && !self.prefixes.is_empty() {
+            return Err(error("PREFIX option requires BCAST mode to be enabled"));
+        }
+        if current.is_some_and(|mode| (mode == TrackingMode::Broadcast) != self.is_broadcast) {
+            return must_disable("BCAST mode on/off");
+        }
+        match (self.is_broadcast, self.opts_in, self.opts_out) {
+            (true, false, false) => Ok(TrackingMode::Broadcast),
+            (true, ..) => Err(error("OPTIN and OPTOUT are not compatible with BCAST")),
+            (_, true, true) => Err(error("You can't use both OPTIN and OPTOUT")),
+            (_, true, _) if current != Some(TrackingMode::OptOut) => Ok(TrackingMode::OptIn),
+            (_, _, true) if current != Some(TrackingMode::OptIn) => Ok(TrackingMode::OptOut),
+            (_, false, false) => Ok(TrackingMode::AllReads),
+            _ => must_disable("OPTIN/OPTOUT mode"),
+        }
+    }
+
+    /// The earlier prefixes and the new ones. Without any, `BCAST` covers all names.
+    fn prefixes_after(&self, earlier: &[Bytes]) -> Result<Vec<Bytes>, RespReply> {
+        if earlier.len() + self.prefixes.len() > PREFIXES_MAX
+            || self.prefixes.iter().any(|it| it.len() > PREFIX_BYTES_MAX)
+        {
+            return Err(error(&format!(
+                "a client can track {PREFIXES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes"
+            )));
+        }
+        for (index, prefix) in self.prefixes.iter().enumerate() {
+            let overlaps = |other: &&Bytes| other.starts_with(prefix) || prefix.starts_with(other);
+            let existing = earlier.iter().find(overlaps).map(|it| ("an existing", it));
+            let provided =
+                self.prefixes[index + 1..].iter().find(overlaps).map(|it| ("another provided", it));
+            if let Some((kind, other)) = existing.or(provided) {
+                return Err(error(&format!(
+                    "Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client \
+                     must not overlap.",
+                    quoted(prefix),
+                    quoted(other)
+                )));
+            }
+        }
+        let mut all = [earlier, &self.prefixes].concat();
+        if self.is_broadcast && all.is_empty() {
+            all.push(Bytes::new());
+        }
+        all.sort_unstable();
+        Ok(all)
+    }
+}
+
+async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(), RespReply> {
+    let (server, id) = (&socket.server, socket.record.id);
+    let mut redirect = None;
+    if let Some(other) = options.redirect {
+        let find = move |server: &Rc<RespServer>| server.registry.pushes_of(other);
+        let queue = server.shared.threads.call_all(find).await.into_iter().flatten().next();
+        redirect = Some((
+            other,
+            queue.ok_or_else(|| error("The client ID you want redirect to does not exist"))?,
+        ));
+    }
+    let current = socket.tracking.as_deref();
+    let mode = options.mode(current.map(|tracking| tracking.mode))?;
+    let prefixes = options.prefixes_after(current.map_or(&[], |it| &it.target.prefixes))?;
+    let tracker = match current {
+        Some(tracking) => tracking.tracker.clone(),
+        None => server.pubsub.tracker().await?,
+    };
+    let target = Rc::new(TrackingTarget { own: socket.record.pushes.clone(), redirect, prefixes });
+    socket.tracking = None;
+    tracker.table.add_connection(id, target.clone());
+    let ignores_own_writes = options.ignores_own_writes;
+    socket.tracking = Some(Box::new(ClientTracking {
+        id,
+        tracker,
+        target,
+        mode,
+        ignores_own_writes,
+        is_exception: false,
+    }));
+    Ok(())
+}
+
+fn set_caching(tracking: Option<&mut ClientTracking>, choice: &[u8]) -> Result<(), RespReply> {
+    let tracking = tracking.ok_or_else(|| {
+        error(
+            "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
+             OPTOUT mode enabled",
+        )
+    })?;
+    let (word, mode, name) = match choice {
+        _ if is_keyword(choice, "yes") => ("YES", TrackingMode::OptIn, "OPTIN"),
+        _ if is_keyword(choice, "no") => ("NO", TrackingMode::OptOut, "OPTOUT"),
+        _ => return Err(syntax_error()),
+    };
+    if tracking.mode != mode {
+        return Err(error(&format!(
+            "CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
+        )));
+    }
+    tracking.is_exception = true;
+    Ok(())
+}
+
+fn describe(tracking: Option<&ClientTracking>) -> RespReply {
+    let flags = tracking.map_or(vec!["off"], |it| {
+        let flags = [
+            ("on", true),
+            ("bcast", it.mode == TrackingMode::Broadcast),
+            ("optin", it.mode == TrackingMode::OptIn),
+            ("caching-yes", it.mode == TrackingMode::OptIn && it.is_exception),
+            ("optout", it.mode == TrackingMode::OptOut),
+            ("caching-no", it.mode == TrackingMode::OptOut && it.is_exception),
+            ("noloop", it.ignores_own_writes),
+            (
+                "broken_redirect",
+                it.target.redirect.as_ref().is_some_and(|(_, queue)| queue.is_closed()),
+            ),
+        ];
+        flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect()
+    });
+    let prefixes = tracking.iter().flat_map(|it| it.target.prefixes.clone());
+    RespReply::Map(vec![
+        (
+            RespReply::bulk("flags"),
+            RespReply::Set(flags.into_iter().map(RespReply::bulk).collect()),
+        ),
+        (RespReply::bulk("redirect"), RespReply::Integer(redirect_of(tracking))),
+        (RespReply::bulk("prefixes"), RespReply::bulks(prefixes)),
+    ])
+}

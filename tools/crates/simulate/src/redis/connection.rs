@@ -1,0 +1,47 @@
+//! A Redis client's end of a connection.
+
+use bytes::BytesMut;
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::encode::extend_encode;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+/// A text has one command on each line.
+pub struct Connection {
+    stream: DuplexStream,
+    received: BytesMut,
+}
+
+impl Connection {
+    pub fn new(stream: DuplexStream) -> Connection {
+        Connection { stream, received: BytesMut::new() }
+    }
+
+    pub async fn ask(&mut self, text: &str) -> Option<Frame> {
+        self.send(text).await;
+        self.receive(text).await
+    }
+
+    pub async fn send(&mut self, text: &str) {
+        let mut bytes = BytesMut::new();
+        for line in text.lines() {
+            let words = line.split(' ').map(|word| Frame::BulkString(word.to_owned().into()));
+            extend_encode(&mut bytes, &Frame::Array(words.collect()), false).expect("it is valid");
+        }
+        // `receive` reports a sidecar that has crashed.
+        let _ = self.stream.write_all(&bytes).await;
+    }
+
+    /// Reads the replies to `text`, and returns the last. None if the connection was closed.
+    pub async fn receive(&mut self, text: &str) -> Option<Frame> {
+        let mut missing = text.lines().count();
+        loop {
+            match decode_bytes_mut(&mut self.received).expect("the sidecar speaks RESP") {
+                Some((reply, ..)) if missing == 1 => return Some(reply),
+                Some(_) => missing -= 1,
+                None if self.stream.read_buf(&mut self.received).await.ok()? == 0 => return None,
+                None => {}
+            }
+        }
+    }
+}
