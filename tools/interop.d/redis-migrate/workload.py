@@ -24,6 +24,9 @@ FAULTS = 6
 SHORT_LIVED_KEYS = 200
 # With some arguments, these crash Redis 6.2, overflow unnoticed, or leave an empty key.
 BROKEN_IN_REDIS_6 = {b"ZRANGESTORE", b"DECRBY", b"HINCRBYFLOAT"}
+# Redis 6.2 rounds a timeout of 1 ms to none. A BITFIELD that fails still extends its string, which
+# no version sends to its replicas.
+REPLACED_WORDS = {b"0.001": b"0.002", b".001": b"0.002", b"1E-3": b"0.002", b"FAIL": b"WRAP"}
 BLOCKED = ["BLMOVE jobs taken LEFT RIGHT 0", "BZPOPMIN ranked 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS events >"]
 UNBLOCKING = ["RPUSH jobs a b", "ZADD ranked 1 a 2 b", "XADD events MAXLEN ~ 150 * a b"]
 
@@ -42,9 +45,9 @@ def short_lived(rng: random.Random) -> list[Command]:
 def batch_of(seed: int) -> list[Command]:
     steps = Generator(seed).batch(int(time.time()))
     commands = [it for step in steps if step.client == 0 for it in step.commands]
-    # A failed AUTH can end a pipeline on Redis 8, and Redis 6.2 rounds a timeout of 1 ms to none.
+    # A failed AUTH can end a pipeline on Redis 8.
     commands = [it for it in commands if it[0].upper() not in (b"AUTH", b"KEYS", b"SCAN")]
-    return [[b"0.002" if word in (b"0.001", b".001", b"1e-3") else word for word in it] for it in commands]
+    return [[REPLACED_WORDS.get(word.upper(), word) for word in it] for it in commands]
 
 
 def first_difference() -> str:
