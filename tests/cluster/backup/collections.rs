@@ -140,7 +140,7 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     let cluster = small_cluster();
     let unsupported = format!("{FIXTURES}/unsupported.rdb");
     let (code, _, errors) = run(&cluster, &["import", &unsupported]);
-    assert!(code == 2 && errors.contains("\"visitors\" in database 0"), "{errors}");
+    assert!(code == 2 && errors.contains("\"session\" in database 0"), "{errors}");
     assert_eq!(done(&cluster, &["count"])["keys"], 0);
 
     import_fixture(&cluster);
@@ -177,7 +177,11 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     );
     assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
-    assert_eq!(counts, json!({ "done": 4, "not_done": 0, "unknown": 0, "skipped": 4 }));
+    assert_eq!(counts, json!({ "done": 5, "not_done": 0, "unknown": 0, "skipped": 3 }));
+    assert_eq!(
+        redis.pipeline(&["PFADD visitors b", "PFCOUNT visitors"])[1],
+        OwnedFrame::Integer(2)
+    );
 }
 
 #[test]
