@@ -2,6 +2,7 @@
 //! Method: writes through another sidecar, and the loss of all servers.
 
 use redis_protocol::resp2::types::OwnedFrame;
+use tandem_local::Role;
 
 use super::{assert_error, small_cluster, text, texts};
 use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
@@ -47,7 +48,7 @@ fn a_cache_is_cleared_while_the_cluster_does_not_answer() {
     let mut cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &[]);
     let (_reader, mut subscriber) = tracking(&sidecar, "BCAST PREFIX user:");
-    cluster.kill_matching(|_| true).expect("running processes");
+    cluster.kill_matching(|role| role != Role::Client).expect("running processes");
     for _ in 0..3 {
         assert_eq!(subscriber.receive(), invalidation(OwnedFrame::Null));
     }
