@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The first pause hides a failed attempt from the applications. Safety does not depend on it: the
-//! offsets are read again once writes have stopped for good. A lock excludes other cutovers, whose
+//! offsets are read again after the source has been fenced. A lock excludes other cutovers, whose
 //! failure would reopen the source.
 
 mod servers;

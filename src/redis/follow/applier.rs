@@ -169,7 +169,7 @@ impl StreamApplier {
     }
 
     /// Makes one attempt to apply the first units of a shard's stream, and removes those applied.
-    /// `has_name` tells whether the shard serves the key with a name.
+    /// `has_name` returns whether the shard serves the named key.
     ///
     /// # Errors
     /// The import has ended.

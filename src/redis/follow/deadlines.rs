@@ -1,8 +1,8 @@
 //! The expiry times of the source's keys, and the keys that are stale.
 //!
 //! Tandem expires a key on time, although the stream lags. A later command of the stream may still
-//! have found the key on the source, and extended its TTL. This index tells such a key from one
-//! that did not exist. An entry for a key without a TTL is harmless.
+//! have found the key on the source, and extended its TTL. This index distinguishes such a key
+//! from one that did not exist. An entry for a key without a TTL is harmless.
 //!
 //! A journal in the cluster has the changes of the index, and is written with each transaction.
 //! Each write also repeats as many old entries, in a cycle, and a completed cycle trims what

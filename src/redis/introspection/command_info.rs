@@ -127,7 +127,7 @@ fn categories(command: &CommandSpec) -> impl Iterator<Item = &'static str> {
         .flatten()
 }
 
-/// Movable keys have the type `unknown`, which tells a client to use `COMMAND GETKEYS`.
+/// Movable keys have the type `unknown`, for which a client must use `COMMAND GETKEYS`.
 fn key_specifications(command: &CommandSpec) -> Vec<RespReply> {
     let map = |pairs: Vec<(&str, RespReply)>| {
         RespReply::Map(
