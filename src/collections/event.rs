@@ -19,6 +19,7 @@ pub enum KeyEventClass {
     Hash,
     SortedSet,
     Expired,
+    Evicted,
     Stream,
 }
 
@@ -106,6 +107,20 @@ key_events! {
     GroupDestroy: "xgroup-destroy", Stream;
     ConsumerCreate: "xgroup-createconsumer", Stream;
     ConsumerDelete: "xgroup-delconsumer", Stream;
+    Evicted: "evicted", Evicted;
+}
+
+impl KeyEvent {
+    /// Whether this is how a consumer takes a job from a queue (rule 16).
+    #[must_use]
+    pub fn takes_elements(self) -> bool {
+        use KeyEvent::{
+            ListPopLeft, ListPopRight, ListRemove, SetPop, SortedSetPopMax, SortedSetPopMin,
+            SortedSetRemove,
+        };
+        matches!(self, ListPopLeft | ListPopRight | ListRemove | SetPop)
+            || matches!(self, SortedSetPopMax | SortedSetPopMin | SortedSetRemove)
+    }
 }
 
 impl Operation {

@@ -1,7 +1,8 @@
 //! `[access]`: which clients may read and write which keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::database::Database;
 use tandem_protocol::identity;
 use tandem_protocol::message::{Access, DEFAULT_CLIENT, Grant};
 use tandem_protocol::types::Key;
@@ -10,7 +11,7 @@ use toml::Spanned;
 use super::error::ConfigError;
 use super::section::TomlSection;
 
-pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes", "stored"];
+pub(super) const GRANT: &[&str] = &["databases", "read", "write", "requests", "bytes", "stored"];
 
 /// The highest configurable request rate, per second.
 const REQUESTS_MAX: u64 = 1_000_000_000;
@@ -64,15 +65,38 @@ pub(super) fn access(
     Ok(Access { grants: Some(grants) })
 }
 
+fn databases(section: &TomlSection<'_>) -> Result<Option<BTreeSet<Database>>, ConfigError> {
+    let numbers = section.numbers("databases", u64::from(Database::COUNT) - 1)?;
+    Ok(numbers.map(|all| all.into_iter().filter_map(Database::new).collect()))
+}
+
 fn grant(section: &TomlSection<'_>) -> Result<Grant, ConfigError> {
     let prefixes = |key| -> Result<Vec<Key>, ConfigError> {
         let texts = section.texts(key)?.map(Spanned::into_inner).unwrap_or_default();
         Ok(texts.into_iter().map(|it| Key::copy_from_slice(it.get_ref().as_bytes())).collect())
     };
+    let (mut read, mut write) = (prefixes("read")?, prefixes("write")?);
+    if let Some(databases) = databases(section)? {
+        if read.is_empty() && write.is_empty() {
+            write.push(Key::new());
+        }
+        // A scan of all of database 0 would also read the numbered databases.
+        let spans_databases = |prefix: &Key| prefix.first().is_none_or(|byte| *byte == 0);
+        if databases.contains(&Database::DEFAULT) && read.iter().chain(&write).any(spans_databases)
+        {
+            let problem = "database 0 can be granted only by prefix";
+            let remedy = "add write = [\"PREFIX\"], or use one of the databases 1 to 15";
+            return Err(section.error("databases", &section.span_of("databases"), problem, remedy));
+        }
+        for rules in [&mut read, &mut write] {
+            let within = |database| rules.iter().map(move |it| Grant::rule_in(database, it));
+            *rules = databases.iter().copied().flat_map(within).collect();
+        }
+    }
     let requests = section.number("requests", 1, REQUESTS_MAX)?;
     Ok(Grant {
-        read: prefixes("read")?,
-        write: prefixes("write")?,
+        read,
+        write,
         requests: requests.and_then(|it| u32::try_from(it.into_inner()).ok()),
         bytes: section.size("bytes", BYTES_MIN, u32::MAX)?,
         stored: section.capacity("stored")?,

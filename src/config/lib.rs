@@ -9,6 +9,7 @@
 mod access;
 mod address;
 mod address_book;
+mod caches;
 mod client;
 mod config_file;
 mod conflicts;
@@ -20,6 +21,7 @@ mod keys;
 mod memory;
 mod parse;
 mod paths;
+mod redis_users;
 mod section;
 mod settings_file;
 #[cfg(test)]
@@ -46,8 +48,10 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use memory::WorkerMemory;
 #[doc(hidden)]
-pub use section::bytes_of;
 #[doc(hidden)]
+pub use redis_users::RedisUser;
+#[doc(hidden)]
+pub use section::bytes_of;
 pub use settings_file::SettingsDocument;
 
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
@@ -55,8 +59,8 @@ use tandem_protocol::limits;
 pub use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{Access, KeyRules, ProcessLocation, Revocations};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::settings::{CacheRules, ClusterSettings};
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::text;
 use tandem_protocol::time::Span;
@@ -123,6 +127,7 @@ pub struct ClusterConfig {
     admins: Vec<String>,
     access: Access,
     key_rules: KeyRules,
+    caches: CacheRules,
     elastic: ElasticSettings,
     warnings: Vec<String>,
 }
@@ -572,6 +577,7 @@ impl ClusterConfig {
             identities: clients.chain(admins).collect(),
             access: self.access.clone(),
             keys: self.key_rules.0.iter().cloned().collect(),
+            caches: self.caches.clone(),
             elastic: self.elastic,
         };
         settings.normalized()

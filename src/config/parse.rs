@@ -54,7 +54,7 @@ const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
 pub(super) const ROOT: &[&str] = &[
     "cluster", "limits", "meta", "server", "certs", "client", "admin", "metrics", "etcd",
-    "standby", "access", "elastic", "keys",
+    "standby", "access", "elastic", "keys", "cache",
 ];
 pub(super) const CLUSTER: &[&str] = &[
     "name",
@@ -171,6 +171,7 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         admins: own(admins),
         access,
         key_rules: key_rules(&root)?,
+        caches: super::caches::cache_rules(&root)?,
         elastic: elastic(&root, is_everywhere)?,
         warnings,
     })
@@ -634,6 +635,7 @@ mod tests {
             ("[cluster]", CLUSTER),
             ("[elastic]", crate::elastic::ELASTIC),
             ("[[keys]]", crate::keys::KEYS),
+            ("[[cache]]", crate::caches::CACHE),
             ("[limits]", LIMITS),
             ("[metrics]", METRICS),
             ("[certs]", CERTS),

@@ -153,21 +153,7 @@ impl<'a> TomlSection<'a> {
         min: u64,
         max: u64,
     ) -> Result<Option<Spanned<u64>>, ConfigError> {
-        let Some(value) = self.value(key) else { return Ok(None) };
-        let Some(digits) = value.get_ref().as_integer() else {
-            return Err(self.wrong_type(key, value, "an integer"));
-        };
-        match u64::from_str_radix(digits.as_str(), digits.radix()) {
-            Ok(number) if (min..=max).contains(&number) => {
-                Ok(Some(Spanned::new(value.span(), number)))
-            }
-            Ok(_) | Err(_) => Err(self.error(
-                key,
-                &value.span(),
-                format!("{digits} is out of range"),
-                format!("use a number from {min} to {max}"),
-            )),
-        }
+        self.value(key).map(|value| self.number_of(key, value, min, max)).transpose()
     }
 
     /// A size in bytes from `min` to `max`: an integer, or a string such as "64KiB".
@@ -285,6 +271,16 @@ impl<'a> TomlSection<'a> {
         Ok(Some(Spanned::new(value.span(), texts?)))
     }
 
+    /// A list of integers up to `max`.
+    pub fn numbers(&self, key: &'static str, max: u64) -> Result<Option<Vec<u64>>, ConfigError> {
+        let Some(value) = self.value(key) else { return Ok(None) };
+        let Some(list) = value.get_ref().as_array() else {
+            return Err(self.wrong_type(key, value, "a list of integers, such as [1, 2]"));
+        };
+        let number = |item| self.number_of(key, item, 0, max).map(Spanned::into_inner);
+        list.iter().map(number).collect::<Result<_, _>>().map(Some)
+    }
+
     /// A list of addresses.
     pub fn addresses(
         &self,
@@ -388,6 +384,27 @@ impl<'a> TomlSection<'a> {
         let found = value.get_ref().type_str();
         let problem = format!("unexpected {found}");
         self.error(key, &value.span(), problem, format!("expected {wanted}"))
+    }
+
+    fn number_of(
+        &self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+        min: u64,
+        max: u64,
+    ) -> Result<Spanned<u64>, ConfigError> {
+        let Some(digits) = value.get_ref().as_integer() else {
+            return Err(self.wrong_type(key, value, "an integer"));
+        };
+        match u64::from_str_radix(digits.as_str(), digits.radix()) {
+            Ok(number) if (min..=max).contains(&number) => Ok(Spanned::new(value.span(), number)),
+            Ok(_) | Err(_) => Err(self.error(
+                key,
+                &value.span(),
+                format!("{digits} is out of range"),
+                format!("use a number from {min} to {max}"),
+            )),
+        }
     }
 
     fn address_of(

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Grant, OnPending, Revocations};
-use tandem_protocol::settings::{ClusterSettings, ElasticSettings};
+use tandem_protocol::settings::{CacheRule, ClusterSettings, ElasticSettings};
 use tandem_protocol::types::{Key, ServerId};
 
 use crate::error::ConfigSource;
 use crate::section::TomlSection;
-use crate::{ConfigError, access, elastic, keys, parse, read_text};
+use crate::{ConfigError, access, caches, elastic, keys, parse, read_text};
 
-const ROOT: &[&str] = &["cluster", "server", "client", "admin", "access", "keys", "elastic"];
+const ROOT: &[&str] =
+    &["cluster", "server", "client", "admin", "access", "keys", "cache", "elastic"];
 
 /// The cluster settings in a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,6 +55,7 @@ impl SettingsDocument {
             identities: holders.collect(),
             access: access::access(&root, &clients, &mut warnings)?,
             keys: keys::key_rules(&root)?.0.into_iter().collect(),
+            caches: caches::cache_rules(&root)?,
             elastic: elastic::elastic(&root, false)?,
         };
         let cluster = name.into_inner().to_owned();
@@ -61,7 +64,7 @@ impl SettingsDocument {
 
     #[must_use]
     pub fn to_toml(&self) -> String {
-        let ClusterSettings { servers, identities, access, keys, elastic } = &self.settings;
+        let ClusterSettings { servers, identities, access, keys, caches, elastic } = &self.settings;
         let mut sections = vec![format!("[cluster]\nname = {}\n", quoted(&self.cluster))];
         for (id, zone) in servers {
             let zone = zone.as_ref().map(|it| format!("zone = {}\n", quoted(it)));
@@ -82,6 +85,7 @@ impl SettingsDocument {
             };
             sections.push(format!("[[keys]]\nprefix = {}\n{rule}\n", quoted_key(prefix)));
         }
+        sections.extend(caches.0.iter().map(|(prefix, rule)| cache_section(prefix, rule)));
         sections.push(elastic_section(elastic));
         sections.join("\n")
     }
@@ -116,6 +120,14 @@ fn grant_section(client: &str, grant: &Grant) -> String {
         lines.extend(limit.map(|limit| format!("{name} = {limit}")));
     }
     lines.join("\n") + "\n"
+}
+
+fn cache_section(prefix: &Key, rule: &CacheRule) -> String {
+    let name = |key: &Key| quoted(&String::from_utf8_lossy(Database::split(key).1));
+    let size = rule.bytes_max.map(|bytes| format!("size = {bytes}\n")).unwrap_or_default();
+    let except = Vec::from_iter(rule.except.iter().map(name)).join(", ");
+    let (database, prefix) = (Database::split(prefix).0, name(prefix));
+    format!("[[cache]]\ndatabase = {database}\nprefix = {prefix}\n{size}except = [{except}]\n")
 }
 
 fn elastic_section(elastic: &ElasticSettings) -> String {

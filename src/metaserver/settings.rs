@@ -178,6 +178,9 @@ impl SettingsSync {
         if let Some(current) = cx.ledger.current_settings().filter(|it| it.format < format) {
             let next = VersionedSettings { format, ..current.clone() };
             self.commit(cx, next, cause);
+            // The file's edit was rejected only because it needs this format.
+            let needs_format = SettingsError::CachesNeedFormat3.to_string();
+            self.is_edited |= self.file_error.take_if(|error| *error == needs_format).is_some();
         }
     }
 

@@ -26,6 +26,26 @@ pub fn is_import_key(key: &[u8]) -> bool {
     [IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, IMPORT_LOCK_KEY].contains(&key)
 }
 
+/// The start of the keys that hold the libraries of `FUNCTION LOAD` (rule 72).
+const FUNCTIONS_PREFIX: &[u8] = b"\0tandem{functions}/";
+
+/// The libraries of all clients that may read every key.
+pub const SHARED_FUNCTIONS_KEY: &[u8] = b"\0tandem{functions}/*/";
+
+/// The key with the libraries of a client that `[access]` restricts.
+#[must_use]
+pub fn functions_key(client: &str) -> Key {
+    [FUNCTIONS_PREFIX, client.as_bytes(), b"/"].concat().into()
+}
+
+/// Whether a stored key holds libraries. It needs format 3, and is not a key of any database.
+#[must_use]
+#[inline]
+pub fn is_functions_key(key: &[u8]) -> bool {
+    let client = key.strip_prefix(FUNCTIONS_PREFIX).and_then(|rest| rest.strip_suffix(b"/"));
+    client.is_some_and(|client| !client.contains(&b'/'))
+}
+
 /// Indexed by the number of the database.
 const PREFIXES: [&[u8]; Database::COUNT as usize] = [
     b"",
@@ -167,7 +187,8 @@ impl KeyCounts {
 
     #[inline]
     fn count_of(&mut self, key: &[u8]) -> Option<&mut u64> {
-        (!is_system(key)).then(|| &mut self.0[usize::from(Database::split(key).0.0)])
+        let is_key = !is_system(key) && !is_functions_key(key);
+        is_key.then(|| &mut self.0[usize::from(Database::split(key).0.0)])
     }
 }
 

@@ -304,6 +304,10 @@ mutants! {
         "a script or MULTI commits its other writes if one exceeds a size limit";
     TrackingUnchecked "tracking-unchecked"
         "client-side caching relies on its long polls, and does not notice that they stall";
+    EvictsProtectedKey "evicts-protected-key"
+        "eviction takes every key of the TTL index, also outside the caches";
+    EvictsLeasedKey "evicts-leased-key"
+        "eviction takes locks, and keys that are attached to a lease";
     ImportUnfenced "import-unfenced"
         "an importer applies a batch without comparing the checkpoint";
     ImportIgnoresExpiry "import-ignores-expiry"

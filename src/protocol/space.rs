@@ -52,7 +52,16 @@ impl Default for SpaceThresholds {
 /// Hysteresis: a level ends only when usage falls this many percentage points below its threshold.
 const HYSTERESIS: u8 = 1;
 
+/// Caches are evicted from this many percentage points below the soft threshold.
+const EVICTION_MARGIN: u8 = 5;
+
 impl SpaceThresholds {
+    /// The usage above which caches are evicted. A full cache therefore causes no warning.
+    #[must_use]
+    pub fn eviction_bytes(self, capacity: u64) -> u64 {
+        capacity / 100 * u64::from(self.soft.saturating_sub(EVICTION_MARGIN))
+    }
+
     /// Returns the level of a server that uses `used` of `capacity` bytes. `before` is its previous
     /// level.
     #[must_use]

@@ -9,6 +9,7 @@
 
 pub mod builder;
 pub mod element;
+pub mod functions;
 pub mod list;
 pub mod local;
 pub mod payload;

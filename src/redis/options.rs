@@ -9,12 +9,16 @@ use tandem_protocol::database::Database;
 #[derive(Clone, Debug)]
 pub struct SidecarOptions {
     pub password: Option<Vec<u8>>,
+    /// There is a file of users, so every client must authenticate.
+    pub has_users: bool,
     /// The database of a new connection.
     pub database: Database,
     /// Channels are stored with the prefix of this database, which places them in its key set.
     pub channel_database: Database,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
+    /// The databases that `FLUSHDB` may clear otherwise.
+    pub flushable_databases: Vec<Database>,
     /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or
     /// at format 1 one that spans key sets.
     pub allow_split: bool,
@@ -37,4 +41,10 @@ pub struct SidecarOptions {
     pub threads: NonZeroUsize,
     /// The timeout of an operation.
     pub timeout: Duration,
+}
+
+impl SidecarOptions {
+    pub(crate) fn needs_auth(&self) -> bool {
+        self.password.is_some() || self.has_users
+    }
 }

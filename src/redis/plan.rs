@@ -107,6 +107,8 @@ pub fn plan(call: &CommandCall, parsed: &ParsedCommand, mode: Mode) -> Route {
         | ParsedCommand::Transaction(_) => Route::Steps(Batch),
         // The failed condition of `MSETNX` fails a whole batch, so it cannot share one.
         ParsedCommand::Atomic(AtomicCommand::PutNew(_)) if mode.is_format_2 => Route::Steps(Batch),
+        // Later commands of its connection must be parsed with the new functions.
+        ParsedCommand::Atomic(AtomicCommand::Function(_)) => UNSHARED,
         ParsedCommand::Atomic(_) | ParsedCommand::Eval(_) => {
             let may_share = mode.is_format_2 && !mode.is_alone;
             Route::Procedure { may_share_commit: may_share && fits_in_script_group(&call.args) }
@@ -172,7 +174,9 @@ mod tests {
     fn route(line: &str, mode: Mode) -> String {
         let args = Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())));
         let spec = find(&args[0]).expect("the command exists");
-        let parsed = spec.parse(&args).unwrap_or_else(ParsedCommand::Reply);
+        let parsed = crate::commands::user::UserState::default()
+            .parse(spec, &args)
+            .unwrap_or_else(ParsedCommand::Reply);
         let call = CommandCall { spec, args: args.into(), database: Database::DEFAULT };
         match plan(&call, &parsed, mode) {
             Route::Local => "Local".to_owned(),

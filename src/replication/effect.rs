@@ -14,6 +14,7 @@ use tandem_protocol::message::{
     RegistrationRefusal, Reply, Request, ToExecutor, ToMeta, ToServer,
 };
 use tandem_protocol::row::{FormatVersion, Row, StoredValue};
+use tandem_protocol::settings::{CacheRules, EvictionRequest};
 use tandem_protocol::space::{DataSize, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
@@ -156,6 +157,10 @@ pub enum WorkerInput {
     },
     /// The cluster's format version (rule 35). It is `V1` until the first of these inputs.
     Format(FormatVersion),
+    /// The `[[cache]]` settings, at the start and after each change.
+    Caches(CacheRules),
+    /// A measurement has found that caches must shrink (rule 71).
+    Evict(Vec<EvictionRequest>),
     /// A point read has completed, with the committed record of `key` if there is one.
     ReadDone {
         set: KeySet,

@@ -21,6 +21,8 @@ pub struct TransactionCounters {
     pub timeouts: u64,
     /// Keys that were deleted at their deadline.
     pub expired_keys: u64,
+    /// Keys of caches that were deleted to free space.
+    pub evicted_keys: u64,
 }
 
 /// The counters of one worker, and the current state of its primaries.

@@ -4,9 +4,9 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::time::Duration;
 
 use tandem_protocol::database::Database;
-use tandem_rdb::payload;
 use tandem_rdb::reader::describe_key;
 use tandem_rdb::writer::{RdbVersion, RdbWriter};
+use tandem_rdb::{functions, payload};
 
 use super::ExportError;
 use super::snapshot::{Snapshot, SnapshotKey};
@@ -57,6 +57,7 @@ impl Snapshot {
             let written = writer.key(key.database.index(), key.name, key.deadline_ms, key.value);
             written.map_err(|error| failure(&key, error))
         })?;
+        self.functions(version).map_or(Ok(()), |functions| writer.functions(functions))?;
         writer.finish()?;
         Ok(count)
     }
@@ -99,6 +100,13 @@ impl RedisTarget<'_> {
                 primary.restore(&key, self.version)
             })?;
             primaries.iter_mut().try_for_each(TargetPrimary::flush)?;
+            if let Some(value) = snapshot.functions(self.version) {
+                let payload = functions::to_payload(value);
+                for TargetPrimary { connection, .. } in &mut primaries {
+                    connection.send(&[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"])?;
+                    connection.reply('+')?;
+                }
+            }
             Ok(count)
         };
         write().map_err(|error| self.explain(error, "the export is incomplete"))

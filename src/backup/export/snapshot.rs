@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::database::{Database, is_import_key};
+use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_functions_key, is_import_key};
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Revision};
@@ -41,6 +43,8 @@ const PARTITION_SEED: u64 = 1;
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Snapshot {
+    /// The shared libraries of functions, once a pass over the keys has found them.
+    functions: OnceLock<Bytes>,
     point: RecoveryPoint,
     /// The Unix time from which the saved TTLs count.
     ttl_origin_ms: u64,
@@ -80,7 +84,14 @@ impl Snapshot {
         let has_origin = signals().and(manifest)?.format() != FormatVersion::V1;
         let ttl_origin_ms = if has_origin { started_ms } else { now_ms() };
         let point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
-        Ok(Snapshot { point, ttl_origin_ms, frontend, signals, _temporary_backup: Some(directory) })
+        Ok(Snapshot {
+            functions: OnceLock::new(),
+            point,
+            ttl_origin_ms,
+            frontend,
+            signals,
+            _temporary_backup: Some(directory),
+        })
     }
 
     /// As in a restore, each key gets the TTL that it had left.
@@ -91,7 +102,14 @@ impl Snapshot {
         let point =
             RecoveryPoint::open(path, RestoreTime::default(), &mut |it| frontend.warn(&it))?;
         let signals = frontend.catch_signals()?;
-        Ok(Snapshot { point, ttl_origin_ms: now_ms(), frontend, signals, _temporary_backup: None })
+        Ok(Snapshot {
+            functions: OnceLock::new(),
+            point,
+            ttl_origin_ms: now_ms(),
+            frontend,
+            signals,
+            _temporary_backup: None,
+        })
     }
 
     /// Warns about a key that only some servers can read in this version.
@@ -106,6 +124,16 @@ impl Snapshot {
             let key = describe_key(key.name, key.database.index().into());
             self.frontend.warn(&format!("{key} has a stream entry that {advice}"));
         }
+    }
+
+    /// The libraries that `for_each` has found, if this version can hold them.
+    pub(super) fn functions(&self, version: RdbVersion) -> Option<&Bytes> {
+        let functions = self.functions.get()?;
+        if version < RdbVersion::V10 {
+            self.frontend.warn("functions are omitted, because they need --rdb-version 10");
+            return None;
+        }
+        Some(functions)
     }
 
     /// Passes each key whose stored name starts with `prefix` to `sink`, and returns their number.
@@ -208,6 +236,12 @@ impl Snapshot {
                 }
                 _ => RdbValue::Collection(&view),
             };
+            if is_functions_key(&key) {
+                if let (RdbValue::String(value), SHARED_FUNCTIONS_KEY) = (value, &key[..]) {
+                    self.functions.get_or_init(|| Bytes::copy_from_slice(value));
+                }
+                continue;
+            }
             let (database, name) = Database::split(&key);
             sink(SnapshotKey { database, name, deadline_ms, value })?;
         }

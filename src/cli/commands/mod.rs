@@ -7,6 +7,7 @@ mod admin;
 mod cas;
 mod collections;
 mod completions;
+mod console;
 mod count;
 mod cutover;
 mod delete;
@@ -72,6 +73,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<verify::Args>("verify").under(TRANSFER),
     CommandEntry::command::<cutover::Args>("cutover").under(TRANSFER),
     CommandEntry::command::<status::Args>("status").under(CLUSTER),
+    CommandEntry::command::<console::Args>("console").under(CLUSTER),
     CommandEntry::command::<wait::Args>("wait").under(CLUSTER),
     CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).under(CLUSTER),
     CommandEntry::command::<rebuild::Args>("rebuild").under(CLUSTER),

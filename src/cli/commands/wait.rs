@@ -1,13 +1,19 @@
-//! `tandem wait --ready`: polls the status until every key set is available and fully replicated.
+//! `tandem wait`: polls the status until the key sets are ready, or a step of a CA rotation is
+//! done.
 
 use std::thread;
 use std::time::Duration;
 
 use serde_json::json;
 use tandem_client::block_on;
+use tandem_config::CredentialFiles;
+use tandem_net::TlsCredentials;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Overview};
-use tandem_protocol::time::Span;
+use tandem_protocol::message::{
+    CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState, Overview,
+};
+use tandem_protocol::time::{Span, Time};
+use tandem_server::status::CertificateStatusReport;
 use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, TaskProfile};
@@ -23,22 +29,28 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of the request that explains why the wait has timed out.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Wait until all key sets are available and fully replicated.
+/// Wait until the cluster is ready, or has new certificates.
 ///
 /// The default timeout is 30s.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Wait until every key set is available and fully replicated.
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "certificates")]
     ready: bool,
+
+    /// Wait until all metaservers, servers and sidecars trust as many CAs as this client, and have
+    /// a certificate from its CA.
+    #[arg(long, conflicts_with = "ready")]
+    certificates: bool,
     #[command(flatten)]
     health: HealthExitCodeArgs,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem wait --ready --timeout 1m";
+  tandem wait --ready --timeout 1m
+  tandem wait --certificates --timeout 10m";
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
@@ -47,6 +59,9 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let deadline = clock::now() + Span::from(context.timeout);
+        if self.certificates {
+            return wait_for_certificates(context, deadline);
+        }
         let (mut last, mut has_responded) = (None, false);
         let mut exit = Exit::Unavailable;
         loop {
@@ -93,6 +108,48 @@ impl ClientTask for Args {
         }
         Err(CommandError { exit, message })
     }
+}
+
+fn wait_for_certificates(context: &CommandContext, deadline: Time) -> Result<Exit, CommandError> {
+    let CredentialFiles { certificate, key } = &context.credentials.files;
+    let own = TlsCredentials::load(&context.config.ca_file, certificate, key);
+    let own = own
+        .map_err(|error| CommandError { exit: Exit::Usage, message: error.to_string() })?
+        .facts();
+    loop {
+        let left = deadline.since(clock::now()).into();
+        let overview = block_on(status::fetch(context, EXPLANATION_TIMEOUT.max(left)))?;
+        let lagging = lagging_processes(&overview, own);
+        if lagging.is_empty() {
+            if context.format == OutputFormat::Json {
+                output::json(&json!({ "certificates": true }))?;
+            }
+            return Ok(Exit::Success);
+        }
+        if clock::now() >= deadline {
+            let names = lagging.join(", ").escape_debug().to_string();
+            let message = format!("timed out waiting for the certificates of: {names}");
+            return Err(CommandError { exit: Exit::Unavailable, message });
+        }
+        thread::sleep(metaserver::POLL_INTERVAL);
+    }
+}
+
+/// The processes that are not known to have the CAs of `own`.
+fn lagging_processes(overview: &Overview, own: CertificateValidity) -> Vec<String> {
+    let Some(report) = CertificateStatusReport::of(overview) else {
+        return vec!["metaserver".to_owned()];
+    };
+    let authority = |facts: &CertificateValidity| (facts.authorities, facts.authority_ends);
+    let differing = report.processes().filter(|(_, facts)| authority(facts) != authority(&own));
+    let mut names = Vec::from_iter(differing.map(|(name, _)| name));
+    let servers = overview.status.servers.iter().filter(|it| report.server(it.id).is_none());
+    names.extend(servers.map(|server| server.id.to_string()));
+    let standbys = overview.metaservers.iter().filter(|it| it.state == MetaserverState::Missing);
+    names.extend(standbys.map(|standby| format!("standby-{}", standby.id)));
+    let sidecars = overview.sidecars.iter().filter(|it| it.report.certificate.is_none());
+    names.extend(sidecars.map(|sidecar| format!("{}@{}", sidecar.identity, sidecar.report.host)));
+    names
 }
 
 /// A ready cluster may still have lost acknowledged writes, which deserves a warning.

@@ -3,6 +3,7 @@
 mod monitoring;
 mod snapshots;
 mod threads;
+mod users;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::num::NonZeroUsize;
@@ -11,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tandem_client::{ClientBuilder, ClientCredentials};
+use tandem_client::ClientCredentials;
 use tandem_config::{CredentialFiles, RequiredRole, ResolvedClientConfig};
 use tandem_net as net;
 use tandem_protocol::database::Database;
 use tandem_redis::{
     ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespTlsHandshake,
-    SharedSidecar, SidecarOptions,
+    SharedSidecar, SidecarLocation, SidecarOptions,
 };
 use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
@@ -30,6 +31,7 @@ use crate::parser::globals::GlobalOptions;
 use crate::parser::values::duration;
 use monitoring::{CommandLatencies, SidecarMetricsSource};
 use threads::{ServingThreadPlan, ThreadGroup};
+use users::UsersFile;
 
 const HEADING: &str = "Redis sidecar options";
 
@@ -48,6 +50,11 @@ pub struct Args {
     /// connections are accepted]
     #[arg(long, value_name = "FILE", env = "TANDEM_RESP_PASSWORD_FILE", help_heading = HEADING)]
     resp_password_file: Option<PathBuf>,
+
+    /// File with users, each of which has its own password and certificate. Every Redis client must
+    /// then authenticate. Changes are reloaded [default: no users]
+    #[arg(long, value_name = "FILE", env = "TANDEM_RESP_USERS", help_heading = HEADING)]
+    resp_users: Option<PathBuf>,
 
     /// Accept only TLS connections, and present the certificate chain in this PEM file
     /// [default: no TLS]
@@ -83,6 +90,11 @@ pub struct Args {
     /// Allow FLUSHALL and FLUSHDB, which delete all keys or those of one database.
     #[arg(long, help_heading = HEADING)]
     resp_flush: bool,
+
+    /// Allow FLUSHDB in these databases only, such as 1,2 [default: none]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = database)]
+    #[arg(help_heading = HEADING)]
+    resp_flush_databases: Vec<Database>,
 
     /// Run a MULTI or a multi-key command non-atomically instead of rejecting it, if it exceeds the
     /// limits of a transaction or, at format 1, spans key sets.
@@ -163,6 +175,8 @@ impl Args {
             database: self.resp_database,
             channel_database: self.resp_channel_database,
             may_flush: self.resp_flush,
+            flushable_databases: self.resp_flush_databases,
+            users_file: self.resp_users.filter(|it| !it.as_os_str().is_empty()),
             may_split: self.resp_split,
             is_unordered: self.resp_unordered,
             reply_bytes_max: self.resp_reply_buffer,
@@ -240,6 +254,8 @@ pub struct RunSidecarTask {
     database: Database,
     channel_database: Database,
     may_flush: bool,
+    flushable_databases: Vec<Database>,
+    users_file: Option<PathBuf>,
     may_split: bool,
     is_unordered: bool,
     reply_bytes_max: usize,
@@ -274,11 +290,17 @@ impl RunSidecarTask {
         open_files::raise();
         let credentials = ClientCredentials::select(config, RequiredRole::ClientOnly)?;
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
-        let builder = ClientBuilder::resolved(config, &credentials)
-            .timeout(timeout)
-            .weaken_updates_for_old_servers();
+        let builder = users::client_builder(config, &credentials, timeout);
+        let load_users = |path: &PathBuf| {
+            let file = UsersFile { path: path.clone(), config: config.clone(), timeout };
+            file.load(None).map(|(entries, users)| (file, entries, users.unwrap_or_default()))
+        };
+        let users = self.users_file.as_ref().map(load_users).transpose()?;
         let password = self.password_file.as_deref().map(read_password).transpose()?;
-        if password.is_none() && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none()) {
+        if password.is_none()
+            && users.is_none()
+            && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none())
+        {
             require_loopback(&self.listen)?;
         }
         if let Some(TlsIdentity { certificate, key, client_ca }) = &self.tls {
@@ -294,6 +316,8 @@ impl RunSidecarTask {
             database: self.database,
             channel_database: self.channel_database,
             may_flush: self.may_flush,
+            flushable_databases: self.flushable_databases.clone(),
+            has_users: users.is_some(),
             allow_split: self.may_split,
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
@@ -307,13 +331,18 @@ impl RunSidecarTask {
         };
         let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
-        sidecar.snapshots.get_or_init(|| snapshots::source(builder.clone(), timeout));
+        let default_identity = users::identity(config, &credentials, timeout);
         let latencies = CommandLatencies::default();
+        if metrics_address.is_some() {
+            let latencies = latencies.clone();
+            sidecar
+                .latency_observers
+                .get_or_init(|| Box::new(move || latencies.clone().observer()));
+        }
         let plan = ServingThreadPlan {
             sidecar: sidecar.clone(),
             builder,
             has_only_endpoints: config.cluster().is_none(),
-            latencies: metrics_address.map(|_| latencies.clone()),
         };
         let mut threads = ThreadGroup::default();
         for inbox in inboxes {
@@ -340,9 +369,23 @@ impl RunSidecarTask {
                     .with_context(|| format!("cannot serve metrics on {address}"))
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
+            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            let host = host.trim().to_owned();
+            sidecar.register(SidecarLocation { host, address: at }, default_identity).await;
+            let mut users = users;
+            if let Some((_, _, definitions)) = &mut users {
+                sidecar.set_users(std::mem::take(definitions)).await;
+            }
+            let reload_users = async {
+                match users {
+                    Some((file, entries, _)) => file.follow(&sidecar, entries).await,
+                    None => std::future::pending().await,
+                }
+            };
             notify::ready();
             let has_failed = tokio::select! {
                 () = sidecar.accept(socket) => false,
+                () = reload_users => false,
                 () = next_signal(&mut signals) => false,
                 () = stop.wait() => true,
             };
@@ -350,9 +393,12 @@ impl RunSidecarTask {
             if !has_failed {
                 tracing::info!("draining the Redis connections; a second signal exits at once");
                 tokio::select! {
-                    () = sidecar.drain() => {}
-                    () = next_signal(&mut signals) => {}
-                }
+                                   () = async {
+                sidecar.drain().await;
+                sidecar.deregister().await;
+                } => {}
+                                   () = next_signal(&mut signals) => {}
+                               }
             }
             Ok(())
         });
@@ -412,8 +458,8 @@ fn require_loopback(listen: &ListenAddress) -> anyhow::Result<()> {
     }
     bail!(
         "{address} is reachable from other machines; listen on 127.0.0.1, set a password with \
-         --resp-password-file, or require client certificates with --resp-tls-client-ca. Redis \
-         connections are encrypted only with --resp-tls-cert"
+         --resp-password-file or --resp-users, or require client certificates with \
+         --resp-tls-client-ca. Redis connections are encrypted only with --resp-tls-cert"
     )
 }
 

@@ -12,8 +12,6 @@ use tandem_redis::{RespServer, SharedSidecar, SidecarThreadInbox};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use super::monitoring::CommandLatencies;
-
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The usual stack of a main thread. Scripts recurse more deeply than the default of 2 MiB allows.
@@ -84,8 +82,6 @@ pub struct ServingThreadPlan {
     pub builder: ClientBuilder,
     /// There is no `cluster.toml`.
     pub has_only_endpoints: bool,
-    /// None without metrics.
-    pub latencies: Option<CommandLatencies>,
 }
 
 impl ServingThreadPlan {
@@ -101,9 +97,6 @@ impl ServingThreadPlan {
             spawn_local(discover(client.clone()));
         }
         let server = RespServer::new(self.sidecar, client.clone());
-        if let Some(latencies) = self.latencies {
-            server.observe_latencies(latencies.observer());
-        }
         let failure = async {
             let reason = client.stopped().await;
             if server.is_draining() { std::future::pending().await } else { reason }

@@ -2,18 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::CredentialsReport;
 use tandem_server::status::{CertificateStatusReport, expiry_warning};
 
 use super::columns::{self, Align};
 
 /// One line for each group of processes whose certificates expire on the same day.
 pub fn table(expiry: &CertificateStatusReport) -> String {
-    let CredentialsReport { metaserver, servers } = &expiry.report;
     let mut groups: BTreeMap<(i64, Option<i64>, u16), Vec<String>> = BTreeMap::new();
-    let standbys = expiry.standbys.iter().map(|(id, facts)| (format!("standby-{id}"), facts));
-    let meta = [("metaserver".to_owned(), metaserver)].into_iter().chain(standbys);
-    for (name, facts) in meta.chain(servers.iter().map(|(id, it)| (id.to_string(), it))) {
+    for (name, facts) in expiry.processes() {
         let (own, authority) = expiry.days(facts);
         groups.entry((own, authority, facts.authorities)).or_default().push(name);
     }
@@ -28,7 +24,7 @@ pub fn table(expiry: &CertificateStatusReport) -> String {
     format!("\n{}", columns::render(&header, rows))
 }
 
-fn in_days(days: i64) -> String {
+pub fn in_days(days: i64) -> String {
     match days {
         0 => "0 days".to_owned(),
         1 => "1 day".to_owned(),
@@ -61,8 +57,9 @@ mod tests {
             vec![(ServerId(1), facts(364, Some(3_000))), (ServerId(2), facts(days, authority))];
         let metaserver = facts(364, Some(3_000));
         CertificateStatusReport {
-            report: CredentialsReport { metaserver, servers },
+            report: tandem_protocol::message::CredentialsReport { metaserver, servers },
             standbys: Vec::new(),
+            sidecars: Vec::new(),
             now,
         }
     }

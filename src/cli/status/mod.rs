@@ -15,6 +15,7 @@ mod planned;
 mod servers;
 pub mod settings;
 pub mod shortages;
+mod sidecars;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use tandem_server::status::{CertificateStatusReport, is_in_etcd, resource, set_s
 
 use super::{
     certificates, cluster, data_size, format, losses, metaservers, planned, servers, settings,
-    shortages, transactions,
+    shortages, sidecars, transactions,
 };
 use crate::output::counted;
 
@@ -30,6 +30,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     if let Some(own) = &overview.metaserver_space {
         text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
     }
+    text.push_str(&sidecars::table(&overview.sidecars));
     if let Some(certificates) = CertificateStatusReport::of(overview) {
         text.push_str(&certificates::table(&certificates));
     }
@@ -40,6 +41,9 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     text.push_str(&format_line(overview));
     text.push_str(&cluster::tolerance_lines(overview));
     text.extend(overview.transactions.as_ref().map(transactions::lines));
+    if overview.evicted_keys > 0 {
+        let _ = writeln!(text, "caches: evicted so far: {}", counted(overview.evicted_keys, "key"));
+    }
     unknown_lines(&mut text, overview);
     text.extend(overview.settings.as_ref().map(settings::table));
     timeout_lines(&mut text, &overview.failure_timeouts);

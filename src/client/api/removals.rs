@@ -73,7 +73,7 @@ fn has_read_data(condition: &Condition) -> bool {
         Requirement::Key(only) | Requirement::Uncontended(only) => {
             !matches!(only, Only::Absent | Only::AbsentSince(_))
         }
-        Requirement::Lease { .. } | Requirement::Reserved(..) => false,
+        Requirement::Lease { .. } | Requirement::Reserved(..) | Requirement::Draining => false,
     }
 }
 

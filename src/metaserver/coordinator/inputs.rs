@@ -232,6 +232,7 @@ impl MetaServer {
             | ToMeta::Clock { .. }
             | ToMeta::Settings(_)
             | ToMeta::Location(_)
+            | ToMeta::EvictedKeys(_)
             | ToMeta::StateReport(_) => false,
             // These belong to a stop that an earlier metaserver process started.
             ToMeta::Quiesced | ToMeta::Halted => false,

@@ -104,6 +104,7 @@ impl MetaServer {
             | ClusterRequest::Credentials
             | ClusterRequest::Endings
             | ClusterRequest::SizeLimits
+            | ClusterRequest::Sidecar(_)
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BatchRole, Command, KeyFootprint, KeyUpdate, ReservationUse};
-use crate::database::Database;
+use crate::database::{Database, EMPTY_NAME_KEY, functions_key, is_functions_key};
 use crate::system::NotificationKind;
 use crate::types::Key;
 
@@ -43,6 +43,16 @@ impl Access {
         Some(grants.get(client).or_else(|| grants.get(DEFAULT_CLIENT)).cloned().unwrap_or_default())
     }
 
+    /// Like `of`. A client that may write any key may also store its own functions (rule 72).
+    #[must_use]
+    #[doc(hidden)]
+    pub fn enforced_for(&self, client: &str) -> Option<Grant> {
+        let mut grant = self.of(client)?;
+        let rules = if grant.write.is_empty() { &mut grant.read } else { &mut grant.write };
+        rules.push(functions_key(client));
+        Some(grant)
+    }
+
     /// Returns the name of the entry that applies to the client.
     #[must_use]
     pub fn entry_of<'a>(&self, client: &'a str) -> &'a str {
@@ -71,10 +81,21 @@ impl Grant {
 
     /// The prefixes of the stored keys that the client may write, in all databases.
     pub fn written_prefixes(&self) -> impl Iterator<Item = Key> {
-        self.write.iter().flat_map(|prefix| {
-            let count = if Database::is_numbered(prefix) { 1 } else { Database::ALL.len() };
-            Database::ALL.into_iter().take(count).map(move |it| it.key_prefix(prefix))
-        })
+        self.write.iter().flat_map(stored_prefixes)
+    }
+
+    /// The prefixes of the stored keys that the client may read, in all databases.
+    #[doc(hidden)]
+    pub fn readable_prefixes(&self) -> impl Iterator<Item = Key> {
+        self.read.iter().chain(&self.write).flat_map(stored_prefixes)
+    }
+
+    /// The rule for the names that start with `prefix`, in one database only.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn rule_in(database: Database, prefix: &[u8]) -> Key {
+        let start = if database == Database::DEFAULT { EMPTY_NAME_KEY } else { database.prefix() };
+        [start, prefix].concat().into()
     }
 
     /// Returns true if the grant covers every key of `command`.
@@ -111,8 +132,8 @@ impl Grant {
     /// Whether this grant lacks a permission that `before` had.
     #[must_use]
     pub fn takes_from(&self, before: &Grant) -> bool {
-        !before.read.iter().all(|it| self.reads(it))
-            || !before.write.iter().all(|it| self.writes(it))
+        !before.readable_prefixes().all(|it| self.reads(&it))
+            || !before.written_prefixes().all(|it| self.writes(&it))
     }
 
     /// The unrestricted grant, which applies if access control is disabled.
@@ -126,9 +147,24 @@ impl Grant {
 /// numbered database (rule 57).
 fn covers(rules: &[Key], prefix: &[u8]) -> bool {
     let (_, name) = Database::split(prefix);
-    rules
-        .iter()
-        .any(|it| prefix.starts_with(it) || name.starts_with(it) && !Database::is_numbered(it))
+    rules.iter().any(|rule| match name_in_database_0(rule) {
+        Some(start) => name.len() == prefix.len() && prefix.starts_with(start),
+        None => prefix.starts_with(rule) || name.starts_with(rule) && is_for_all_databases(rule),
+    })
+}
+
+fn name_in_database_0(rule: &[u8]) -> Option<&[u8]> {
+    rule.strip_prefix(EMPTY_NAME_KEY).filter(|name| !name.is_empty())
+}
+
+fn is_for_all_databases(rule: &[u8]) -> bool {
+    !rule.starts_with(EMPTY_NAME_KEY) && !Database::is_numbered(rule) && !is_functions_key(rule)
+}
+
+fn stored_prefixes(rule: &Key) -> impl Iterator<Item = Key> {
+    let count = if is_for_all_databases(rule) { Database::ALL.len() } else { 1 };
+    let prefix = rule.slice_ref(name_in_database_0(rule).unwrap_or(rule));
+    Database::ALL.into_iter().take(count).map(move |database| database.key_prefix(&prefix))
 }
 
 #[cfg(test)]

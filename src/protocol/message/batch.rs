@@ -64,6 +64,9 @@ pub enum Requirement {
     /// The batch belongs to the transaction with this reservation, and no older one has reserved a
     /// key that the batch writes (rule 62). It must be the first condition, and needs format 3.
     Reserved(Reservation, ReservationUse),
+    /// Always holds. The transaction takes elements from a queue, so this batch may add data to a
+    /// full server (rule 16). Needs format 3.
+    Draining,
 }
 
 /// One operation of a batch. If it fails, the other steps still run.
@@ -200,8 +203,16 @@ impl Batch {
     pub fn reservation(&self) -> Option<(Reservation, ReservationUse)> {
         match self.conditions.first()?.requires {
             Requirement::Reserved(reservation, usage) => Some((reservation, usage)),
-            Requirement::Key(_) | Requirement::Lease { .. } | Requirement::Uncontended(_) => None,
+            Requirement::Key(_)
+            | Requirement::Lease { .. }
+            | Requirement::Uncontended(_)
+            | Requirement::Draining => None,
         }
+    }
+
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.requires == Requirement::Draining)
     }
 
     /// The keys of all conditions and steps, with repetitions.
@@ -239,7 +250,7 @@ impl Condition {
     pub fn value(&self) -> Option<&Value> {
         match &self.requires {
             Requirement::Key(only) | Requirement::Uncontended(only) => only.value(),
-            Requirement::Lease { .. } | Requirement::Reserved(..) => None,
+            Requirement::Lease { .. } | Requirement::Reserved(..) | Requirement::Draining => None,
         }
     }
 

@@ -250,6 +250,9 @@ pub enum ToMeta {
     },
     /// From worker 0, on every new link and before the registration. Requires `FEATURE_LOCATION`.
     Location(ProcessLocation),
+    /// The keys that this worker has evicted, when that has changed and on a new link. Requires
+    /// `FEATURE_FORMAT_3`.
+    EvictedKeys(u64),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

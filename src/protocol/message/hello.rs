@@ -169,6 +169,9 @@ pub const FEATURE_VOTERS: u64 = 1 << 41;
 /// A metaserver that accepts `ToMeta::Location`.
 pub const FEATURE_LOCATION: u64 = 1 << 42;
 
+/// A metaserver that accepts `ClusterRequest::Sidecar`.
+pub const FEATURE_SIDECARS: u64 = 1 << 43;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -210,6 +213,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_FORMAT_3
     | FEATURE_VOTERS
     | FEATURE_LOCATION
+    | FEATURE_SIDECARS
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
 

@@ -101,6 +101,8 @@ pub enum ClusterRequest {
     /// Raises the cluster to this format, unless the answer lists blockers (rule 35). Repeat the
     /// request until no server is pending. Administrators only.
     RaiseFormat(crate::row::FormatVersion),
+    /// Metaserver only.
+    Sidecar(super::SidecarRequest),
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -168,6 +170,7 @@ impl ClusterRequest {
             | ClusterRequest::Endings
             | ClusterRequest::Patience
             | ClusterRequest::SizeLimits
+            | ClusterRequest::Sidecar(_)
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::AwaitFailover { .. }
@@ -198,7 +201,7 @@ impl ClusterRequest {
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ClusterRequestClass {
-    /// Read-only, and open to every client.
+    /// Changes nothing durable, and is open to every client.
     Query,
     /// For administrators. A repetition has no further effect.
     Admin,
@@ -253,6 +256,7 @@ pub enum ClusterAnswer {
         rows: SizeLimits,
         paged_bytes_max: u32,
     },
+    Sidecar(Box<super::SidecarAnswer>),
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

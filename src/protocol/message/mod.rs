@@ -37,6 +37,7 @@ mod reservation;
 mod revocation;
 mod script;
 mod settings;
+mod sidecars;
 mod state_report;
 mod transaction_report;
 mod two_phase;
@@ -72,9 +73,9 @@ pub use hello::{
     FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES,
     FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
     FEATURE_READ_INDEX, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
-    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_VOTERS, FEATURE_WATCHES,
-    FEATURES, Hello, HelloAck, LinkPurpose,
+    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
+    FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -99,6 +100,11 @@ pub use script::{
     ToExecutor,
 };
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
+pub use sidecars::{
+    PROFILE_ITEMS_MAX, PROFILE_TEXT_BYTES_MAX, Profiling, SIDECAR_REPORT_INTERVAL,
+    SUBSCRIBER_POLL_TIME, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport, SidecarRequest,
+    SidecarStatus, SlowCommand, SubscriberCount, SubscribersCursor, SubscriptionKind,
+};
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
 pub use transaction_report::TransactionReport;
 pub use two_phase::{

@@ -116,6 +116,10 @@ sections! {
     51 "metaserver_locations" metaserver_locations: Vec<(u16, ProcessLocation)>,
     /// The certificates of the reachable standbys that commit by majority, by ID.
     52 "standby_certificates" standby_certificates: Vec<(u16, CertificateValidity)>,
+    /// The sum over the connected servers, since each has started.
+    53 "evicted_keys" evicted_keys: u64,
+    /// One entry for each user of each Redis sidecar.
+    54 "sidecars" sidecars: Vec<super::SidecarStatus>,
 }
 
 /// A section that the reader could not get.

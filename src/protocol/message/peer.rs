@@ -173,6 +173,8 @@ pub enum PeerMessage {
     OutcomesCopied { set: KeySet, run: CopyRunId },
     /// The primary forwards a `Command::ReleaseOutcomes`.
     ReleaseOutcomes(OutcomeRelease),
+    /// A follower's server needs this much of the space that caches use (rule 71).
+    Evict { set: KeySet, bytes: u64 },
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -210,6 +212,7 @@ impl PeerMessage {
             | PeerMessage::LegacyCopyChanges { set, .. }
             | PeerMessage::RunExpiries { set, .. }
             | PeerMessage::Space { set, .. }
+            | PeerMessage::Evict { set, .. }
             | PeerMessage::Behind { set, .. }
             | PeerMessage::RunHolds { set, .. }
             | PeerMessage::History { set, .. }
@@ -250,6 +253,7 @@ impl PeerMessage {
             | PeerMessage::RunExpiries { .. }
             | PeerMessage::Grant { .. }
             | PeerMessage::Space { .. }
+            | PeerMessage::Evict { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }

@@ -160,6 +160,7 @@ impl BatchCommand {
             BatchRole::Upload { .. } | BatchRole::Stage { .. } | BatchRole::Script(_)
         ) || commits_own_intent
             || self.batch.conditions.iter().any(is_reserved)
+            || self.batch.is_draining()
             || self.batch.steps.iter().any(is_new)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::ClusterSettings;
+use crate::database::Database;
 use crate::message::OnPending;
 use crate::types::Key;
 
@@ -51,6 +52,7 @@ impl ClusterSettings {
             };
             lines.push(format!("keys.{} = {{ {rule} }}", quoted(prefix)));
         }
+        self.push_caches(&mut lines);
         self.push_elastic(&mut lines);
         lines
     }
@@ -77,7 +79,7 @@ impl ClusterSettings {
         for (client, grant) in grants {
             lines.push(format!("access.{client}"));
             for (name, prefixes) in [("read", &grant.read), ("write", &grant.write)] {
-                let line = |prefix| format!("access.{client}.{name} = {}", quoted(prefix));
+                let line = |prefix: &Key| format!("access.{client}.{name} = {}", quoted(prefix));
                 lines.extend(prefixes.iter().map(line));
             }
             let (requests, bytes) = (grant.requests.map(u64::from), grant.bytes.map(u64::from));
@@ -86,6 +88,17 @@ impl ClusterSettings {
             {
                 lines.extend(limit.map(|limit| format!("access.{client}.{name} = {limit}")));
             }
+        }
+    }
+
+    fn push_caches(&self, lines: &mut Vec<String>) {
+        for (prefix, rule) in &self.caches.0 {
+            let (database, name) = Database::split(prefix);
+            let cache = format!("cache.{database}.{}", quoted(name));
+            lines.push(cache.clone());
+            lines.extend(rule.bytes_max.map(|bytes| format!("{cache}.size = {bytes}")));
+            let except = |key: &Key| format!("{cache}.except = {}", quoted(Database::split(key).1));
+            lines.extend(rule.except.iter().map(except));
         }
     }
 
@@ -107,6 +120,6 @@ impl ClusterSettings {
 }
 
 /// Prefixes come from TOML, so they are UTF-8. Control characters are escaped.
-fn quoted(prefix: &Key) -> String {
+fn quoted(prefix: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(prefix))
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ClusterSettings;
+use super::{CacheRules, ClusterSettings};
 use crate::message::{Access, Grant};
 use crate::settings::ElasticSettings;
 use crate::types::Key;
@@ -31,6 +31,7 @@ impl ClusterSettings {
             identities: all.field(|it| &it.identities).merge_set(),
             access: Access { grants },
             keys: all.field(|it| &it.keys).merge_map(ThreeWayMergeInput::pick),
+            caches: CacheRules(all.field(|it| &it.caches.0).merge_map(ThreeWayMergeInput::pick)),
             elastic: ElasticSettings {
                 is_automatic: elastic.field(|it| &it.is_automatic).pick(),
                 scaling: elastic.field(|it| &it.scaling).pick(),

@@ -5,7 +5,9 @@
 //! (`cache`). A file is only a source of edits (`merge`).
 
 mod cache;
+mod caches;
 mod elastic;
+mod encoding;
 mod entries;
 mod merge;
 
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use cache::SettingsCache;
+pub use caches::{CacheRule, CacheRules, EvictionRequest};
 pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
 
@@ -32,6 +35,7 @@ const BYTES_MAX: usize = 15 << 20;
 
 /// The settings, as a file or the metaserver has them.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[serde(from = "encoding::EncodedSettings", into = "encoding::EncodedSettings")]
 pub struct ClusterSettings {
     /// The listed servers, each with its zone.
     pub servers: BTreeMap<ServerId, Option<String>>,
@@ -40,6 +44,7 @@ pub struct ClusterSettings {
     pub access: Access,
     /// `[[keys]]` by prefix, as in `KeyRules`.
     pub keys: BTreeMap<Key, Option<OnPending>>,
+    pub caches: CacheRules,
     pub elastic: ElasticSettings,
 }
 
@@ -120,6 +125,12 @@ impl VersionedSettings {
         if self.settings.keys.len() > KEY_RULES_MAX {
             return Err(SettingsError::TooManyKeyRules);
         }
+        if self.settings.caches.0.len() > CacheRules::COUNT_MAX {
+            return Err(SettingsError::TooManyCaches);
+        }
+        if !self.settings.caches.is_empty() && self.format < FormatVersion::V3 {
+            return Err(SettingsError::CachesNeedFormat3);
+        }
         if !postcard::to_stdvec(self).is_ok_and(|it| it.len() <= BYTES_MAX) {
             return Err(SettingsError::TooLarge);
         }
@@ -139,6 +150,8 @@ pub enum SettingsError {
     TooManyKeyRules,
     TooManyRevocations,
     TooLarge,
+    TooManyCaches,
+    CachesNeedFormat3,
 }
 
 impl fmt::Display for SettingsError {
@@ -158,6 +171,12 @@ impl fmt::Display for SettingsError {
                 "{} unexpired certificates are revoked, which is the limit; rotate the CA instead",
                 Revocations::CERTIFICATES_MAX
             ),
+            SettingsError::TooManyCaches => {
+                write!(f, "the settings would have more than {} caches", CacheRules::COUNT_MAX)
+            }
+            SettingsError::CachesNeedFormat3 => {
+                f.write_str("[[cache]] needs format 3; run `tandem admin finalize-format`")
+            }
             SettingsError::TooLarge => {
                 write!(f, "the settings would be larger than {} MiB", BYTES_MAX >> 20)
             }

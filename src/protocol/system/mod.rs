@@ -23,9 +23,10 @@ pub use notifications::{
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 
-use crate::database::Database;
+use crate::database::{Database, is_functions_key};
 
-/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57).
+/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57)
+/// and for functions (rule 72).
 pub const RESERVED_PREFIX: &[u8] = b"\0tandem{";
 
 /// The prefix of all system rows.
@@ -37,7 +38,10 @@ pub const SYSTEM_END: &[u8] = b"\0tandem{\0\xff";
 #[must_use]
 #[inline]
 pub fn is_reserved(key: &[u8]) -> bool {
-    key.first() == Some(&0) && key.starts_with(RESERVED_PREFIX) && !Database::is_numbered(key)
+    key.first() == Some(&0)
+        && key.starts_with(RESERVED_PREFIX)
+        && !Database::is_numbered(key)
+        && !is_functions_key(key)
 }
 
 #[must_use]

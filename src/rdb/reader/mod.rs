@@ -27,7 +27,7 @@ const OPCODE_ENTERPRISE_LRU: u8 = 107;
 const OPCODE_ENTERPRISE_SLOT: u8 = 121;
 const OPCODE_VALKEY_SLOT_IMPORT: u8 = 243;
 const OPCODE_SLOT_INFO: u8 = 244;
-const OPCODE_FUNCTION: u8 = 245;
+pub const OPCODE_FUNCTION: u8 = 245;
 const OPCODE_MODULE_AUX: u8 = 247;
 const OPCODE_IDLE: u8 = 248;
 const OPCODE_FREQUENCY: u8 = 249;
@@ -85,6 +85,8 @@ pub enum RdbValuePart {
 pub enum RdbRecord {
     /// `RdbReader::value` must be called next.
     Key(RdbKey),
+    /// The code of a library of functions.
+    Library(Bytes),
     /// Describes data outside of keys, which cannot be imported.
     Unsupported(String),
     /// The start of a hash slot, which only the nodes of a Redis Cluster record.
@@ -147,12 +149,9 @@ impl<R: Read> RdbReader<R> {
                     return Ok(Some(RdbRecord::Unsupported(format!("data of the module {name}"))));
                 }
                 OPCODE_FUNCTION => {
-                    let code = input.string()?.unwrap_or_default();
-                    let line = code.split(|&byte| byte == b'\n').next().unwrap_or_default();
-                    let line = text::in_quotes(&line[..line.len().min(80)]);
-                    return Ok(Some(RdbRecord::Unsupported(format!(
-                        "the function library {line}"
-                    ))));
+                    let too_large =
+                        || RdbRecord::Unsupported("a large function library".to_owned());
+                    return Ok(Some(input.string()?.map_or_else(too_large, RdbRecord::Library)));
                 }
                 number => {
                     let Some((kind, encoding)) = RdbEncoding::of(number, self.dialect) else {
@@ -225,6 +224,19 @@ pub(crate) fn read_value(
         Ok(true) => Ok(()),
         Ok(false) | Err(_) => Err(ValueError::Invalid),
     }
+}
+
+/// Reads libraries of at most `bytes_max` together, which must be all of `bytes`.
+pub(crate) fn read_functions(bytes: &[u8], bytes_max: usize) -> Option<Vec<Bytes>> {
+    let mut input = RdbInput::new(bytes, bytes_max);
+    let (mut libraries, mut left) = (Vec::new(), bytes_max);
+    while !input.is_at_end().ok()? {
+        input.byte().ok().filter(|opcode| *opcode == OPCODE_FUNCTION)?;
+        let code = input.string().ok()??;
+        left = left.checked_sub(code.len() + size_of::<Bytes>())?;
+        libraries.push(code);
+    }
+    Some(libraries)
 }
 
 /// Reads a name and a value, most of which only describe the server.

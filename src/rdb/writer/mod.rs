@@ -99,6 +99,11 @@ impl<W: Write> RdbWriter<W> {
         value.write(out, self.version)
     }
 
+    /// Writes a value of `functions::encode`. It needs version 10.
+    pub fn functions(&mut self, value: &[u8]) -> io::Result<()> {
+        self.out.write_all(value)
+    }
+
     pub fn finish(mut self) -> io::Result<()> {
         self.out.write_all(&[OPCODE_END])?;
         self.out.finish()

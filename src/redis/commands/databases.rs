@@ -8,19 +8,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_protocol::collections::KeyEvent;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::{Step, StepResult};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::CommandFlag::{RemovesElements, SelectsDatabase};
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
+use super::scripts::functions::FunctionProcedure;
 use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandCall, CommandSpec, ParseResult, number};
 use crate::commands::errors::unexpected_result;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::reply_format::ReplyFormat;
-use crate::commands::subscribers::SubscriberCounts;
+use crate::commands::user::UserState;
 use crate::resp::reply::RespReply;
 
 pub const COMMANDS: &[CommandSpec] = &[
@@ -41,12 +42,10 @@ const KEPT_BYTES_MIN: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub struct CommandScope {
     pub database: Database,
-    /// See `SidecarOptions::channel_database`.
-    pub channel_database: Database,
-    pub subscribers: Arc<SubscriberCounts>,
+    pub user: Arc<UserState>,
 }
 
-/// All scopes of a sidecar have the same channels and subscribers.
+/// Only the scopes of one user are ever compared.
 impl PartialEq for CommandScope {
     fn eq(&self, other: &CommandScope) -> bool {
         self.database == other.database
@@ -119,7 +118,7 @@ pub fn database(arg: &[u8]) -> Result<Database, RespReply> {
 /// # Errors
 /// The stored key for this name belongs to another database.
 pub fn check_name(database: Database, name: &[u8]) -> Result<(), RespReply> {
-    if database == Database::DEFAULT && Database::is_numbered(name) {
+    if database == Database::DEFAULT && (Database::is_numbered(name) || is_functions_key(name)) {
         return Err(RespReply::error(r"ERR keys that start with \0tandem{ are reserved"));
     }
     Ok(())
@@ -239,8 +238,8 @@ impl CommandScope {
 
     fn bind_operation(&self, KeyCommand { key, op, format }: &mut KeyCommand) {
         if let KeyOp::Publish { is_sharded, .. } = *op {
-            *format = ReplyFormat::Receivers(self.subscribers.receivers(is_sharded, key));
-            *key = self.channel_database.key_prefix(key);
+            *format = ReplyFormat::Receivers(self.user.subscribers.receivers(is_sharded, key));
+            *key = self.user.channel_database().key_prefix(key);
         } else if self.database != Database::DEFAULT || key.is_empty() {
             *key = self.database.key(key);
         }
@@ -261,6 +260,10 @@ impl CommandScope {
             Ok((database.key(from), target.key(to)))
         };
         Ok(match procedure {
+            AtomicCommand::Function(procedure) => AtomicCommand::Function(FunctionProcedure {
+                key: self.user.functions_key(),
+                ..procedure
+            }),
             AtomicCommand::Database(DatabaseProcedure::CopyTo { from, to, target, replace }) => {
                 let (from, to) = distinct(&from, &to, target.unwrap_or(database))?;
                 AtomicCommand::Copy { from, to, replace }

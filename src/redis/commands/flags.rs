@@ -16,6 +16,10 @@ pub enum CommandFlag {
     RefusedInScript,
     /// Parsing it reads or changes the script cache, so it is parsed only when it runs.
     UsesScriptCache,
+    /// Needs the user's current functions before it is parsed.
+    CallsFunction,
+    /// `FUNCTION`, after which the functions are read again.
+    ManagesFunctions,
     /// `MULTI`.
     StartsTransaction,
     /// `EXEC`, which counts as a write. The slow log shows the queued commands instead.

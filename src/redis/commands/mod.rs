@@ -44,6 +44,7 @@ mod table;
 pub mod time;
 pub mod transactional;
 mod unsupported;
+pub mod user;
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -70,7 +71,7 @@ pub use table::{COMMANDS, category_of};
 pub use unsupported::{missing_feature, unsupported};
 
 /// A parsed command, or the error reply.
-type ParseResult = Result<ParsedCommand, RespReply>;
+pub type ParseResult = Result<ParsedCommand, RespReply>;
 
 /// Returns positions among a command's arguments. They may exceed the arguments.
 type KeyFinder = fn(&[Bytes]) -> Range<usize>;
@@ -361,7 +362,6 @@ mod tests {
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("XINFO groups k x", "ERR wrong number of arguments for 'xinfo|groups' command"),
             ("SELECT 16", "ERR DB index is out of range"),
-            ("FCALL f 0", "ERR FCALL is not supported: Tandem does not have functions; use EVAL"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

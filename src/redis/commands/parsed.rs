@@ -10,6 +10,7 @@ use super::geo::GeoProcedure;
 use super::hyperloglogs::SketchProcedure;
 use super::lists::ListProcedure;
 use super::scripts::ScriptInvocation;
+use super::scripts::functions::FunctionProcedure;
 use super::sets::SetProcedure;
 use super::sort::SortProcedure;
 use super::sorted_sets::SortedSetProcedure;
@@ -94,6 +95,7 @@ pub enum AtomicCommand {
     },
     Database(DatabaseProcedure),
     Dump(DumpProcedure),
+    Function(FunctionProcedure),
     Geo(GeoProcedure),
     List(ListProcedure),
     Set(SetProcedure),
@@ -123,6 +125,7 @@ pub enum KeyspaceCommand {
 /// A command about the connection or the sidecar.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum LocalCommand {
+    Acl,
     Auth,
     Client,
     Command,

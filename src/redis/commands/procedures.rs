@@ -64,6 +64,8 @@ impl AtomicCommand {
             },
             AtomicCommand::Database(procedure) => procedure.run(keys)?,
             AtomicCommand::Dump(procedure) => procedure.run(keys)?,
+            // It needs the interpreter, so `script::evaluate` runs it.
+            AtomicCommand::Function(_) => unexpected_result(),
             AtomicCommand::Geo(procedure) => reply_of(procedure.run(keys))?,
             AtomicCommand::Sketch(procedure) => reply_of(procedure.run(keys))?,
             AtomicCommand::Sort(procedure) => reply_of(procedure.run(keys))?,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::parsed::ParsedCommand;
 use super::time::wall_micros;
-use super::{ParseResult, is_keyword, wrong_arity};
+use super::{ParseResult, wrong_arity};
 use crate::resp::reply::RespReply;
 
 pub(super) fn time(_: &[Bytes]) -> ParseResult {
@@ -21,14 +21,4 @@ pub(super) fn ping(args: &[Bytes]) -> ParseResult {
         [_, text] => Ok(ParsedCommand::Reply(RespReply::Bulk(text.clone()))),
         _ => Err(wrong_arity("ping")),
     }
-}
-
-pub(super) fn function(args: &[Bytes]) -> ParseResult {
-    if is_keyword(&args[1], "flush") {
-        return Ok(ParsedCommand::Reply(RespReply::OK));
-    }
-    if is_keyword(&args[1], "list") {
-        return Ok(ParsedCommand::Reply(RespReply::Array(Vec::new())));
-    }
-    Err(RespReply::error("ERR FUNCTION is not supported: Tandem does not have functions; use EVAL"))
 }

@@ -161,8 +161,8 @@ impl SortProcedure {
             if !self.is_unsorted {
                 check_size(&elements, self.by.as_slice())?;
                 elements = self.sorted(keys, elements)?;
-            } else if self.destination.is_some() {
-                // A set has no order of its own, and replicas of Redis must store the same list.
+            } else {
+                // A set has no order of its own. Redis sorts it too, in scripts and for `STORE`.
                 elements.sort_unstable_by(|one, other| self.directed(one.cmp(other)));
             }
             elements.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX)).collect()

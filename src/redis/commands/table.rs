@@ -8,7 +8,7 @@ use tandem_client::{Action, Only, Ttl, Update, When};
 use super::CommandFlag::{
     AllowedBeforeAuth, AllowedForSubscriber, CountsLookups, KeepsCachingChoice, MovesElements,
     NeverQueued, Overwrites, ReadsClock, RefusedInMulti, RefusedInScript, RemovesElements,
-    RepliesAsMessage, RunsTransaction, StartsTransaction, UsesScriptCache,
+    RepliesAsMessage, RunsTransaction, StartsTransaction,
 };
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::diagnostics::{cluster, latency, module, read_mode, role};
@@ -19,16 +19,14 @@ use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
-use super::scripts::{self, eval, evalsha};
-use super::server::{function, ping, time};
+use super::server::{ping, time};
 use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
 use super::{
-    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, dump, geo, hashes,
-    hyperloglogs, lists, multi_key, number, sets, single_key, sort, sorted_sets, streams,
-    subcommands,
+    CommandSpec, KeySpec, ParseResult, channels, databases, dump, geo, hashes, hyperloglogs, lists,
+    multi_key, number, scripts, sets, single_key, sort, sorted_sets, streams, subcommands,
 };
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
@@ -77,7 +75,7 @@ macro_rules! local {
 }
 
 /// The tables of the other modules, each with the ACL category of its commands.
-const GROUPS: [(&str, &[CommandSpec]); 11] = [
+const GROUPS: [(&str, &[CommandSpec]); 12] = [
     ("@pubsub", channels::COMMANDS),
     ("@keyspace", databases::COMMANDS),
     ("@keyspace", dump::COMMANDS),
@@ -85,6 +83,7 @@ const GROUPS: [(&str, &[CommandSpec]); 11] = [
     ("@hash", hashes::COMMANDS),
     ("@hyperloglog", hyperloglogs::COMMANDS),
     ("@list", lists::COMMANDS),
+    ("@scripting", scripts::COMMANDS),
     ("@set", sets::COMMANDS),
     ("@list", sort::COMMANDS),
     ("@sortedset", sorted_sets::COMMANDS),
@@ -108,6 +107,7 @@ pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
 
 /// The commands on strings, keys and connections. Each type of collection has its own table.
 const GENERAL_COMMANDS: &[CommandSpec] = &[
+    read("acl", -2, NO_KEYS, local!(Acl)),
     write("append", 3, ONE, append),
     read("auth", -2, NO_KEYS, local!(Auth)).with(AllowedBeforeAuth),
     read("bitcount", -2, ONE, bitcount),
@@ -118,7 +118,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("client", -2, NO_KEYS, local!(Client))
         .with_subcommands(subcommands::CLIENT)
         .with(KeepsCachingChoice),
-    read("cluster", -2, NO_KEYS, cluster),
+    read("cluster", -2, NO_KEYS, cluster).with(RefusedInScript),
     read("command", -1, NO_KEYS, local!(Command)),
     read("config", -2, NO_KEYS, local!(Config)).with_subcommands(subcommands::CONFIG),
     write("copy", -3, TWO, copy),
@@ -130,22 +130,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)).with(NeverQueued),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
-    write("eval", -3, NO_KEYS, |args| eval(args, false))
-        .with_movable_keys(counted_keys::<2>)
-        .with(RefusedInScript)
-        .with(UsesScriptCache),
-    read("eval_ro", -3, NO_KEYS, |args| eval(args, true))
-        .with_movable_keys(counted_keys::<2>)
-        .with(RefusedInScript)
-        .with(UsesScriptCache),
-    write("evalsha", -3, NO_KEYS, |args| evalsha(args, false))
-        .with_movable_keys(counted_keys::<2>)
-        .with(RefusedInScript)
-        .with(UsesScriptCache),
-    read("evalsha_ro", -3, NO_KEYS, |args| evalsha(args, true))
-        .with_movable_keys(counted_keys::<2>)
-        .with(RefusedInScript)
-        .with(UsesScriptCache),
     read("exec", 1, NO_KEYS, local!(Exec)).with(NeverQueued).with(RunsTransaction),
     read("exists", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
@@ -155,7 +139,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("expiretime", 2, ONE, |args| expiretime(args, true)),
     write("flushall", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteAll)),
     write("flushdb", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteDatabase)),
-    write("function", -2, NO_KEYS, function).with(RefusedInScript),
     read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value))
         .with(CountsLookups),
     read("getbit", 3, ONE, getbit),
@@ -216,10 +199,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
-    read("script", -2, NO_KEYS, scripts::manage)
-        .with_subcommands(subcommands::SCRIPT)
-        .with(RefusedInScript)
-        .with(UsesScriptCache),
     write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),

@@ -19,7 +19,7 @@ use crate::commands::key_command::{KeyCommand, KeyOutcome};
 use crate::commands::parsed::{KeyspaceCommand, ParsedCommand};
 use crate::commands::procedure::{Interrupted, StepExecutor, copy_range};
 use crate::commands::scripts::limits::ScriptLimits;
-use crate::commands::subscribers::SubscriberCounts;
+use crate::commands::user::UserState;
 use crate::resp::reply::RespReply;
 
 /// Why an evaluation has ended early. Nothing may be written.
@@ -54,7 +54,7 @@ pub enum SidecarQuery {
     Keyspace(Database, KeyspaceCommand),
     Info(Vec<Bytes>),
     /// `PUBSUB`, with its arguments.
-    Subscribers(Arc<SubscriberCounts>, Vec<Bytes>),
+    Subscribers(Arc<UserState>, Vec<Bytes>),
 }
 
 /// The keys of an evaluation. Each step sees the changes of the earlier ones.
@@ -114,9 +114,7 @@ impl Evaluation {
     ) -> Result<RespReply, Abort> {
         self.keys.start_command();
         match parsed {
-            ParsedCommand::Atomic(procedure) => procedure
-                .run(self)
-                .map_err(|Interrupted| self.abort.take().expect("a step has aborted")),
+            ParsedCommand::Atomic(procedure) => self.run_procedure(|keys| procedure.run(keys)),
             ParsedCommand::Keyspace(command) => {
                 self.keys.ask(SidecarQuery::Keyspace(database, command.clone()))
             }
@@ -130,6 +128,13 @@ impl Evaluation {
                 Ok(parsed.clone().reply(&mut results.into_iter()))
             }
         }
+    }
+
+    pub fn run_procedure(
+        &mut self,
+        procedure: impl FnOnce(&mut dyn StepExecutor) -> Result<RespReply, Interrupted>,
+    ) -> Result<RespReply, Abort> {
+        procedure(self).map_err(|Interrupted| self.abort.take().expect("a step has aborted"))
     }
 
     /// Answers `GETBIT` or `GETRANGE` of a string from the bytes that it needs.

@@ -10,7 +10,6 @@ const UNSUPPORTED: &[(&str, &str)] = &[
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
          hsetex httl",
     ),
-    ("functions; use EVAL", "fcall fcall_ro function|delete function|load function|restore"),
     ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
     ("this command, because a database is a prefix of its keys; use MOVE", "swapdb"),
     ("this command; use several commands in MULTI or a script", "digest increx msetex"),
@@ -30,7 +29,10 @@ const UNSUPPORTED: &[(&str, &str)] = &[
         "modules; use strings, collections and scripts",
         "bf. cf. cms. ft. graph. json. search. tdigest. topk. ts.",
     ),
-    ("Redis users; use [access] in cluster.toml, and a sidecar for each application", "acl"),
+    (
+        "users that commands can change; edit the file of --resp-users",
+        "acl|deluser acl|load acl|save acl|setuser",
+    ),
     (
         "snapshots or an append-only file of its own; use `tandem admin backup`",
         "bgrewriteaof bgsave lastsave save",

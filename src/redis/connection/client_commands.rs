@@ -1,4 +1,4 @@
-//! The subcommands of `CLIENT`. They concern the connections of this sidecar only.
+//! The subcommands of `CLIENT`. They concern the connections of one user of this sidecar.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,10 +49,11 @@ pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> Result<Res
             let name = labels.borrow().name.clone();
             return Ok(RespReply::value(Some(name).filter(|it| !it.is_empty())));
         }
-        ("info", []) => return Ok(text(socket.record.describe(false))),
+        ("info", []) => return Ok(text(socket.record.describe(&socket.server.user.name, false))),
         ("list", filters) => {
-            let describe =
-                |server: &RespServer, it: &ClientRecord| it.describe(server.is_blocked(it.id));
+            let describe = |server: &RespServer, it: &ClientRecord| {
+                it.describe(&server.user.name, server.is_blocked(it.id))
+            };
             let lines = visit_clients(socket, filters, false, describe).await?;
             return Ok(text(lines.into_values().collect()));
         }
@@ -106,9 +107,9 @@ async fn visit_clients<T: Send + 'static>(
     skips_caller: bool,
     visit: impl Fn(&RespServer, &ClientRecord) -> T + Clone + Send + 'static,
 ) -> Result<BTreeMap<u64, T>, RespReply> {
-    let filter = Arc::new(ClientFilter::parse(filters)?);
+    let filter = Arc::new(ClientFilter::parse(filters, &socket.server.user.name)?);
     let skipped = filter.skips_caller.unwrap_or(skips_caller).then_some(socket.record.id);
-    let results = socket.server.shared.threads.call_all(move |server| {
+    let results = socket.server.call_all(move |server| {
         let mut clients = server.registry.all();
         clients.retain(|it| Some(it.id) != skipped && filter.matches(it, server.is_blocked(it.id)));
         Vec::from_iter(clients.iter().map(|it| (it.id, visit(server, it))))

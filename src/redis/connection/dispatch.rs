@@ -2,15 +2,19 @@
 //!
 //! A command either joins the `CommandQueue`, or runs after all earlier commands have replies.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use super::RespConnection;
 use crate::commands::errors::{cancelled, is_unavailable};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
+use crate::execution::functions::prepare_call;
 use crate::plan::{Route, StepsStrategy, plan};
 use crate::resp::parser::RespRequest;
 use crate::resp::reply::{RespReply, RespVersion};
+use crate::state::users::UserPhase;
 
 impl RespConnection {
     pub(super) async fn dispatch(&mut self, received: RespRequest) {
@@ -42,7 +46,25 @@ impl RespConnection {
             }
         };
         self.socket.unanswered.on_admitted(&call);
-        self.server.shared.monitors.on_command(&call, &self.socket.record);
+        self.server.user.monitors.on_command(&call, &self.socket.record);
+        if self.server.user.is_profiled.load(Relaxed) {
+            self.server.key_counters.borrow_mut().count(&call);
+        }
+        if self.server.user.is_starting.load(Relaxed)
+            && !call.spec.has(CommandFlag::AllowedBeforeAuth)
+        {
+            Box::pin(self.server.user.until(UserPhase::Running)).await;
+        }
+        if call.spec.has(CommandFlag::CallsFunction)
+            && let Err(error) = Box::pin(prepare_call(&self.server.cluster, &call.args[1])).await
+        {
+            let has_failed = is_unavailable(&error);
+            self.reject(error).await;
+            if has_failed {
+                self.queue.on_failure(&mut self.socket);
+            }
+            return;
+        }
         if let Some(tracking) = &mut self.socket.tracking {
             match &self.multi {
                 None => tracking.on_commands(std::slice::from_ref(&call)),
@@ -194,6 +216,9 @@ impl RespConnection {
                 self.socket.while_connected(run).await
             }
         };
+        if call.spec.has(CommandFlag::ManagesFunctions) {
+            self.server.cluster.user().scripts.functions.invalidate();
+        }
         let has_failed = result.as_ref().is_err_and(is_unavailable);
         if has_failed && !self.queue.is_cancelled(&self.socket, None) {
             self.queue.on_failure(&mut self.socket);

@@ -1,4 +1,4 @@
-//! Commands that the sidecar handles itself: `AUTH`, `HELLO`, `CLIENT`, `INFO`, `CONFIG` and
+//! Commands that the sidecar handles itself: `HELLO`, `CLIENT`, `INFO`, `CONFIG` and
 //! others.
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::commands::errors::not_an_integer;
 use crate::commands::parsed::LocalCommand;
 use crate::commands::subscribers::SubscriptionKind;
 use crate::commands::{is_keyword, syntax_error};
-use crate::introspection::{REDIS_VERSION, command_info, config, info};
+use crate::introspection::{REDIS_VERSION, acl, command_info, config, info};
 use crate::resp::number::integer;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::clients::ClientActivity;
@@ -21,6 +21,7 @@ use crate::state::clients::ClientActivity;
 impl RespConnection {
     pub(super) async fn run_local(&mut self, command: LocalCommand, args: &[Bytes]) -> RespReply {
         let result = match command {
+            LocalCommand::Acl => acl::run(&self.server, &args[1..]),
             LocalCommand::Auth => self.auth(&args[1..]),
             LocalCommand::Client => {
                 self.publish_activity();
@@ -38,14 +39,16 @@ impl RespConnection {
             LocalCommand::Hello => self.hello(&args[1..]),
             LocalCommand::Info => Ok(info::run(&self.server, &args[1..]).await),
             LocalCommand::Monitor => {
-                self.server.shared.monitors.add(&self.socket.record.pushes);
+                self.server.user.monitors.add(&self.socket.record.pushes);
                 Ok(RespReply::OK)
             }
             LocalCommand::Multi => {
                 self.multi = Some(MultiState::default());
                 Ok(RespReply::OK)
             }
-            LocalCommand::PubSub => self.server.shared.pubsub.counts.describe(&args[1], &args[2..]),
+            LocalCommand::PubSub => {
+                self.server.cluster.user().subscribers.describe(&args[1], &args[2..])
+            }
             LocalCommand::Select(database) => self.select(database).await,
             LocalCommand::Quit => {
                 self.socket.is_closing = true;
@@ -55,7 +58,7 @@ impl RespConnection {
                 self.reset();
                 Ok(RespReply::Simple("RESET"))
             }
-            LocalCommand::Slowlog => self.server.shared.slowlog.run(&args[1..]),
+            LocalCommand::Slowlog => self.server.user.slowlog.run(&args[1..]),
             LocalCommand::Unwatch => {
                 self.watched = WatchedKeys::default();
                 Ok(RespReply::OK)
@@ -89,11 +92,12 @@ impl RespConnection {
 
     /// Restores the state of a new connection.
     fn reset(&mut self) {
+        self.move_to(self.server.default_server());
         self.subscriptions = Subscriptions::default();
         self.multi = None;
         self.watched = WatchedKeys::default();
         self.database = self.server.cluster.options.database;
-        self.server.shared.monitors.remove(&self.socket.record.pushes);
+        self.server.user.monitors.remove(&self.socket.record.pushes);
         let socket = &mut self.socket;
         socket.tracking = None;
         socket.record.pushes.take();
@@ -103,7 +107,7 @@ impl RespConnection {
         labels.no_touch = false;
         socket.unanswered.set_mode(ClientReplyMode::On);
         socket.version = RespVersion::Resp2;
-        socket.needs_auth = self.server.cluster.options.password.is_some();
+        socket.needs_auth = self.server.cluster.options.needs_auth();
     }
 
     async fn select(&mut self, database: Database) -> Result<RespReply, RespReply> {
@@ -114,26 +118,6 @@ impl RespConnection {
         }
         self.database = database;
         Ok(RespReply::OK)
-    }
-
-    fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
-        let wrong =
-            || RespReply::error("WRONGPASS invalid username-password pair or user is disabled.");
-        match (args, &self.server.cluster.options.password) {
-            ([_], None) => Err(RespReply::error(
-                "ERR AUTH <password> called without any password configured for the default user. \
-                 Are you sure your configuration is correct?",
-            )),
-            ([user, _], _) if user != "default" => Err(wrong()),
-            ([given] | [_, given], Some(password)) if !constant_time_eq(given, password) => {
-                Err(wrong())
-            }
-            ([_] | [_, _], _) => {
-                self.socket.needs_auth = false;
-                Ok(RespReply::OK)
-            }
-            _ => Err(syntax_error()),
-        }
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
@@ -207,10 +191,4 @@ impl RespConnection {
         let fewest = configurations.map(|it| it.secondaries.len()).min();
         Ok(RespReply::Integer(fewest.unwrap_or(0) as i64))
     }
-}
-
-/// Constant-time comparison.
-fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    let differ = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
-    one.len() == other.len() && differ == 0
 }

@@ -7,6 +7,7 @@
 //! | `MultiState`, `WatchedKeys` | the commands since `MULTI`, and the keys since `WATCH` |
 //! | `Subscriptions` | the channels and patterns, and their messages |
 
+mod authentication;
 mod backlog;
 mod blocking;
 mod client_commands;
@@ -54,6 +55,8 @@ const PUSH_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 pub struct RespConnection {
     server: Rc<RespServer>,
+    /// Returns to the server's pool.
+    session: Session,
     socket: ClientSocket,
     executor: Executor,
     queue: CommandQueue,
@@ -66,29 +69,33 @@ pub struct RespConnection {
     permit: Option<OwnedSemaphorePermit>,
 }
 
+fn executor_on(server: &Rc<RespServer>, session: Session) -> Executor {
+    let described = server.clone();
+    let info: InfoSource = Rc::new(move |sections| {
+        let server = described.clone();
+        Box::pin(async move { crate::introspection::info::run(&server, &sections).await })
+    });
+    Executor::new(server.cluster.clone(), session, info)
+}
+
 impl RespConnection {
     #[must_use]
     pub fn new(
         server: Rc<RespServer>,
         record: Rc<ClientRecord>,
-        session: &Session,
         halves: ClientStreamHalves,
         permit: OwnedSemaphorePermit,
     ) -> RespConnection {
         let (recipient, guard) = Recipient::new();
         let recipient = (!planted(Mutant::RemovalTimesOut)).then_some(recipient);
-        let described = server.clone();
-        let info: InfoSource = Rc::new(move |sections| {
-            let server = described.clone();
-            Box::pin(async move { crate::introspection::info::run(&server, &sections).await })
-        });
-        let executor =
-            Executor::new(server.cluster.clone(), session.with_recipients(recipient), info);
+        let session = authentication::take_session(&server);
+        let executor = executor_on(&server, session.with_recipients(recipient));
         RespConnection {
             queue: CommandQueue::new(ConnectionId(record.id), executor.clone()),
             socket: ClientSocket::new(server.clone(), record, halves, guard),
             database: server.cluster.options.database,
             server,
+            session,
             executor,
             multi: None,
             watched: WatchedKeys::default(),
@@ -124,6 +131,14 @@ impl RespConnection {
             }
         }
         Ok(())
+    }
+
+    pub fn close(self) {
+        let (server, record) = (self.server.clone(), self.socket.record.clone());
+        let session = self.session.clone();
+        drop(self);
+        server.registry.remove(&record);
+        server.sessions.borrow_mut().push(session);
     }
 
     /// Runs all complete commands.

@@ -143,7 +143,11 @@ impl RespConnection {
         }
         let exec = async || multi::exec(&self.executor, &calls, &guards).await;
         let mut replies = Vec::with_capacity(calls.len());
-        match self.socket.while_connected(exec).await? {
+        let outcome = self.socket.while_connected(exec).await;
+        if calls.iter().any(|call| call.spec.has(CommandFlag::ManagesFunctions)) {
+            self.server.cluster.user().scripts.functions.invalidate();
+        }
+        match outcome? {
             ExecOutcome::WatchedKeyChanged => return Ok(RespReply::NullArray),
             // Commands about the connection take effect once, and only after a commit.
             ExecOutcome::Committed(results) => {

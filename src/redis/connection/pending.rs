@@ -54,6 +54,11 @@ impl UnansweredCommands {
         UnansweredCommands { server, record, queue: VecDeque::new(), queued: None, mode }
     }
 
+    /// The commands of a transaction must not reach another user's slow log.
+    pub fn move_to(&mut self, server: Rc<RespServer>) {
+        (self.server, self.queued) = (server, None);
+    }
+
     /// Sets the mode. It also applies to the reply of the running command.
     pub fn set_mode(&mut self, mode: ClientReplyMode) {
         if mode != ClientReplyMode::Skip || self.mode != ClientReplyMode::Off {
@@ -119,7 +124,7 @@ impl UnansweredCommands {
     /// As in Redis, the slow log shows the commands of a transaction instead of its `EXEC`.
     fn log_if_slow(&mut self, command: &CommandSpec, args: Args, latency: Span, reply: &RespReply) {
         let queued = &mut self.queued;
-        let slowlog = &self.server.shared.slowlog;
+        let slowlog = &self.server.user.slowlog;
         let is_slow = slowlog.is_slow(latency);
         match queued.as_mut() {
             _ if command.has(CommandFlag::RunsTransaction) => {

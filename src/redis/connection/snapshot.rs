@@ -19,7 +19,8 @@ impl RespConnection {
         let shared = self.server.shared.clone();
         // The permit bounds the temporary files, so it lasts until the file is sent.
         let permit = shared.snapshot_permit.try_acquire();
-        let taken = match (shared.snapshots.get().cloned(), &permit) {
+        let taken = match (self.server.user.identity.get().map(|it| it.snapshots.clone()), &permit)
+        {
             (Some(source), Ok(_)) => self.keeping_alive(offload(move || source())).await,
             (Some(_), Err(_)) => Err("another client is getting one".to_owned()),
             (None, _) => Err("this sidecar has no source for it".to_owned()),

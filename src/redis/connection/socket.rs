@@ -55,7 +55,7 @@ impl ClientSocket {
         (reader, writer): ClientStreamHalves,
         recipient: RecipientGuard,
     ) -> ClientSocket {
-        let needs_auth = server.shared.options.password.is_some();
+        let needs_auth = server.shared.options.needs_auth();
         let now = clock::now();
         ClientSocket {
             input: ConnectionReader::new(server.clone(), reader, needs_auth),

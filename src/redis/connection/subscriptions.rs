@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::socket::ClientSocket;
 use crate::commands::parsed::LocalCommand;
-use crate::commands::subscribers::SubscriptionKind;
+use crate::commands::subscribers::{SubscriptionKind, push_label};
 use crate::execution::executor::Executor;
 use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, Topic};
 use crate::resp::reply::RespReply;
@@ -57,7 +57,7 @@ impl Subscriptions {
             _ => self.count(SubscriptionKind::Channel) + self.count(SubscriptionKind::Pattern),
         };
         let count = RespReply::Integer(count as i64);
-        RespReply::Push(vec![kind.label(label), RespReply::value(name), count])
+        RespReply::Push(vec![push_label(kind, label), RespReply::value(name), count])
     }
 
     /// Runs a command that subscribes or unsubscribes, and buffers its replies.

@@ -70,7 +70,10 @@ impl ClientTracking {
         {
             if call.spec.is_write {
                 self.tracker.table.on_own_write(self.id, name, self.ignores_own_writes);
-            } else if tracks_reads {
+            }
+            // A script may only read its keys.
+            if tracks_reads && (!call.spec.is_write || call.spec.has(CommandFlag::UsesScriptCache))
+            {
                 self.tracker.table.on_read(self.id, name);
             }
         }
@@ -200,7 +203,7 @@ async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(
     let mut redirect = None;
     if let Some(other) = options.redirect {
         let find = move |server: &Rc<RespServer>| server.registry.pushes_of(other);
-        let queue = server.shared.threads.call_all(find).await.into_iter().flatten().next();
+        let queue = server.call_all(find).await.into_iter().flatten().next();
         redirect = Some((
             other,
             queue.ok_or_else(|| error("The client ID you want redirect to does not exist"))?,

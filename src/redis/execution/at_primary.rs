@@ -98,6 +98,9 @@ impl DeclinedScripts {
 
 fn name_of((call, parsed): &ParsedCall) -> Option<ScriptName> {
     let name = match parsed {
+        ParsedCommand::Eval(script) if let Some(function) = &script.function => {
+            return Some((xxh3_64(function), call.database));
+        }
         ParsedCommand::Eval(script) => &script.program.digest,
         ParsedCommand::Atomic(_) => call.spec.name,
         _ => return None,
@@ -159,9 +162,10 @@ pub async fn run_transaction(
     // Parsing `SCRIPT` changes the script cache, so it must happen only once.
     if calls.len() > SCRIPT_KEYS_MAX
         || !fit_in_program(calls.iter())
-        || calls
-            .iter()
-            .any(|call| call.spec.name == "script" || is_large_restore(call.spec, &call.args))
+        || calls.iter().any(|call| {
+            matches!(call.spec.name, "function" | "script")
+                || is_large_restore(call.spec, &call.args)
+        })
         || only_key_set(cluster, keys).await?.is_none()
     {
         return Ok(None);
@@ -282,6 +286,7 @@ fn program(
             database: *database,
             digest: digest.clone(),
             source: is_sent.then(|| script.program.source.clone()),
+            function: script.function.clone(),
             keys: script.keys.clone(),
             arguments: script.arguments.clone(),
             is_read_only: script.is_read_only,

@@ -246,8 +246,9 @@ impl EvaluatedKeys for BufferedKeys {
                 ClusterRequest::Keyspace(database, command)
             }
             SidecarQuery::Info(sections) => ClusterRequest::Info(sections),
-            SidecarQuery::Subscribers(subscribers, args) => {
-                return Ok(subscribers
+            SidecarQuery::Subscribers(user, args) => {
+                return Ok(user
+                    .subscribers
                     .describe(&args[0], &args[1..])
                     .unwrap_or_else(|error| error));
             }

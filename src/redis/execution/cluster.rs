@@ -27,7 +27,7 @@ use crate::commands::databases::{CommandScope, check_name, name_bytes_max, name_
 use crate::commands::errors::error_reply;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::may_compile_slowly;
-use crate::commands::subscribers::SubscriberCounts;
+use crate::commands::user::UserState;
 use crate::commands::{CommandCall, CommandFlag};
 use crate::options::SidecarOptions;
 use crate::plan::Mode;
@@ -41,7 +41,7 @@ const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The scripts and procedures that run, or wait for a read, at the same time.
 const EVALUATIONS_MAX: usize = 1_024;
 
-/// What the commands of all threads share.
+/// What one user's commands share across threads.
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
     pub(super) declined_scripts: DeclinedScripts,
@@ -51,11 +51,11 @@ pub struct SharedExecution {
     /// Each evaluation holds a permit and a thread.
     pub(super) evaluation_permits: Arc<Semaphore>,
     wait_queues: Arc<SharedWaitQueues>,
-    subscribers: Arc<SubscriberCounts>,
+    pub user: Arc<UserState>,
 }
 
 impl SharedExecution {
-    pub fn new(subscribers: Arc<SubscriberCounts>) -> Arc<SharedExecution> {
+    pub fn new(user: Arc<UserState>) -> Arc<SharedExecution> {
         Arc::new(SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
             declined_scripts: DeclinedScripts::default(),
@@ -64,7 +64,7 @@ impl SharedExecution {
             waiting_scripts: WaitingScripts::default(),
             evaluation_permits: Arc::new(Semaphore::new(EVALUATIONS_MAX)),
             wait_queues: Arc::default(),
-            subscribers,
+            user,
         })
     }
 }
@@ -93,11 +93,7 @@ impl ClusterAccess {
         client: Client,
     ) -> Rc<ClusterAccess> {
         let session = client.session().with_timeout(options.timeout);
-        let scope = |database| CommandScope {
-            database,
-            channel_database: options.channel_database,
-            subscribers: shared.subscribers.clone(),
-        };
+        let scope = |database| CommandScope { database, user: shared.user.clone() };
         Rc::new(ClusterAccess {
             blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
             pipelines: PipelineRunner::spawn(
@@ -114,6 +110,10 @@ impl ClusterAccess {
             is_fetching_format: Cell::new(false),
             partitioner: Cell::new(None),
         })
+    }
+
+    pub fn user(&self) -> &UserState {
+        &self.shared.user
     }
 
     /// The mode for a command that a client has just sent.
@@ -169,7 +169,7 @@ impl ClusterAccess {
 
     /// Parses a command at the current time. An invalid argument becomes an error reply.
     pub fn parse(&self, call: &CommandCall) -> ParsedCommand {
-        self.bind(call, call.spec.parse(&call.args))
+        self.bind(call, self.user().parse(call.spec, &call.args))
     }
 
     /// Like `parse`. A large command or a long script is parsed on another thread.
@@ -179,8 +179,8 @@ impl ClusterAccess {
         if call.args.len() < ELEMENTS_MIN && !may_compile {
             return self.parse(call);
         }
-        let args = call.args.clone();
-        let parsed = Box::pin(offload(move || spec.parse(&args))).await;
+        let (user, args) = (self.shared.user.clone(), call.args.clone());
+        let parsed = Box::pin(offload(move || user.parse(spec, &args))).await;
         self.bind(call, parsed)
     }
 

@@ -20,19 +20,27 @@ const ID_BITS: u32 = 40;
 /// Where a scan continues: in the key sets that it has `started`, and then at `next_set`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ScanPosition {
-    /// Key sets in ascending order, each with the last key that was read.
-    pub started: Vec<(usize, Key)>,
+    /// In the order of the key sets.
+    pub started: Vec<KeySetPosition>,
     pub next_set: usize,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct KeySetPosition {
+    pub set: usize,
+    /// The index of the current one among the scan's prefixes, and its last key that was read.
+    pub prefix: usize,
+    pub after: Option<Key>,
 }
 
 impl ScanPosition {
     /// All key sets below this one have been read completely.
     fn first_set(&self) -> usize {
-        self.started.first().map_or(self.next_set, |it| it.0)
+        self.started.first().map_or(self.next_set, |it| it.set)
     }
 
     fn key_bytes(&self) -> usize {
-        self.started.iter().map(|it| size_of_val(it) + it.1.len()).sum()
+        self.started.iter().map(|it| size_of_val(it) + it.after.as_ref().map_or(0, Key::len)).sum()
     }
 }
 
@@ -57,7 +65,9 @@ impl ScanCursorTable {
             return set;
         }
         // Copied, because a key is a slice that would keep its scan page in memory.
-        position.started.iter_mut().for_each(|it| it.1 = Key::copy_from_slice(&it.1));
+        for key in position.started.iter_mut().filter_map(|it| it.after.as_mut()) {
+            *key = Key::copy_from_slice(key);
+        }
         self.bytes += position.key_bytes();
         self.bookmarks.push_back(position);
         while self.bookmarks.len() > BOOKMARKS_MAX || self.bytes > BOOKMARK_BYTES_MAX {
@@ -86,7 +96,9 @@ mod tests {
 
     fn position(number: usize) -> ScanPosition {
         let (set, key) = (number % 64, Key::from(number.to_string()));
-        ScanPosition { started: vec![(set, key.clone()), (set + 2, key)], next_set: set + 5 }
+        let started =
+            [set, set + 2].map(|set| KeySetPosition { set, prefix: 0, after: Some(key.clone()) });
+        ScanPosition { started: started.into(), next_set: set + 5 }
     }
 
     #[test]

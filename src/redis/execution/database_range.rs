@@ -9,12 +9,13 @@
 use std::ops::Range;
 
 use tandem_client::{Error, Session};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, KeySet};
 
-use super::cursors::ScanPosition;
+use super::cursors::{KeySetPosition, ScanPosition};
+use crate::commands::user::Restriction;
 
 /// The number of key sets that are scanned concurrently.
 const CONCURRENT_SETS: usize = 32;
@@ -36,11 +37,12 @@ pub struct RangePageSize {
     pub keys_per_set_max: u32,
 }
 
-/// The keys of a database whose names have a prefix.
+/// The keys of a database whose names have one of some prefixes.
 #[derive(Clone)]
 pub struct DatabaseRange {
     database: Database,
-    prefix: Key,
+    /// Sorted, and none starts with another.
+    prefixes: Vec<Key>,
     sets: Range<usize>,
 }
 
@@ -66,7 +68,20 @@ impl DatabaseRange {
             let set = usize::from(partitioner.key_set(&prefix).0);
             set..set + 1
         };
-        Ok(DatabaseRange { database, prefix: prefix.into(), sets })
+        Ok(DatabaseRange { database, prefixes: vec![prefix.into()], sets })
+    }
+
+    /// The part of the range that a user may read.
+    #[must_use]
+    pub fn restricted(mut self, restriction: Option<&Restriction>) -> DatabaseRange {
+        if let Some(restriction) = restriction {
+            let within = |prefix| restriction.prefixes_within(self.database, prefix);
+            self.prefixes = self.prefixes.iter().flat_map(within).collect();
+        }
+        if self.prefixes.is_empty() {
+            self.sets = 0..0;
+        }
+        self
     }
 
     #[must_use]
@@ -94,7 +109,9 @@ impl DatabaseRange {
         RangePageSize { keys_wanted, keys_per_set_max }: RangePageSize,
     ) -> Result<RangePage, Error> {
         // A client may use a cursor in another database.
-        position.started.retain(|it| self.sets.contains(&it.0));
+        position
+            .started
+            .retain(|it| self.sets.contains(&it.set) && it.prefix < self.prefixes.len());
         position.next_set = position.next_set.max(self.sets.start);
         let (mut found, mut sets_read, mut sets) = (Vec::new(), 0, 1);
         while !self.is_complete(&position) {
@@ -123,26 +140,31 @@ impl DatabaseRange {
         sets: usize,
         items_max: u32,
     ) -> Result<Vec<ScannedKey>, Error> {
-        let resumed = position.started.iter().map(|(set, key)| (*set, Some(key.clone())));
-        let unread = (position.next_set..self.sets.end).map(|set| (set, None));
-        let starts: Vec<_> = resumed.chain(unread).take(sets).collect();
-        let scans = starts.iter().map(|(set, after)| Command::Scan {
-            set: KeySet(*set as u16),
-            prefix: self.prefix.clone(),
-            after: after.clone(),
+        let unread = position.next_set..self.sets.end;
+        let unread = unread.map(|set| KeySetPosition { set, ..KeySetPosition::default() });
+        let starts = Vec::from_iter(position.started.iter().cloned().chain(unread).take(sets));
+        let scans = starts.iter().map(|start| Command::Scan {
+            set: KeySet(start.set as u16),
+            prefix: self.prefixes[start.prefix].clone(),
+            after: start.after.clone(),
             items_max,
             bytes_max: u32::MAX,
             keys_only: true,
         });
         let replies = session.execute_all(scans.collect()).await;
         let (mut found, mut incomplete) = (Vec::new(), Vec::new());
-        for ((set, _), reply) in starts.iter().zip(replies) {
+        for (&KeySetPosition { set, prefix, .. }, reply) in starts.iter().zip(replies) {
             let Reply::Page { records, more, .. } = reply? else { continue };
-            let last = records.last().filter(|_| more);
-            incomplete.extend(last.map(|it| (*set, self.resume_after(&it.key))));
-            found.extend(
-                records.into_iter().filter(|it| Database::split(&it.key).0 == self.database),
-            );
+            let after = records.last().filter(|_| more).map(|last| self.resume_after(&last.key));
+            let prefix = prefix + usize::from(after.is_none());
+            incomplete.extend((prefix < self.prefixes.len()).then_some(KeySetPosition {
+                set,
+                prefix,
+                after,
+            }));
+            let is_listed =
+                |key: &Key| Database::split(key).0 == self.database && !is_functions_key(key);
+            found.extend(records.into_iter().filter(|record| is_listed(&record.key)));
         }
         let resumed = starts.len().min(position.started.len());
         position.started.splice(..resumed, incomplete);

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tandem_client::{BatchOutcome, Error, Only, Session};
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Batch, Condition, StepResult};
 use tandem_protocol::types::KeySet;
 use tandem_session::pipeline::{ConnectionId, RecentKeySets};
@@ -100,15 +101,23 @@ impl Executor {
 
     /// # Errors
     /// The command deletes all keys, which is disabled.
-    pub(super) fn check_may_run(&self, command: &KeyspaceCommand) -> Result<(), RespReply> {
-        let deletes =
-            matches!(command, KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase);
-        if deletes && !self.cluster.options.may_flush {
-            return Err(RespReply::error(
-                "ERR this command deletes all keys and is disabled; enable it with --resp-flush",
-            ));
-        }
-        Ok(())
+    pub(super) fn check_may_run(
+        &self,
+        database: Database,
+        command: &KeyspaceCommand,
+    ) -> Result<(), RespReply> {
+        let options = &self.cluster.options;
+        let remedy = match command {
+            _ if options.may_flush => return Ok(()),
+            KeyspaceCommand::DeleteAll => "--resp-flush".to_owned(),
+            KeyspaceCommand::DeleteDatabase if !options.flushable_databases.contains(&database) => {
+                format!("--resp-flush-databases {database}, or --resp-flush")
+            }
+            _ => return Ok(()),
+        };
+        Err(RespReply::error(format!(
+            "ERR this command deletes all keys and is disabled; enable it with {remedy}"
+        )))
     }
 
     /// Whether `error` says that commands are too large for a batch, and an optimistic transaction

@@ -1,7 +1,7 @@
 //! Commands on all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 
 use bytes::Bytes;
-use tandem_client::{Operation, Session};
+use tandem_client::Operation;
 use tandem_protocol::collections::{ValueKind, glob};
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
@@ -28,8 +28,7 @@ pub async fn run(
     database: Database,
     command: &KeyspaceCommand,
 ) -> CommandResult {
-    executor.check_may_run(command)?;
-    let session = &executor.session;
+    executor.check_may_run(database, command)?;
     let reply = match command {
         KeyspaceCommand::Matching(pattern) => {
             let mut names = matching(executor, database, pattern).await?;
@@ -40,12 +39,12 @@ pub async fn run(
             let (next, names) = scan(executor, database, *cursor, pattern, *count, *kind).await?;
             scan_reply(next, names)
         }
-        KeyspaceCommand::Count => RespReply::Integer(count(session, database).await?),
+        KeyspaceCommand::Count => RespReply::Integer(count(executor, database).await?),
         KeyspaceCommand::Random => {
-            random(session, database).await?.map_or(RespReply::Null, RespReply::Bulk)
+            random(executor, database).await?.map_or(RespReply::Null, RespReply::Bulk)
         }
-        KeyspaceCommand::DeleteDatabase => delete(session, &[database]).await?,
-        KeyspaceCommand::DeleteAll => delete(session, &Database::ALL).await?,
+        KeyspaceCommand::DeleteDatabase => delete(executor, &[database]).await?,
+        KeyspaceCommand::DeleteAll => delete(executor, &Database::ALL).await?,
     };
     Ok(executor.cluster.limit_reply(reply))
 }
@@ -55,15 +54,15 @@ pub fn name_of(key: &Key) -> Bytes {
     key.slice_ref(Database::split(key).1)
 }
 
-/// Servers filter by the pattern's prefix, which is also all that `[access]` has to allow.
+/// The keys with the pattern's prefix that the user may read.
 async fn range(
-    session: &Session,
+    executor: &Executor,
     database: Database,
     pattern: &[u8],
 ) -> Result<DatabaseRange, RespReply> {
-    DatabaseRange::new(session, database, &glob::prefix(pattern))
-        .await
-        .map_err(|error| error_reply(&error))
+    let range = DatabaseRange::new(&executor.session, database, &glob::prefix(pattern)).await;
+    let restriction = executor.cluster.user().restriction();
+    Ok(range.map_err(|error| error_reply(&error))?.restricted(restriction.as_deref()))
 }
 
 /// All names that match, in no particular order.
@@ -73,7 +72,7 @@ pub async fn matching(
     pattern: &[u8],
 ) -> Result<Vec<Bytes>, RespReply> {
     let session = &executor.session;
-    let mut scan = range(session, database, pattern).await?.scan();
+    let mut scan = range(executor, database, pattern).await?.scan();
     let (mut found, mut bytes) = (Vec::new(), 0);
     while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
         for name in keys.iter().map(name_of).filter(|name| glob::matches(pattern, name)) {
@@ -86,9 +85,19 @@ pub async fn matching(
     Ok(found)
 }
 
-pub async fn count(session: &Session, database: Database) -> Result<i64, RespReply> {
-    let keys = session.count_keys_in(Some(database)).await.map_err(|error| error_reply(&error))?;
-    Ok(i64::try_from(keys).unwrap_or(i64::MAX))
+/// Servers count only whole databases, so the keys under a user's prefixes are scanned.
+pub async fn count(executor: &Executor, database: Database) -> Result<i64, RespReply> {
+    let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
+    let failed = |error| error_reply(&error);
+    if restriction.is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
+        let keys = session.count_keys_in(Some(database)).await.map_err(failed)?;
+        return Ok(i64::try_from(keys).unwrap_or(i64::MAX));
+    }
+    let (mut scan, mut count) = (range(executor, database, b"*").await?.scan(), 0);
+    while let Some(keys) = scan.next(session).await.map_err(failed)? {
+        count += keys.len() as i64;
+    }
+    Ok(count)
 }
 
 /// The next cursor, and the names of one page.
@@ -104,7 +113,7 @@ pub async fn scan(
     let start = cursors.lock().find(cursor);
     let count = count.min(SCAN_COUNT_MAX);
     let size = RangePageSize { keys_wanted: count, keys_per_set_max: count };
-    let page = range(session, database, pattern).await?.page(session, start, size).await;
+    let page = range(executor, database, pattern).await?.page(session, start, size).await;
     let (found, next) = page.map_err(|error| error_reply(&error))?;
     let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
     let names = found.map(|it| name_of(&it.key)).filter(|name| glob::matches(pattern, name));
@@ -116,8 +125,9 @@ pub fn scan_reply(next: u64, names: Vec<Bytes>) -> RespReply {
 }
 
 /// One of the first keys of a random key set.
-pub async fn random(session: &Session, database: Database) -> Result<Option<Bytes>, RespReply> {
-    for range in range(session, database, b"*").await?.split_randomly(random_number() as usize) {
+pub async fn random(executor: &Executor, database: Database) -> Result<Option<Bytes>, RespReply> {
+    let session = &executor.session;
+    for range in range(executor, database, b"*").await?.split_randomly(random_number() as usize) {
         let page = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await;
         let (found, _) = page.map_err(|error| error_reply(&error))?;
         if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
@@ -127,14 +137,18 @@ pub async fn random(session: &Session, database: Database) -> Result<Option<Byte
     Ok(None)
 }
 
-async fn delete(session: &Session, databases: &[Database]) -> Result<RespReply, RespReply> {
+/// Deletes the keys that the user may write.
+async fn delete(executor: &Executor, databases: &[Database]) -> Result<RespReply, RespReply> {
+    let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
+    let may_write = |key: &Key| restriction.as_ref().is_none_or(|it| it.grant.writes(key));
     let mut deleted = 0;
     let failed = |error, deleted| combine(vec![error_reply(&error)], deleted);
     for &database in databases {
         let range = DatabaseRange::new(session, database, b"").await;
-        let mut scan = range.map_err(|it| failed(it, deleted))?.scan();
+        let mut scan =
+            range.map_err(|it| failed(it, deleted))?.restricted(restriction.as_deref()).scan();
         while let Some(keys) = scan.next(session).await.map_err(|it| failed(it, deleted))? {
-            let deletes = keys.into_iter().map(|key| Operation::Delete { key });
+            let deletes = keys.into_iter().filter(may_write).map(|key| Operation::Delete { key });
             let results = session.batch(deletes.collect()).await;
             let errors: Vec<_> = results.iter().filter_map(|it| it.as_ref().err()).collect();
             deleted += results.len() - errors.len();

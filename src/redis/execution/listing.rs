@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use bytes::Bytes;
 use tandem_client::{Transaction, WrittenKey};
 use tandem_protocol::collections::glob;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 
 use super::buffered_keys::check_transaction_size;
 use super::executor::{CommandResult, Executor};
@@ -40,7 +40,7 @@ pub async fn run(
     database: Database,
     command: &KeyspaceCommand,
 ) -> CommandResult {
-    if let Err(error) = executor.check_may_run(command) {
+    if let Err(error) = executor.check_may_run(database, command) {
         return Ok(error);
     }
     let listing = Listing { executor, transaction, database };
@@ -75,9 +75,7 @@ pub async fn run(
                     i64::from(written.kind.is_some()) - i64::from(is_stored)
                 })
                 .sum();
-            RespReply::Integer(
-                (keyspace::count(&executor.session, database).await? + growth).max(0),
-            )
+            RespReply::Integer((keyspace::count(executor, database).await? + growth).max(0))
         }
         KeyspaceCommand::Random => listing
             .random(cache.undrawn.entry(database).or_default())
@@ -118,7 +116,9 @@ impl<'a> Listing<'a> {
         let prefix = [self.database.prefix(), &glob::prefix(pattern)].concat();
         let matches = |written: &WrittenKey| {
             let (database, name) = Database::split(written.key);
-            database == self.database && glob::matches(pattern, name)
+            database == self.database
+                && !is_functions_key(written.key)
+                && glob::matches(pattern, name)
         };
         self.transaction.written_keys(prefix).filter(matches).collect()
     }
@@ -166,9 +166,7 @@ impl<'a> Listing<'a> {
         if let Some(name) = std::iter::from_fn(|| draw(undrawn)).find(exists) {
             return Ok(Some(name));
         }
-        if let Some(name) =
-            keyspace::random(&self.executor.session, self.database).await?.filter(exists)
-        {
+        if let Some(name) = keyspace::random(self.executor, self.database).await?.filter(exists) {
             return Ok(Some(name));
         }
         undrawn.extend(self.matching(b"*").await?);

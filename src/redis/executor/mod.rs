@@ -26,11 +26,11 @@ use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::cache::{CachedScriptOrigin, ScriptCache};
-use crate::commands::scripts::compile::{CompiledScript, compile_on_this_thread};
+use crate::commands::scripts::compile::{CompiledScript, compile_library, compile_on_this_thread};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::time::with_frozen_time;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
-use crate::commands::{CommandCall, find};
+use crate::commands::{CommandCall, CommandFlag, find};
 use crate::resp::reply::value_bytes;
 
 /// A script that needs more runs in its sidecar, where it holds no latches.
@@ -98,9 +98,18 @@ impl ScriptExecutor {
         key_bytes_max: usize,
     ) -> Result<(ParsedCommand, Database), DeclineReason> {
         match command {
-            ProgramCommand::Script { database, digest, source, keys, arguments, is_read_only } => {
+            ProgramCommand::Script {
+                database,
+                digest,
+                source,
+                function,
+                keys,
+                arguments,
+                is_read_only,
+            } => {
                 let script = ScriptInvocation {
-                    program: self.load(&digest, source.as_deref())?,
+                    program: self.load(&digest, source.as_deref(), function.is_some())?,
+                    function,
                     keys,
                     arguments,
                     is_read_only,
@@ -111,7 +120,9 @@ impl ScriptExecutor {
             }
             ProgramCommand::Call { database, args } => {
                 let spec = args.first().and_then(|name| find(name));
-                let spec = spec.filter(|spec| spec.check_arity(&args).is_ok());
+                let spec = spec.filter(|spec| {
+                    spec.check_arity(&args).is_ok() && !spec.has(CommandFlag::UsesScriptCache)
+                });
                 let spec = spec.ok_or(DeclineReason::Unsupported)?;
                 let call = CommandCall { spec, args: args.into(), database };
                 let scope = CommandScope { database, ..CommandScope::default() };
@@ -131,11 +142,16 @@ impl ScriptExecutor {
         &mut self,
         digest: &str,
         source: Option<&[u8]>,
+        is_library: bool,
     ) -> Result<Arc<CompiledScript>, DeclineReason> {
         if let Some(script) = self.scripts.get(digest, CachedScriptOrigin::Eval) {
-            return Ok(script);
+            return Some(script)
+                .filter(|it| it.is_library == is_library)
+                .ok_or(DeclineReason::Unsupported);
         }
-        let compiled = compile_on_this_thread(source.ok_or(DeclineReason::UnknownScript)?);
+        let source = source.ok_or(DeclineReason::UnknownScript)?;
+        let compiled =
+            if is_library { compile_library(source, true) } else { compile_on_this_thread(source) };
         let script = compiled.ok().filter(|script| script.digest == digest);
         let script = Arc::new(script.ok_or(DeclineReason::Unsupported)?);
         self.scripts.insert(digest, script.clone(), CachedScriptOrigin::Eval);

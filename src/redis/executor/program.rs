@@ -29,6 +29,8 @@ pub enum ProgramCommand {
         digest: String,
         /// Sent only after the executor has asked for it.
         source: Option<Bytes>,
+        /// If the script is a library, the function to call.
+        function: Option<Bytes>,
         keys: Vec<Bytes>,
         arguments: Vec<Bytes>,
         is_read_only: bool,

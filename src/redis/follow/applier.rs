@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tandem_client::{Action, Client, Only, Ttl, Update, When};
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::raw::{RawChunk, RawOperation};
-use tandem_protocol::database::{Database, is_import_key};
+use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_import_key};
 
 use super::FollowEnd;
 use super::batch::BatchPlanner;
@@ -128,6 +128,15 @@ impl StreamApplier {
     /// # Errors
     /// The import has ended.
     pub async fn delete_all(&mut self) -> Result<(), FollowEnd> {
+        let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
+        let session = self.writer.session().clone();
+        let has_format_3 =
+            async || session.supports_format_3(&key).await.map_err(|it| error_reply(&it));
+        if self.writer.options.scope.database.is_none() && self.writer.retry(has_format_3).await? {
+            let delete =
+                |planner: &mut BatchPlanner<'_>| planner.add_operation(key.clone(), KeyOp::Delete);
+            self.writer.write(&FollowPhase::Loading, delete).await?;
+        }
         self.delete(self.writer.options.scope.databases(), &|_| true).await
     }
 

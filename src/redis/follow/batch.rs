@@ -51,11 +51,14 @@ impl BatchPlanner<'_> {
     pub fn add_replicated(&mut self, command: &ReplicatedCommand) -> Result<(), String> {
         let spans_databases = ["copy", "move", "swapdb"].iter().any(|name| command.is(name));
         let database = Database::new(command.database);
-        if self.scope.database.is_some_and(|own| Some(own) != database) && !spans_databases {
+        let is_function = command.is("function");
+        let is_foreign = |own| is_function || Some(own) != database && !spans_databases;
+        if self.scope.database.is_some_and(is_foreign) {
             return Ok(());
         }
         let database = database.ok_or("Tandem has only the databases 0 to 15")?;
-        let spec = find(&command.args[0]).filter(|spec| !spec.has(CommandFlag::UsesScriptCache));
+        let spec = find(&command.args[0])
+            .filter(|spec| is_function || !spec.has(CommandFlag::UsesScriptCache));
         let spec = spec.ok_or_else(|| match unsupported(&command.args[0]) {
             Some(error) => message_of(&error),
             None if command.is("eval") || command.is("evalsha") => {
@@ -74,6 +77,11 @@ impl BatchPlanner<'_> {
             ParsedCommand::Reply(error @ RespReply::Error(_)) => Err(message_of(&error)),
             ParsedCommand::Eval(_) | ParsedCommand::Keyspace(_) | ParsedCommand::Local(..) => {
                 Err("Tandem cannot apply it to a copy".to_owned())
+            }
+            ParsedCommand::Atomic(AtomicCommand::Function(mut procedure)) => {
+                procedure.is_replicated = true;
+                self.batch.commands.push(ParsedCommand::Atomic(AtomicCommand::Function(procedure)));
+                Ok(())
             }
             parsed => {
                 let keys = self.keys_of(&call, &parsed);

@@ -360,6 +360,8 @@ fn execution_options(timeout: Duration) -> SidecarOptions {
         database: Database::DEFAULT,
         channel_database: Database::DEFAULT,
         may_flush: false,
+        flushable_databases: Vec::new(),
+        has_users: false,
         allow_split: false,
         is_unordered: false,
         reply_bytes_max: TRANSACTION_BYTES_MAX,

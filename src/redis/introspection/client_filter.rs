@@ -20,8 +20,8 @@ enum ClientCondition {
     Peer(Bytes),
     Local(Bytes),
     Host(Bytes),
-    /// Every connection belongs to the default user.
-    DefaultUser,
+    /// A user sees only its own connections.
+    OwnUser,
     AgeAtLeast(u64),
     IdleAtLeast(u64),
     Name(Bytes),
@@ -42,7 +42,7 @@ pub struct ClientFilter {
 }
 
 impl ClientFilter {
-    pub fn parse(mut args: &[Bytes]) -> Result<ClientFilter, RespReply> {
+    pub fn parse(mut args: &[Bytes], user: &str) -> Result<ClientFilter, RespReply> {
         let mut filter = ClientFilter::default();
         while let Some(keyword) = args.split_off_first() {
             let keyword = keyword.to_ascii_lowercase();
@@ -60,7 +60,7 @@ impl ClientFilter {
                 let ids = ids.into_iter().map(|it| it as u64).collect();
                 filter.conditions.insert(keyword, ClientCondition::Ids(ids));
             } else {
-                let condition = ClientCondition::parse(&keyword, value.clone())?;
+                let condition = ClientCondition::parse(&keyword, value.clone(), user)?;
                 filter.conditions.insert(keyword, condition);
                 args = &args[1..];
             }
@@ -75,7 +75,7 @@ impl ClientFilter {
 }
 
 impl ClientCondition {
-    fn parse(keyword: &[u8], value: Bytes) -> Result<ClientCondition, RespReply> {
+    fn parse(keyword: &[u8], value: Bytes, user: &str) -> Result<ClientCondition, RespReply> {
         let seconds = |name: &str| match integer(&value) {
             Some(seconds @ 1..) => Ok(seconds as u64),
             Some(_) => Err(RespReply::error(format!("ERR {name} should be greater than 0"))),
@@ -91,7 +91,7 @@ impl ClientCondition {
             b"addr" => ClientCondition::Peer(value),
             b"laddr" => ClientCondition::Local(value),
             b"ip" => ClientCondition::Host(value),
-            b"user" if value == "default" => ClientCondition::DefaultUser,
+            b"user" if value == user => ClientCondition::OwnUser,
             b"user" => return Err(invalid("No such user")),
             b"maxage" => ClientCondition::AgeAtLeast(seconds("maxage")?),
             b"idle" => ClientCondition::IdleAtLeast(seconds("idle")?),
@@ -121,7 +121,7 @@ impl ClientCondition {
                 let own = client.addresses.peer.rsplit_once(':');
                 own.is_some_and(|(own, _)| host == own.trim_matches(['[', ']']))
             }
-            ClientCondition::DefaultUser => true,
+            ClientCondition::OwnUser => true,
             ClientCondition::AgeAtLeast(seconds) => client.age_seconds() >= *seconds,
             ClientCondition::IdleAtLeast(seconds) => client.idle_seconds() >= *seconds,
             ClientCondition::Name(name) => *name == labels.name,
@@ -156,7 +156,8 @@ mod tests {
         worker.labels.borrow_mut().name = "worker".into();
         subscriber.activity.set(ClientActivity { database: 1, patterns: 1, ..Default::default() });
         let select = |line: &str| {
-            let filter = ClientFilter::parse(&split_inline(line.as_bytes()).expect("no quotes"));
+            let filter =
+                ClientFilter::parse(&split_inline(line.as_bytes()).expect("no quotes"), "default");
             let all = registry.all().into_iter();
             filter.map(|filter| {
                 all.filter(|it| filter.matches(it, it.id == 2)).map(|it| it.id).collect()

@@ -13,9 +13,9 @@ use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::pubsub::NotificationClasses;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
-use crate::state::RespServer;
 use crate::state::shared::TuningParameters;
 use crate::state::stats::SidecarCounters;
+use crate::state::{RespServer, cluster_usage};
 
 const FIXED: &[(&str, &str)] = &[
     ("appendonly", "yes"),
@@ -31,6 +31,7 @@ const FIXED: &[(&str, &str)] = &[
 const TUNING: &[(&str, &str)] = &[
     ("activedefrag", "no"),
     ("activerehashing", "yes"),
+    ("busy-reply-threshold", "5000"),
     ("hash-max-listpack-entries", "128"),
     ("hash-max-listpack-value", "64"),
     ("hz", "10"),
@@ -41,6 +42,7 @@ const TUNING: &[(&str, &str)] = &[
     ("lazyfree-lazy-user-flush", "yes"),
     ("list-compress-depth", "0"),
     ("list-max-listpack-size", "-2"),
+    ("lua-time-limit", "5000"),
     ("set-max-intset-entries", "512"),
     ("set-max-listpack-entries", "128"),
     ("set-max-listpack-value", "64"),
@@ -53,6 +55,7 @@ const TUNING: &[(&str, &str)] = &[
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
+const TRACKED_KEYS: &str = "tracking-table-max-keys";
 const SLOWLOG_LENGTH_MAX: i64 = 65_536;
 
 /// A valid assignment of `CONFIG SET`.
@@ -62,6 +65,7 @@ enum ConfigChange {
     Tuning(&'static str, String),
     SlowlogThreshold(i64),
     SlowlogLength(usize),
+    TrackedKeys(usize),
 }
 
 /// Runs `CONFIG` with the arguments after its name.
@@ -69,15 +73,21 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
     match args {
         [arg, patterns @ ..] if is_keyword(arg, "get") && !patterns.is_empty() => {
             let patterns = Vec::from_iter(patterns.iter().map(|it| it.to_ascii_lowercase()));
-            let mut found = parameters(server, &server.shared.tuning.lock());
+            let mut found = parameters(server, &server.user.tuning.lock());
             found.retain(|name, _| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
+            if let Some(value) = found.get_mut("maxmemory") {
+                *value = cluster_usage::current(server).await.totals.bytes_max.to_string();
+            }
             let pair = |(name, value)| (RespReply::bulk(name), RespReply::bulk(value));
             Ok(RespReply::Map(found.into_iter().map(pair).collect()))
         }
-        [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => set(server, pairs),
+        [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => {
+            set(server, pairs)?;
+            server.call_all(|it| it.pubsub.limit_tracked_keys()).await;
+            Ok(RespReply::OK)
+        }
         [arg] if is_keyword(arg, "resetstat") => {
-            let threads = &server.shared.threads;
-            threads.call_all(|it| *it.counters() = SidecarCounters::default()).await;
+            server.call_all(|it| *it.counters() = SidecarCounters::default()).await;
             Ok(RespReply::OK)
         }
         [arg] if is_keyword(arg, "rewrite") => {
@@ -88,7 +98,7 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
 }
 
 fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String, String> {
-    let slowlog = &server.shared.slowlog;
+    let slowlog = &server.user.slowlog;
     let mut all = BTreeMap::new();
     let mut add = |name: &str, value: &dyn ToString| {
         // Redis still knows the names from before version 7.
@@ -102,16 +112,17 @@ fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String
     }
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
-    add(NOTIFICATIONS, &*server.shared.pubsub.notification_classes.lock());
+    add(NOTIFICATIONS, &*server.user.pubsub.notification_classes.lock());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));
     add(SLOWLOG_LENGTH, &slowlog.length_max());
+    add(TRACKED_KEYS, &server.user.pubsub.tracked_keys_max.load(Relaxed));
     all
 }
 
 /// Applies all assignments or none.
-fn set(server: &RespServer, pairs: &[Bytes]) -> Result<RespReply, RespReply> {
+fn set(server: &RespServer, pairs: &[Bytes]) -> Result<(), RespReply> {
     let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
-    let shared = &server.shared;
+    let shared = &server.user;
     // The lock also makes the other assignments atomic for `CONFIG` on other threads.
     let mut tuning = shared.tuning.lock();
     let current = parameters(server, &tuning);
@@ -125,9 +136,10 @@ fn set(server: &RespServer, pairs: &[Bytes]) -> Result<RespReply, RespReply> {
             }
             ConfigChange::SlowlogThreshold(it) => shared.slowlog.threshold.store(it, Relaxed),
             ConfigChange::SlowlogLength(it) => shared.slowlog.set_length_max(it),
+            ConfigChange::TrackedKeys(it) => shared.pubsub.tracked_keys_max.store(it, Relaxed),
         }
     }
-    Ok(RespReply::OK)
+    Ok(())
 }
 
 fn validate(
@@ -165,9 +177,13 @@ fn validate(
         SLOWLOG_LENGTH => {
             number(0, SLOWLOG_LENGTH_MAX).map(|it| ConfigChange::SlowlogLength(it as usize))
         }
+        TRACKED_KEYS => number(0, i64::MAX).map(|it| ConfigChange::TrackedKeys(it as usize)),
         NOTIFICATIONS => NotificationClasses::parse(value)
             .map(ConfigChange::Notifications)
             .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
+        "maxmemory" | "maxmemory-policy" if !is_keyword(value, current) => {
+            Err(refuse("the servers limit the space; to evict keys, add [[cache]] to cluster.toml"))
+        }
         _ if is_keyword(value, current) => Ok(ConfigChange::None),
         _ => Err(refuse(&format!("Tandem supports only the value '{current}'"))),
     }

@@ -1,4 +1,4 @@
-//! `INFO`. Memory and keys describe the cluster, and all other fields describe this sidecar.
+//! `INFO`. Memory and keys describe the cluster, and the counters this sidecar's user.
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering::Relaxed;
@@ -54,7 +54,11 @@ pub async fn run(server: &RespServer, wanted: &[Bytes]) -> RespReply {
         true => cluster_usage::current(server).await,
         false => ClusterUsage::default(),
     };
-    let (clients, counters) = tokio::join!(server.shared.client_counts(), server.shared.counters());
+    let (clients, counters) = tokio::join!(
+        server.call_all(|server| server.client_counts()),
+        server.call_all(|server| server.counters().clone())
+    );
+    let (clients, counters) = (clients.into_iter().sum(), counters.into_iter().sum());
     let mut info = InfoWriter { server, usage, clients, counters: &counters, text: String::new() };
     for section in sections {
         let separator = if info.text.is_empty() { "" } else { "\r\n" };
@@ -104,7 +108,7 @@ fn server(info: &mut InfoWriter) {
     info.field("run_id", format_args!("{:040x}", info.server.shared.run_id));
     info.field("tcp_port", info.server.shared.port.load(Relaxed));
     info.field("default_database", info.server.shared.options.database);
-    info.field("channel_database", info.server.shared.options.channel_database);
+    info.field("channel_database", info.server.cluster.user().channel_database());
     info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
     info.field("uptime_in_seconds", uptime);
     info.field("uptime_in_days", uptime / 86_400);
@@ -129,13 +133,14 @@ fn status_bytes(status: &str, name: &str) -> Option<u64> {
 }
 
 fn memory(info: &mut InfoWriter) {
-    let ClusterTotals { bytes, peak_bytes, .. } = info.usage.totals;
+    let ClusterTotals { bytes, peak_bytes, bytes_max, .. } = info.usage.totals;
     info.bytes("used_memory", bytes);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     info.bytes("used_memory_rss", status_bytes(&status, "VmRSS:").unwrap_or(0));
     info.bytes("used_memory_peak", peak_bytes);
     info.field("used_memory_dataset", bytes);
-    info.bytes("maxmemory", 0);
+    info.bytes("maxmemory", bytes_max);
+    // Job queues check this. It holds for every key outside the caches.
     info.field("maxmemory_policy", "noeviction");
     info.field("mem_fragmentation_ratio", "1.00");
     info.zeros(&["lazyfree_pending_objects"]);
@@ -149,7 +154,7 @@ fn persistence(info: &mut InfoWriter) {
 
 fn stats(info: &mut InfoWriter) {
     let counters = info.counters;
-    let rate = info.server.shared.command_rate.lock().measure(clock::now(), counters.commands);
+    let rate = info.server.user.command_rate.lock().measure(clock::now(), counters.commands);
     info.field("total_connections_received", counters.connections);
     info.field("total_commands_processed", counters.commands);
     info.field("instantaneous_ops_per_sec", rate);
@@ -157,8 +162,8 @@ fn stats(info: &mut InfoWriter) {
     info.field("total_net_output_bytes", counters.output_bytes);
     info.field("rejected_connections", counters.rejected_connections);
     info.field("expired_keys", info.usage.totals.expired_keys);
-    info.zeros(&["evicted_keys"]);
-    let subscribers = &info.server.shared.pubsub.counts;
+    info.field("evicted_keys", info.usage.totals.evicted_keys);
+    let subscribers = &info.server.cluster.user().subscribers;
     info.field("pubsub_channels", subscribers.names(SubscriptionKind::Channel));
     info.field("pubsub_patterns", subscribers.names(SubscriptionKind::Pattern));
     info.field("pubsubshard_channels", subscribers.names(SubscriptionKind::ShardChannel));

@@ -6,6 +6,7 @@
 //! | `client_filter.rs` | the filters of `CLIENT LIST` and `CLIENT KILL` |
 //! | `monitor.rs` | the source of Prometheus metrics and of the readiness probe |
 
+pub mod acl;
 pub mod client_filter;
 pub mod command_info;
 pub mod config;

@@ -1,5 +1,6 @@
 //! What the process that runs a sidecar needs for its metrics and its readiness probe.
 
+use std::iter::Sum;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tandem_protocol::message::Command;
 
 use crate::state::RespServer;
 use crate::state::shared::SharedSidecar;
-use crate::state::stats::{CommandLatencyObserver, SidecarCounters};
+use crate::state::stats::SidecarCounters;
 
 /// The readiness probe reads several keys, so that one unavailable key set does not fail it.
 const PROBED_KEYS: usize = 8;
@@ -27,23 +28,27 @@ pub struct SidecarClientCounts {
     pub tracking: usize,
 }
 
-impl SharedSidecar {
-    /// The sums over all threads.
-    pub async fn counters(&self) -> SidecarCounters {
-        let all = self.threads.call_all(|server| server.counters().clone()).await;
-        all.into_iter().fold(SidecarCounters::default(), SidecarCounters::merge)
-    }
-
-    /// The sums over all threads.
-    pub async fn client_counts(&self) -> SidecarClientCounts {
-        let all = self.threads.call_all(|server| server.client_counts()).await;
-        all.into_iter().fold(SidecarClientCounts::default(), |sum, it| SidecarClientCounts {
+impl Sum for SidecarClientCounts {
+    fn sum<I: Iterator<Item = SidecarClientCounts>>(all: I) -> SidecarClientCounts {
+        all.fold(SidecarClientCounts::default(), |sum, it| SidecarClientCounts {
             connected: sum.connected + it.connected,
             blocked: sum.blocked + it.blocked,
             subscribers: sum.subscribers + it.subscribers,
             watching: sum.watching + it.watching,
             tracking: sum.tracking + it.tracking,
         })
+    }
+}
+
+impl SharedSidecar {
+    /// The sums over all threads and users.
+    pub async fn counters(&self) -> SidecarCounters {
+        self.call_everywhere(|server| server.counters().clone()).await.into_iter().sum()
+    }
+
+    /// The sums over all threads and users.
+    pub async fn client_counts(&self) -> SidecarClientCounts {
+        self.call_everywhere(RespServer::client_counts).await.into_iter().sum()
     }
 
     /// Checks that a primary responds to every thread.
@@ -63,7 +68,7 @@ impl SharedSidecar {
 }
 
 impl RespServer {
-    fn client_counts(&self) -> SidecarClientCounts {
+    pub(super) fn client_counts(&self) -> SidecarClientCounts {
         let clients = self.registry.all();
         SidecarClientCounts {
             connected: clients.len(),
@@ -77,10 +82,6 @@ impl RespServer {
     /// Whether a connection waits in a blocking command.
     pub(crate) fn is_blocked(&self, id: u64) -> bool {
         self.cluster.blocked.is_blocked(id)
-    }
-
-    pub fn observe_latencies(&self, observer: CommandLatencyObserver) {
-        self.stats.borrow_mut().observer = Some(observer);
     }
 
     async fn check_readiness(&self) -> Result<(), String> {

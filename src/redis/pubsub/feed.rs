@@ -179,7 +179,7 @@ impl Feed {
     }
 
     fn deliver_page(&self, pubsub: &PubSub, set: KeySet, events: &[ChangeEvent]) {
-        let channel_database = pubsub.cluster.options.channel_database;
+        let channel_database = pubsub.cluster.user().channel_database();
         for entry in events.chunk_by(|one, next| one.revision == next.revision) {
             let revision = entry[0].revision;
             if self.scope.has_key_events() {

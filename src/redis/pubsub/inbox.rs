@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::topic::Topic;
-use crate::commands::subscribers::SubscriptionKind;
+use crate::commands::subscribers::{SubscriptionKind, push_label};
 use crate::memory::BufferReservation;
 use crate::resp::reply::RespReply;
 
@@ -99,7 +99,7 @@ impl SubscriberInbox {
         let InboxMessage { topic: Topic { kind, name }, channel, payload } = message;
         let pattern = (kind == SubscriptionKind::Pattern).then_some(name);
         let texts = pattern.into_iter().chain([channel, payload]).map(RespReply::Bulk);
-        Some(RespReply::Push(std::iter::once(kind.label("message")).chain(texts).collect()))
+        Some(RespReply::Push(std::iter::once(push_label(kind, "message")).chain(texts).collect()))
     }
 
     /// Waits until there is a message, if the connection `can_send` one. Cancel safe.

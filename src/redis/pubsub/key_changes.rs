@@ -1,4 +1,5 @@
-//! Watches all keys for client-side caching, and bounds how late a change is reported (rule 70).
+//! Watches a user's keys for client-side caching, and bounds how late a change is reported (rule
+//! 70).
 //!
 //! A long poll is silent both if nothing changes and if its primary is cut off. So each key set's
 //! position is also read regularly. Whenever that leaves a doubt, all caches are invalidated.
@@ -10,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, join_all, try_join_all};
 use tandem_client::{Error, ErrorKind, Session};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{KeySet, Position};
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::feed::{PAGE_BYTES_MAX, POLL_TIMEOUT};
 use super::tracking::TrackingTable;
 use crate::commands::errors::error_reply;
+use crate::commands::user::Restriction;
 use crate::execution::cluster::ClusterAccess;
 use crate::resp::reply::RespReply;
 
@@ -35,6 +37,7 @@ pub struct KeyTracker {
 
 struct KeySetWatch {
     set: KeySet,
+    prefix: Bytes,
     session: Session,
     table: Rc<TrackingTable>,
     /// All changes up to here have been reported.
@@ -46,24 +49,71 @@ impl KeyTracker {
     /// Every change after the return is reported.
     ///
     /// # Errors
-    /// The cluster did not respond, or `[access]` does not allow reading all keys.
-    pub async fn start(cluster: &ClusterAccess) -> Result<Rc<KeyTracker>, RespReply> {
-        let sets = (0..cluster.partitioner().await?.count).map(KeySet);
-        let session = cluster.session.for_watch().with_timeout(POLL_TIMEOUT);
-        let starts = try_join_all(sets.clone().map(|set| position(&cluster.session, set))).await;
-        let starts = starts.map_err(|error| error_reply(&error))?;
-        let table = Rc::new(TrackingTable::default());
-        let watches = Vec::from_iter(sets.zip(starts).map(|(set, start)| KeySetWatch {
-            set,
-            session: session.clone(),
-            table: table.clone(),
-            reached: Cell::new(start),
-            replies: Cell::new(0),
-        }));
-        let task =
-            spawn_local(async move { drop(join_all(watches.iter().map(KeySetWatch::run)).await) });
+    /// The cluster did not respond.
+    pub async fn start(cluster: &Rc<ClusterAccess>) -> Result<Rc<KeyTracker>, RespReply> {
+        let (table, cluster) = (Rc::new(TrackingTable::default()), cluster.clone());
+        let mut restriction = cluster.user().restriction();
+        let mut watches = start_watches(&cluster, restriction.as_deref(), &table).await?;
+        let tracked = table.clone();
+        let task = spawn_local(async move {
+            loop {
+                let changed = async {
+                    while cluster.user().restriction() == restriction {
+                        sleep(CHECK_INTERVAL).await;
+                    }
+                };
+                let running = async {
+                    join_all(watches.iter().map(KeySetWatch::run)).await;
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    biased;
+                    () = running => {}
+                    () = changed => {}
+                }
+                // The user's permissions have changed, and with them the keys to watch.
+                loop {
+                    restriction = cluster.user().restriction();
+                    let starting = start_watches(&cluster, restriction.as_deref(), &tracked);
+                    let (started, ()) =
+                        join(timeout(CHECK_TIMEOUT, starting), sleep(CHECK_INTERVAL)).await;
+                    tracked.invalidate_all();
+                    if let Ok(Ok(started)) = started {
+                        watches = started;
+                        break;
+                    }
+                }
+            }
+        });
         Ok(Rc::new(KeyTracker { table, task }))
     }
+}
+
+/// One watch for each key set, or for each readable prefix in each of its key sets.
+async fn start_watches(
+    cluster: &ClusterAccess,
+    restriction: Option<&Restriction>,
+    table: &Rc<TrackingTable>,
+) -> Result<Vec<KeySetWatch>, RespReply> {
+    let partitioner = cluster.partitioner().await?;
+    let prefixes = restriction.map_or(vec![Bytes::new()], |restriction| {
+        let within =
+            |database: Database| restriction.prefixes_within(database, &database.prefix().into());
+        Database::ALL.into_iter().flat_map(within).collect()
+    });
+    let watched = prefixes.iter().flat_map(|prefix| {
+        let sets = (0..partitioner.count).map(KeySet);
+        let has_keys =
+            |set: &KeySet| !Database::is_numbered(prefix) || partitioner.key_set(prefix) == *set;
+        Vec::from_iter(sets.filter(has_keys).map(|set| (set, prefix.clone())))
+    });
+    let session = cluster.session.for_watch().with_timeout(POLL_TIMEOUT);
+    let start = async |(set, prefix): (KeySet, Bytes)| {
+        let reached = Cell::new(position(&cluster.session, set, &prefix).await?);
+        let (session, table, replies) = (session.clone(), table.clone(), Cell::new(0));
+        Ok(KeySetWatch { set, prefix, session, table, reached, replies })
+    };
+    try_join_all(watched.map(start)).await.map_err(|error: Error| error_reply(&error))
 }
 
 impl Drop for KeyTracker {
@@ -91,12 +141,18 @@ impl KeySetWatch {
     async fn poll(&self) {
         loop {
             let (set, after) = (self.set, Some(self.reached.get()));
-            let poll =
-                Command::Watch { set, prefix: Bytes::new(), after, bytes_max: PAGE_BYTES_MAX };
+            let poll = Command::Watch {
+                set,
+                prefix: self.prefix.clone(),
+                after,
+                bytes_max: PAGE_BYTES_MAX,
+            };
             match self.session.execute(poll).await {
                 Ok(Reply::Events { position, events }) => {
                     // A no-op entry deletes the empty key. A slice would keep the page in memory.
-                    let keys = events.iter().filter(|event| !event.key.is_empty());
+                    let keys = events
+                        .iter()
+                        .filter(|event| !event.key.is_empty() && !is_functions_key(&event.key));
                     let names =
                         keys.map(|event| Bytes::copy_from_slice(Database::split(&event.key).1));
                     self.table.on_changed(&names.collect());
@@ -128,7 +184,10 @@ impl KeySetWatch {
 
     /// Also returns the number of the poll's replies so far.
     async fn read_head(&self) -> Option<(Position, u64)> {
-        let head = timeout(CHECK_TIMEOUT, position(&self.session, self.set)).await.ok()?.ok()?;
+        let head = timeout(CHECK_TIMEOUT, position(&self.session, self.set, &self.prefix))
+            .await
+            .ok()?
+            .ok()?;
         Some((head, self.replies.get()))
     }
 
@@ -145,7 +204,7 @@ impl KeySetWatch {
     }
 }
 
-async fn position(session: &Session, set: KeySet) -> Result<Position, Error> {
-    let read = Command::Watch { set, prefix: Bytes::new(), after: None, bytes_max: 1 };
+async fn position(session: &Session, set: KeySet, prefix: &Bytes) -> Result<Position, Error> {
+    let read = Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
     Ok(session.execute(read).await?.position().unwrap_or_default())
 }

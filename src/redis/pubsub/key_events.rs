@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use tandem_protocol::collections::{KeyEvent, KeyEventClass};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::system::{NotificationKind, decode_key_events};
 
@@ -53,6 +53,7 @@ impl NotificationClasses {
             KeyEventClass::Hash => b'h',
             KeyEventClass::SortedSet => b'z',
             KeyEventClass::Expired => b'x',
+            KeyEventClass::Evicted => b'e',
             KeyEventClass::Stream => b't',
         })
     }
@@ -79,7 +80,8 @@ pub fn notifications(
     classes: NotificationClasses,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut notifications = Vec::new();
-    for (key, events) in events_by_key(entry) {
+    for (key, events) in events_by_key(entry).into_iter().filter(|(key, _)| !is_functions_key(key))
+    {
         let (database, name) = Database::split(key);
         let channel =
             |start, end: &[u8]| [format!("{start}{database}__:").as_bytes(), end].concat();

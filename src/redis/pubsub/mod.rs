@@ -35,7 +35,6 @@ use tandem_protocol::types::{KeySet, Position};
 
 use crate::commands::errors::error_reply;
 use crate::commands::quoted;
-use crate::commands::subscribers::SubscriberCounts;
 use crate::execution::cluster::ClusterAccess;
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
@@ -67,12 +66,13 @@ pub struct PubSub {
     tracker: tokio::sync::Mutex<Weak<KeyTracker>>,
 }
 
-/// The subscriptions of all threads.
+/// One user's subscriptions on all threads.
 #[derive(Default)]
 pub struct SharedPubSub {
-    pub counts: Arc<SubscriberCounts>,
     /// The setting `notify-keyspace-events`.
     pub notification_classes: Mutex<NotificationClasses>,
+    /// The setting `tracking-table-max-keys`, for each thread. 0 means no limit.
+    pub tracked_keys_max: AtomicUsize,
     bytes: AtomicUsize,
 }
 
@@ -108,7 +108,7 @@ impl PreparedSubscription {
         }
         pubsub.cluster.fetch_format_2().await?;
         let mut starts = Vec::new();
-        let channels = pubsub.cluster.options.channel_database;
+        let channels = pubsub.cluster.user().channel_database();
         for source in topic.sources(pubsub.cluster.partitioner().await?, channels) {
             match start_of(pubsub, session, &source).await {
                 Ok(start) => starts.push(start),
@@ -148,7 +148,7 @@ impl PreparedSubscription {
             shared.bytes.fetch_sub(bytes, Relaxed);
             return Err(too_many(&format!("{SUBSCRIPTIONS_BYTES_MAX} bytes of subscriptions")));
         }
-        shared.counts.add(topic.kind, &topic.name);
+        pubsub.cluster.user().subscribers.add(topic.kind, &topic.name);
         let mut subscription =
             Subscription { pubsub: pubsub.clone(), topic, listeners: Vec::new(), bytes };
         for (scope, start) in starts {
@@ -175,7 +175,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
-        self.pubsub.shared.counts.remove(self.topic.kind, &self.topic.name);
+        self.pubsub.cluster.user().subscribers.remove(self.topic.kind, &self.topic.name);
         self.pubsub.shared.bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
@@ -196,7 +196,15 @@ impl PubSub {
             None => KeyTracker::start(&self.cluster).await?,
         };
         *known = Rc::downgrade(&tracker);
+        tracker.table.limit_to(self.shared.tracked_keys_max.load(Relaxed));
         Ok(tracker)
+    }
+
+    /// Applies a change of `tracked_keys_max`. A tracker that is starting reads it afterwards.
+    pub fn limit_tracked_keys(&self) {
+        if let Some(tracker) = self.tracker.try_lock().ok().and_then(|known| known.upgrade()) {
+            tracker.table.limit_to(self.shared.tracked_keys_max.load(Relaxed));
+        }
     }
 
     /// Returns the feed for a scope, and starts it if necessary.

@@ -81,6 +81,10 @@ impl PushQueue {
             return;
         }
         let (messages, bytes) = &mut *self.messages.lock();
+        // During an outage, each key set asks for this again and again.
+        if message == PushMessage::InvalidateAll && messages.last() == Some(&message) {
+            return;
+        }
         *bytes += message.bytes();
         messages.push(message);
         if *bytes > BYTES_MAX {

@@ -3,8 +3,9 @@
 //! As in Redis, a name stands for its key in every database, and is invalidated once after a read.
 //! `key_changes.rs` reports the changes (rule 70).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ pub struct TrackingTarget {
 pub struct TrackingTable {
     connections: RefCell<BTreeMap<u64, Rc<TrackingTarget>>>,
     entries: RefCell<TrackedNames>,
+    names_max: Cell<Option<NonZeroUsize>>,
 }
 
 /// The entries of a connection that has ended remain until their names change or are evicted.
@@ -69,14 +71,26 @@ impl TrackingTable {
         self.connections.borrow_mut().remove(&id);
     }
 
-    /// Must precede the read, so that a change during the read is reported.
-    pub fn on_read(&self, id: u64, name: &[u8]) {
+    /// 0 means no limit on the number of names.
+    pub(super) fn limit_to(&self, names_max: usize) {
+        self.names_max.set(NonZeroUsize::new(names_max));
+        self.evict();
+    }
+
+    fn evict(&self) {
         let mut entries = self.entries.borrow_mut();
-        while entries.bytes > TABLE_BYTES_MAX
+        let names_max = self.names_max.get().map_or(usize::MAX, NonZeroUsize::get);
+        while (entries.bytes > TABLE_BYTES_MAX || entries.readers.len() > names_max)
             && let Some(evicted) = entries.readers.keys().next().cloned()
         {
             self.notify(&entries.remove(&evicted), &evicted);
         }
+    }
+
+    /// Must precede the read, so that a change during the read is reported.
+    pub fn on_read(&self, id: u64, name: &[u8]) {
+        self.evict();
+        let mut entries = self.entries.borrow_mut();
         // A slice would keep the whole request in memory.
         if entries.readers.entry(Bytes::copy_from_slice(name)).or_default().insert(id) {
             entries.bytes += ENTRY_BYTES + name.len();

@@ -49,8 +49,8 @@ impl ScriptState {
                 self.evaluation.keys.ask(SidecarQuery::Info(args[1..].to_vec()))
             }
             Ok(ParsedCommand::Local(LocalCommand::PubSub, _)) => {
-                let subscribers = self.scope.subscribers.clone();
-                self.evaluation.keys.ask(SidecarQuery::Subscribers(subscribers, args[1..].to_vec()))
+                let user = self.scope.user.clone();
+                self.evaluation.keys.ask(SidecarQuery::Subscribers(user, args[1..].to_vec()))
             }
             Ok(procedure @ ParsedCommand::Atomic(_)) => {
                 let spec = find(&args[0]).expect("it has been parsed");

@@ -10,7 +10,7 @@ use mlua::{Lua, Value};
 use super::budget::ScriptLimit;
 use super::convert::{error_table, error_text};
 use super::native::{LuaHostState, LuaLibraryBuilder, NativeLuaCall};
-use crate::commands::scripts::compile::CHUNK_NAME;
+use crate::commands::scripts::compile::{CHUNK_NAME, LIBRARY_CHUNK_NAME};
 use crate::resp::reply::RespReply;
 
 pub const PRELUDE_NAME: &str = "=sandbox";
@@ -47,11 +47,14 @@ pub fn define(private: &LuaLibraryBuilder) -> mlua::Result<()> {
     private.define("report", report)
 }
 
-/// The innermost line of the script on the stack. A tail call into the prelude leaves none.
-fn line(lua: &Lua) -> Option<usize> {
+/// The innermost line of the script on the stack, as in `user_script:3`. A tail call into the
+/// prelude leaves none.
+fn line(lua: &Lua) -> Option<String> {
     (1..=FRAMES_MAX).find_map(|level| {
         lua.inspect_stack(level, |frame| {
-            frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+            let name =
+                frame.source().source.filter(|it| it == CHUNK_NAME || it == LIBRARY_CHUNK_NAME)?;
+            Some(format!("{}:{}", &name[1..], frame.current_line()?))
         })?
     })
 }
@@ -60,7 +63,7 @@ fn line(lua: &Lua) -> Option<usize> {
 pub fn position(lua: &Lua) -> String {
     let is_called_from_c = lua.inspect_stack(1, |frame| frame.source().what == "C");
     match line(lua) {
-        Some(line) if is_called_from_c == Some(false) => format!("user_script:{line}: "),
+        Some(line) if is_called_from_c == Some(false) => format!("{line}: "),
         _ => String::new(),
     }
 }
@@ -87,7 +90,7 @@ fn visible(call: &NativeLuaCall) -> mlua::Result<Value> {
             let rest = &bytes[PRELUDE_POSITION.len()..];
             let digits = rest.iter().take_while(|it| it.is_ascii_digit()).count();
             let Some(message) = rest[digits..].strip_prefix(b": ") else { return text(&bytes) };
-            let position = line(lua).map(|line| format!("user_script:{line}: "));
+            let position = line(lua).map(|line| format!("{line}: "));
             text(&[position.unwrap_or_default().as_bytes(), message].concat())
         }
         other => Ok(other.clone()),
@@ -125,7 +128,7 @@ fn report(call: &NativeLuaCall) -> mlua::Result<Value> {
         },
     };
     if let Some(line) = line(lua) {
-        reply += &format!(" script: on {CHUNK_NAME}:{line}.");
+        reply += &format!(" script: on @{line}.");
     }
     error_table(lua, reply.as_bytes())
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `budget.rs` | the limits on time and memory |
 //! | `sandbox.rs`, `prelude.lua` | the interpreter, and the globals that a script sees |
+//! | `library.rs`, `library.lua` | the registration and the call of functions |
 //! | `native.rs`, `failure.rs` | arguments and errors of functions that are written in Rust |
 //! | `api.rs`, `execution.rs`, `convert.rs` | the `redis` table; `redis.call`; replies |
 //! | `strings.rs`, `pattern.rs`, `tables.rs`, `math.rs` | bounded versions of Lua's library |
@@ -20,6 +21,7 @@ mod cmsgpack;
 mod convert;
 mod execution;
 mod failure;
+mod library;
 mod math;
 mod native;
 mod pattern;
@@ -30,9 +32,12 @@ mod tables;
 
 use tandem_protocol::database::Database;
 
-use crate::commands::parsed::ParsedCommand;
+use crate::commands::parsed::{AtomicCommand, ParsedCommand};
+use crate::commands::procedure::reply_of;
 use crate::commands::transactional::{Abort, Evaluation};
 use crate::resp::reply::RespReply;
+
+pub use library::load_library;
 
 /// Runs a script, or applies any other command that is not local.
 pub fn evaluate(
@@ -42,6 +47,12 @@ pub fn evaluate(
 ) -> (Result<RespReply, Abort>, Evaluation) {
     match command {
         ParsedCommand::Eval(script) => sandbox::run(script, evaluation),
+        ParsedCommand::Atomic(AtomicCommand::Function(procedure)) => {
+            evaluation.keys.start_command();
+            let result =
+                evaluation.run_procedure(|keys| reply_of(procedure.run(keys, load_library)));
+            (result, evaluation)
+        }
         command => (evaluation.apply(command, database), evaluation),
     }
 }

@@ -6,7 +6,7 @@
 -- The original functions are held in locals of the same name, because Lua's error messages name a
 -- function after the variable through which it was called.
 
-local host, redis = ...
+local host, redis, define_libraries = ...
 
 local collectgarbage, error, next, pairs, pcall = collectgarbage, error, next, pairs, pcall
 local rawget, rawset, setmetatable, type, xpcall = rawget, rawset, setmetatable, type, xpcall
@@ -219,5 +219,7 @@ function prelude.run(script, keys, arguments)
     globals.KEYS, globals.ARGV = nil, nil
     return ok, result
 end
+
+define_libraries(prelude, globals, read_only, redis)
 
 return prelude

@@ -63,7 +63,7 @@ pub fn run(
         Err(error) => return (Err(failed(error)), evaluation),
     };
     let budget = &sandbox.host.budget;
-    let _running = script.kill_flag.start();
+    let _running = script.scope.user.scripts.running.start(&script.kill_flag);
     budget.start(limits, script.kill_flag.clone());
     let (result, state) =
         sandbox.host.during(ScriptState::new(script, evaluation), || sandbox.run(script));
@@ -127,7 +127,9 @@ impl LuaSandbox {
         let redis = library(lua.create_table()?);
         api::define(&redis, &private)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(failure::PRELUDE_NAME);
-        let prelude: Table = prelude.call((private.table, redis.table))?;
+        let libraries = lua.load(include_str!("library.lua")).set_name(failure::PRELUDE_NAME);
+        let prelude: Table =
+            prelude.call((private.table, redis.table, libraries.into_function()?))?;
         let prelude = lua.create_registry_value(prelude)?;
         install_hook(&lua, host.clone(), false)?;
         Ok(LuaSandbox { prelude, loaded: RefCell::default(), host, lua })
@@ -159,8 +161,10 @@ impl LuaSandbox {
             }
             mlua::Result::Ok(list)
         };
-        let arguments = (function, list(&script.keys)?, list(&script.arguments)?);
-        prelude.raw_get::<Function>("run")?.call(arguments)
+        let name = script.function.as_ref().map(|name| lua.create_string(name)).transpose()?;
+        let arguments = (function, list(&script.keys)?, list(&script.arguments)?, name);
+        let run = if script.program.is_library { "run_library" } else { "run" };
+        prelude.raw_get::<Function>(run)?.call(arguments)
     }
 
     fn load(&self, program: &Arc<CompiledScript>, prelude: &Table) -> mlua::Result<Function> {
@@ -169,7 +173,8 @@ impl LuaSandbox {
             return lua.registry_value(function);
         }
         let chunk = lua.load(&program.bytecode[..]).set_mode(ChunkMode::Binary);
-        let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);
+        let globals = if program.is_library { "library_globals" } else { "globals" };
+        let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get(globals)?);
         let function = chunk.into_function()?;
         if loaded.len() == LOADED_SCRIPTS_MAX {
             lua.remove_registry_value(loaded.remove(0).1)?;

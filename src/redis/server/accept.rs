@@ -150,25 +150,19 @@ impl RespServer {
             return;
         };
         self.stats.borrow_mut().counters.connections += 1;
-        self.clients.update(|it| it + 1);
+        self.drain.clients.update(|it| it + 1);
         let id = self.shared.last_client_id.fetch_add(1, Relaxed) + 1;
         let record = self.registry.register(id, addresses);
-        let reader = TrackedStream { stream: reader, client: record.clone(), server: self.clone() };
-        let writer = TrackedStream { stream: writer, client: record.clone(), server: self.clone() };
-        let session = self.sessions.borrow_mut().pop();
-        let session = session.unwrap_or_else(|| {
-            self.cluster.client.session().with_timeout(self.cluster.options.timeout)
-        });
+        let reader = TrackedStream { stream: reader, client: record.clone() };
+        let writer = TrackedStream { stream: writer, client: record.clone() };
+        record.stats.replace(self.stats.clone());
         let halves: ClientStreamHalves = (Box::new(reader), Box::new(writer));
-        let mut connection =
-            RespConnection::new(self.clone(), record.clone(), &session, halves, permit);
+        let mut connection = RespConnection::new(self.clone(), record, halves, permit);
         if let Err(error) = connection.serve().await {
             tracing::debug!(client = id, "a Redis connection failed: {error}");
         }
-        drop(connection);
-        self.registry.remove(&record);
-        self.sessions.borrow_mut().push(session);
-        self.clients.update(|it| it - 1);
+        connection.close();
+        self.drain.clients.update(|it| it - 1);
         self.drain.connection_closed.notify_one();
     }
 }

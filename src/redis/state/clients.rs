@@ -10,6 +10,7 @@ use futures_util::task::AtomicWaker;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
+use super::stats::SidecarStats;
 use crate::pubsub::PushQueue;
 use crate::resp::reply::RespVersion;
 
@@ -68,6 +69,8 @@ pub struct ClientRecord {
     pub received_bytes: Cell<u64>,
     pub sent_bytes: Cell<u64>,
     pub pushes: Arc<PushQueue>,
+    /// The counters of its current user.
+    pub stats: RefCell<Rc<RefCell<SidecarStats>>>,
     is_killed: Cell<bool>,
     /// The task that waits to read, and the task that waits to write.
     pub(super) reader: AtomicWaker,
@@ -104,7 +107,7 @@ impl ClientRecord {
     }
 
     /// A line of `CLIENT LIST`. It has all fields of Redis 7.2, because libraries require them.
-    pub fn describe(&self, is_blocked: bool) -> String {
+    pub fn describe(&self, user: &str, is_blocked: bool) -> String {
         let (labels, activity) = (self.labels.borrow(), self.activity.get());
         let ClientSocketAddresses { peer, local, descriptor, .. } = &self.addresses;
         let ClientActivity { database, channels, patterns, shard_channels, watched_keys, .. } =
@@ -126,14 +129,14 @@ impl ClientRecord {
              flags={flags} db={database} sub={channels} psub={patterns} ssub={shard_channels} \
              multi={multi} watch={watched_keys} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
              multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={memory} events=r \
-             cmd={command} user=default redir={redirect} resp={resp} lib-name={library} \
+             cmd={command} user={user} redir={redirect} resp={resp} lib-name={library} \
              lib-ver={library_version} tot-net-in={received} tot-net-out={sent} \
              tot-cmds={commands}\n"
         )
     }
 }
 
-/// The connections of one thread.
+/// The connections of one user on one thread.
 #[derive(Default)]
 pub struct ClientRegistry {
     open: RefCell<BTreeMap<u64, Rc<ClientRecord>>>,
@@ -153,6 +156,7 @@ impl ClientRegistry {
             received_bytes: Cell::new(0),
             sent_bytes: Cell::new(0),
             pushes: Arc::default(),
+            stats: RefCell::default(),
             is_killed: Cell::new(false),
             reader: AtomicWaker::new(),
             writer: AtomicWaker::new(),
@@ -164,6 +168,14 @@ impl ClientRegistry {
     pub fn remove(&self, record: &ClientRecord) {
         self.open.borrow_mut().remove(&record.id);
         record.pushes.close();
+    }
+
+    pub fn move_to(&self, other: &ClientRegistry, record: &Rc<ClientRecord>) {
+        other.open.borrow_mut().extend(self.open.borrow_mut().remove_entry(&record.id));
+    }
+
+    pub fn len(&self) -> usize {
+        self.open.borrow().len()
     }
 
     pub fn pushes_of(&self, id: u64) -> Option<Arc<PushQueue>> {

@@ -10,14 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tandem_client::{Error, ErrorKind, Session};
+use tandem_client::{Error, ErrorKind};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Overview};
+use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
+use crate::execution::cluster::ClusterAccess;
 use crate::execution::database_range::DatabaseRange;
 use crate::state::RespServer;
 
@@ -55,7 +57,10 @@ pub struct ClusterTotals {
     pub bytes: u64,
     /// The highest size that this sidecar has seen.
     pub peak_bytes: u64,
+    /// About the size at which the fullest server refuses writes, or 0 if there is no limit.
+    pub bytes_max: u64,
     pub expired_keys: u64,
+    pub evicted_keys: u64,
 }
 
 #[derive(Default)]
@@ -84,13 +89,15 @@ fn is_future(time: Option<Time>) -> bool {
 /// The current usage. Exact counts include every write that this sidecar has acknowledged.
 pub async fn current(server: &RespServer) -> ClusterUsage {
     // One thread measures for all. It has no result only while the sidecar exits.
-    let usage = server.shared.threads.run(0, |first| async move { refreshed(&first).await });
-    usage.await.unwrap_or_default()
+    let user = server.user.clone();
+    let measure =
+        async move |first: Rc<RespServer>| Some(refreshed(&first.for_user(&user).ok()?).await);
+    server.shared.threads.run(0, measure).await.flatten().unwrap_or_default()
 }
 
 /// The number of writes of all threads.
 async fn count_writes(server: &RespServer) -> u64 {
-    server.shared.threads.call_all(|it| it.stats.borrow().writes).await.into_iter().sum()
+    server.call_all(|it| it.stats.borrow().writes).await.into_iter().sum()
 }
 
 async fn refreshed(server: &Rc<RespServer>) -> ClusterUsage {
@@ -119,7 +126,7 @@ async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
     let writes = count_writes(server).await;
-    let counts = join_all(Database::ALL.map(|it| count_keys(&server.cluster.session, it)));
+    let counts = join_all(Database::ALL.map(|it| count_keys(&server.cluster, it)));
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
     let (mut is_exact, mut needs_estimate) = (true, false);
@@ -146,6 +153,10 @@ async fn measure(server: &RespServer) {
 
 async fn refresh_totals(server: &RespServer) {
     let cache = &server.usage;
+    // They would reveal the data of other users.
+    if server.cluster.user().restriction().is_some() {
+        return cache.usage.update(|it| ClusterUsage { totals: ClusterTotals::default(), ..it });
+    }
     if is_future(cache.totals_valid_until.get()) {
         return;
     }
@@ -162,11 +173,25 @@ async fn refresh_totals(server: &RespServer) {
             keys: sizes().map(|it| it.keys).fold(0, u64::saturating_add),
             bytes,
             peak_bytes: bytes.max(cache.usage.get().totals.peak_bytes),
+            bytes_max: free_bytes(&overview).map_or(0, |free| bytes.saturating_add(free).max(1)),
+            evicted_keys: overview.evicted_keys,
             expired_keys: overview.transactions.as_ref().map_or(0, |it| it.expired_keys),
         };
         cache.usage.update(|it| ClusterUsage { totals, ..it });
     }
     cache.totals_valid_until.set(Some(clock::now() + ESTIMATE_LIFETIME));
+}
+
+/// The data that can be added evenly until a server is full. `None` if none has a limit.
+fn free_bytes(overview: &Overview) -> Option<u64> {
+    let free = |(_, space): &(_, SpaceUsage)| match space.level {
+        SpaceLevel::Hard => 0,
+        _ => (space.capacity / 100 * u64::from(SpaceThresholds::default().hard))
+            .saturating_sub(space.used),
+    };
+    let replicas = overview.cluster_details.as_ref().map_or(1, |details| details.replicas.max(1));
+    let per_server = overview.spaces.iter().map(free).min()?;
+    Some(per_server.saturating_mul(overview.status.servers.len() as u64) / u64::from(replicas))
 }
 
 enum DatabaseCount {
@@ -175,11 +200,15 @@ enum DatabaseCount {
     AtLeast(u64),
 }
 
-async fn count_keys(session: &Session, database: Database) -> Result<DatabaseCount, Error> {
-    if let Some(keys) = session.count_keys_without_scan(Some(database)).await? {
+async fn count_keys(cluster: &ClusterAccess, database: Database) -> Result<DatabaseCount, Error> {
+    let (session, restriction) = (&cluster.session, cluster.user().restriction());
+    if restriction.as_ref().is_none_or(|restriction| restriction.grant.reads(database.prefix()))
+        && let Some(keys) = session.count_keys_without_scan(Some(database)).await?
+    {
         return Ok(DatabaseCount::Exact(keys));
     }
-    let mut scan = DatabaseRange::new(session, database, b"").await?.scan();
+    let mut scan =
+        DatabaseRange::new(session, database, b"").await?.restricted(restriction.as_deref()).scan();
     let mut count = 0;
     while let Some(keys) = scan.next(session).await? {
         count += keys.len() as u64;

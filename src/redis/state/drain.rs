@@ -12,6 +12,8 @@ use super::shared::SharedSidecar;
 
 #[derive(Default)]
 pub(crate) struct DrainState {
+    /// The thread's connections, including those that were killed and have not ended yet.
+    pub clients: Cell<usize>,
     has_started: Cell<bool>,
     started: Notify,
     pub connection_closed: Notify,
@@ -41,12 +43,12 @@ impl RespServer {
         self.drain.has_started.set(true);
         self.drain.started.notify_waiters();
         let all_closed = async {
-            while self.clients.get() > 0 {
+            while self.drain.clients.get() > 0 {
                 self.drain.connection_closed.notified().await;
             }
         };
         let _ = tokio::time::timeout(self.cluster.options.timeout, all_closed).await;
-        self.clients.get()
+        self.drain.clients.get()
     }
 
     #[must_use]

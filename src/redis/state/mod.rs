@@ -1,19 +1,22 @@
-//! The state and limits that the connections of one thread share.
+//! The state and limits that one user's connections on one thread share.
 
 pub mod clients;
 pub mod cluster_usage;
 mod drain;
 mod monitors;
+mod profile;
+pub mod reports;
 pub mod shared;
 pub mod slowlog;
 pub mod stats;
 pub mod threads;
 pub mod tracked_stream;
+pub mod users;
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{RefCell, RefMut};
 use std::io;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
@@ -31,8 +34,10 @@ use crate::resp::parser::RequestLimits;
 use clients::ClientRegistry;
 use cluster_usage::ClusterUsageCache;
 use drain::DrainState;
+use profile::KeyCounters;
 use shared::SharedSidecar;
 use stats::{SidecarCounters, SidecarStats};
+use users::SharedUser;
 
 /// The size of the shared read buffer.
 const READ_BYTES: usize = 64 << 10;
@@ -49,16 +54,19 @@ pub(crate) struct SpareBuffers {
     pub replies: BytesMut,
 }
 
-/// One thread of the RESP server: the state that its connections share.
+/// One user on one thread: the state that its connections share.
 pub struct RespServer {
     pub shared: Arc<SharedSidecar>,
+    pub(crate) user: Arc<SharedUser>,
+    /// The default user's server, which accepts the thread's connections and owns the `others`.
+    default: Weak<RespServer>,
+    others: RefCell<Vec<Rc<RespServer>>>,
     pub(crate) cluster: Rc<ClusterAccess>,
     pub(crate) pubsub: Rc<PubSub>,
-    /// The connections, including those that were killed and have not ended yet.
-    pub(crate) clients: Cell<usize>,
-    pub(crate) drain: DrainState,
+    pub(crate) drain: Rc<DrainState>,
     pub(crate) registry: ClientRegistry,
-    pub(crate) stats: RefCell<SidecarStats>,
+    pub(crate) stats: Rc<RefCell<SidecarStats>>,
+    pub(crate) key_counters: RefCell<KeyCounters>,
     /// Only the first thread's cache is used.
     usage: ClusterUsageCache,
     /// Sessions of closed connections, reused because a cluster client can open only a limited
@@ -69,20 +77,33 @@ pub struct RespServer {
 }
 
 impl RespServer {
-    /// Must run in a Tokio `LocalSet`.
+    /// The default user's server. Must run in a Tokio `LocalSet`.
     #[must_use]
     pub fn new(shared: Arc<SharedSidecar>, client: Client) -> Rc<RespServer> {
         let SidecarOptions { script_time_max, script_bytes_max, .. } = shared.options;
         ScriptLimits { time_max: script_time_max, bytes_max: script_bytes_max }.install();
-        let cluster = ClusterAccess::new(shared.execution.clone(), shared.options.clone(), client);
-        Rc::new(RespServer {
-            pubsub: PubSub::new(cluster.clone(), shared.pubsub.clone()),
+        RespServer::of_user(shared.clone(), shared.default_user.clone(), client, None)
+    }
+
+    fn of_user(
+        shared: Arc<SharedSidecar>,
+        user: Arc<SharedUser>,
+        client: Client,
+        default: Option<&Rc<RespServer>>,
+    ) -> Rc<RespServer> {
+        let cluster = ClusterAccess::new(user.execution.clone(), shared.options.clone(), client);
+        let observer = shared.latency_observers.get().map(|new_observer| new_observer());
+        Rc::new_cyclic(|own| RespServer {
+            pubsub: PubSub::new(cluster.clone(), user.pubsub.clone()),
             shared,
+            user,
+            default: default.map_or_else(|| own.clone(), Rc::downgrade),
+            others: RefCell::default(),
             cluster,
-            clients: Cell::new(0),
-            drain: DrainState::default(),
+            drain: default.map(|server| server.drain.clone()).unwrap_or_default(),
             registry: ClientRegistry::default(),
-            stats: RefCell::default(),
+            stats: Rc::new(RefCell::new(SidecarStats { observer, ..SidecarStats::default() })),
+            key_counters: RefCell::default(),
             usage: ClusterUsageCache::default(),
             sessions: RefCell::default(),
             spares: RefCell::default(),

@@ -11,21 +11,19 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::monitors::Monitors;
-use super::slowlog::Slowlog;
-use super::stats::CommandRate;
+use super::reports::SidecarLocation;
+use super::stats::CommandLatencyObserver;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
-use crate::execution::cluster::SharedExecution;
+use super::users::{DEFAULT_USER, NamedUsers, SharedUser};
 use crate::memory::BufferBudget;
 use crate::options::SidecarOptions;
-use crate::pubsub::SharedPubSub;
 use crate::random::random_number;
 
 /// The reading and the writing half of a client's connection.
@@ -47,8 +45,11 @@ const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 /// The state that all threads of a sidecar share.
 pub struct SharedSidecar {
     pub options: SidecarOptions,
-    /// Without it, `SYNC` fails.
-    pub snapshots: OnceLock<SnapshotSource>,
+    /// Creates the observer of each `RespServer`.
+    pub latency_observers: OnceLock<Box<dyn Fn() -> CommandLatencyObserver + Send + Sync>>,
+    pub(crate) default_user: Arc<SharedUser>,
+    pub(crate) users: RwLock<NamedUsers>,
+    pub(super) location: OnceLock<SidecarLocation>,
     pub(crate) snapshot_permit: Semaphore,
     pub(crate) threads: SidecarThreads,
     pub(crate) tls: Option<RespTlsHandshake>,
@@ -64,12 +65,6 @@ pub struct SharedSidecar {
     pub(crate) handshake_permits: Semaphore,
     pub(crate) buffers: Arc<BufferBudget>,
     pub(crate) is_draining: AtomicBool,
-    pub(super) execution: Arc<SharedExecution>,
-    pub(crate) pubsub: Arc<SharedPubSub>,
-    pub(crate) slowlog: Slowlog,
-    pub(crate) monitors: Monitors,
-    pub(crate) tuning: Mutex<TuningParameters>,
-    pub(crate) command_rate: Mutex<CommandRate>,
     http_reported_at: Mutex<Option<Time>>,
 }
 
@@ -83,9 +78,11 @@ impl SharedSidecar {
     ) -> (Arc<SharedSidecar>, Vec<SidecarThreadInbox>) {
         let (threads, inboxes) = SidecarThreads::new(options.threads);
         let permits = options.clients_max.min(Semaphore::MAX_PERMITS);
-        let pubsub = Arc::new(SharedPubSub::default());
         let shared = SharedSidecar {
-            snapshots: OnceLock::new(),
+            latency_observers: OnceLock::new(),
+            default_user: SharedUser::new(DEFAULT_USER, &options),
+            users: RwLock::default(),
+            location: OnceLock::new(),
             snapshot_permit: Semaphore::new(1),
             threads,
             tls,
@@ -97,12 +94,6 @@ impl SharedSidecar {
             handshake_permits: Semaphore::new(permits),
             buffers: BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max),
             is_draining: AtomicBool::new(false),
-            execution: SharedExecution::new(pubsub.counts.clone()),
-            pubsub,
-            slowlog: Slowlog::new(options.slowlog_threshold),
-            monitors: Monitors::default(),
-            tuning: Mutex::default(),
-            command_rate: Mutex::default(),
             http_reported_at: Mutex::default(),
             options,
         };

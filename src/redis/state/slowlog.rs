@@ -1,8 +1,7 @@
 //! `SLOWLOG`: the latest commands that took long, with their arguments truncated as in Redis and
 //! without passwords.
 //!
-//! All clients of a sidecar have the same access to keys, so an entry reveals nothing that its
-//! reader could not have read.
+//! Each user has its own log, so an entry reveals nothing that its reader could not have read.
 
 use std::collections::VecDeque;
 use std::io::Write as _;
@@ -12,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tandem_os::clock;
+use tandem_protocol::message::{PROFILE_ITEMS_MAX, PROFILE_TEXT_BYTES_MAX, SlowCommand};
+use tandem_protocol::text;
 use tandem_protocol::time::Span;
 
 use super::clients::ClientRecord;
@@ -100,6 +101,12 @@ impl Slowlog {
         log.next_id += 1;
     }
 
+    /// The newest entries, for the console.
+    pub fn latest(&self) -> Vec<SlowCommand> {
+        let log = self.log.lock();
+        log.entries.iter().take(PROFILE_ITEMS_MAX).map(SlowlogEntry::summary).collect()
+    }
+
     /// Runs `SLOWLOG` with the arguments after its name.
     pub fn run(&self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let mut log = self.log.lock();
@@ -155,6 +162,22 @@ impl SlowlogEntry {
         self.ends.push(self.texts.len());
     }
 
+    fn summary(&self) -> SlowCommand {
+        let (mut words, mut start) = (Vec::new(), 0);
+        for &end in &self.ends[..self.ends.len() - 2] {
+            let word = &self.texts[std::mem::replace(&mut start, end)..end];
+            let is_plain = !word.is_empty() && word.iter().all(u8::is_ascii_graphic);
+            words.push(if is_plain {
+                text::escaped(word).to_string()
+            } else {
+                text::in_quotes(word).to_string()
+            });
+        }
+        let mut text = words.join(" ");
+        text.truncate(text.floor_char_boundary(PROFILE_TEXT_BYTES_MAX));
+        SlowCommand { unix_seconds: self.unix_seconds, latency: self.latency, text }
+    }
+
     fn reply(&self) -> RespReply {
         let (texts, mut start) = (Bytes::copy_from_slice(&self.texts), 0);
         let text = |&end| RespReply::Bulk(texts.slice(std::mem::replace(&mut start, end)..end));
@@ -175,6 +198,6 @@ pub(super) fn is_secret(words: &[Bytes], index: usize) -> bool {
         let parameter = earlier.last().map(|it| it.to_ascii_lowercase()).unwrap_or_default();
         [b"pass", b"auth", b"user"].iter().any(|end| parameter.ends_with(*end))
     } else {
-        is_keyword(name, "auth")
+        is_keyword(name, "auth") || is_keyword(name, "acl") && !earlier.is_empty()
     }
 }

@@ -62,7 +62,7 @@ impl SidecarCounters {
     }
 
     /// Adds the counters of another thread.
-    pub(crate) fn merge(mut self, other: SidecarCounters) -> SidecarCounters {
+    fn merge(mut self, other: SidecarCounters) -> SidecarCounters {
         self.connections += other.connections;
         self.rejected_connections += other.rejected_connections;
         self.failed_handshakes += other.failed_handshakes;
@@ -122,6 +122,12 @@ impl SidecarCounters {
         };
         self.hits += hits as u64;
         self.misses += (keys - hits) as u64;
+    }
+}
+
+impl std::iter::Sum for SidecarCounters {
+    fn sum<I: Iterator<Item = SidecarCounters>>(all: I) -> SidecarCounters {
+        all.fold(SidecarCounters::default(), SidecarCounters::merge)
     }
 }
 

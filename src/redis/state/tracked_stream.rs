@@ -9,12 +9,10 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::clients::ClientRecord;
-use crate::state::RespServer;
 
 pub struct TrackedStream<S> {
     pub stream: S,
     pub client: Rc<ClientRecord>,
-    pub server: Rc<RespServer>,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
@@ -31,7 +29,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let count = (buffer.filled().len() - before) as u64;
         self.client.received_bytes.update(|it| it + count);
-        self.server.stats.borrow_mut().counters.input_bytes += count;
+        self.client.stats.borrow().borrow_mut().counters.input_bytes += count;
         Poll::Ready(Ok(()))
     }
 }
@@ -62,7 +60,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
         let count =
             ready!(self.unless_killed(context, |it, context| it.poll_write(context, bytes)))?;
         self.client.sent_bytes.update(|it| it + count as u64);
-        self.server.stats.borrow_mut().counters.output_bytes += count as u64;
+        self.client.stats.borrow().borrow_mut().counters.output_bytes += count as u64;
         Poll::Ready(Ok(count))
     }
 

@@ -7,6 +7,7 @@ use tandem_protocol::message::{
     KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
 };
 use tandem_protocol::row::FormatVersion;
+use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -54,6 +55,7 @@ pub struct KeyValueRules {
     /// The key and value sizes that every server accepts.
     pub sizes: SizeLimits,
     pub key_rules: KeyRules,
+    pub caches: CacheRules,
     pub format: FormatVersion,
 }
 

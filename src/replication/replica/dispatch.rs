@@ -9,6 +9,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Row, StoredValue};
+use tandem_protocol::settings::EvictionRequest;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     ChangedKeys, CopyRunId, Epoch, Key, LinkId, Member, Op, RecoveryId, RequestHandle,
@@ -100,6 +101,11 @@ impl Replica {
             (ReplicaRole::Primary(primary), PeerMessage::Space { level, .. }) => {
                 primary.on_follower_space(state, ctx, sender, level);
             }
+            (ReplicaRole::Primary(primary), PeerMessage::Evict { bytes, .. }) => {
+                if primary.followers().any(|member| member == sender.member) {
+                    primary.evict(state, ctx, None, bytes);
+                }
+            }
             (ReplicaRole::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
                 if let Some(chunks) = primary.running_resync(state, sender, run) {
                     chunks.on_base(&writes);
@@ -190,6 +196,7 @@ impl Replica {
                 _,
                 PeerMessage::Ack { .. }
                 | PeerMessage::Space { .. }
+                | PeerMessage::Evict { .. }
                 | PeerMessage::RunHolds { .. }
                 | PeerMessage::ChunkStored { .. }
                 | PeerMessage::OutcomesCopied { .. }
@@ -542,6 +549,20 @@ impl Replica {
     pub(crate) fn on_space_level_changed(&mut self, ctx: &mut ReplicaContext<'_>) {
         if matches!(self.role, ReplicaRole::Secondary(_) | ReplicaRole::Learner(_)) {
             self.state.mark_dirty(ctx);
+        }
+    }
+
+    /// A secondary passes its server's need on. The primary measures the sizes of caches itself.
+    pub(crate) fn evict(&mut self, ctx: &mut ReplicaContext<'_>, request: &EvictionRequest) {
+        let &EvictionRequest { set, ref cache, bytes } = request;
+        match &mut self.role {
+            ReplicaRole::Primary(primary) => primary.evict(&self.state, ctx, cache.as_ref(), bytes),
+            ReplicaRole::Secondary(Secondary { upstream, .. }) => {
+                if let (Some(link), None) = (upstream.link(), cache) {
+                    ctx.send(link, set, PeerMessage::Evict { set, bytes });
+                }
+            }
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
     }
 }

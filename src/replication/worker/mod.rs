@@ -50,6 +50,7 @@ use tandem_protocol::message::{
     DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
 };
 use tandem_protocol::row::FormatVersion;
+use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
@@ -141,6 +142,7 @@ impl Worker {
             policy: KeyValueRules {
                 sizes: limits.sizes(),
                 key_rules: KeyRules::default(),
+                caches: CacheRules::default(),
                 format: FormatVersion::V1,
             },
             me: None,
@@ -472,6 +474,12 @@ impl Machine for Worker {
                 });
             }
             WorkerInput::Format(format) => self.policy.format = self.policy.format.max(format),
+            WorkerInput::Caches(caches) => self.policy.caches = caches,
+            WorkerInput::Evict(requests) => {
+                for request in &requests {
+                    self.with_replica(request.set, now, effects, |it, ctx| it.evict(ctx, request));
+                }
+            }
 
             WorkerInput::ReadDone { set, token, key, found } => {
                 self.with_replica(set, now, effects, |it, ctx| {

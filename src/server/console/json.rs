@@ -11,7 +11,8 @@ use super::problems::{self, Problem};
 use crate::status;
 
 /// The fields that have the same content as in `tandem status -o json`.
-const STATUS_FIELDS: [&str; 11] = [
+const STATUS_FIELDS: [&str; 12] = [
+    "sidecars",
     "cluster",
     "servers",
     "data",

@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = embed![
     "overview.js",
     "recoveries.js",
     "servers.js",
+    "sidecars.js",
     "uplot/LICENSE",
     "uplot/uPlot.iife.min.js",
     "uplot/uPlot.min.css",

@@ -13,6 +13,7 @@ use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{Access, Command, Grant, KeyRules, Refusal, Request, Step};
+use tandem_protocol::settings::CacheRules;
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
@@ -26,11 +27,12 @@ const BURST: Span = Span::from_millis(1_000);
 pub struct AccessControl(watch::Sender<Arc<AccessSnapshot>>);
 
 /// The rules, and the rate limiters of each client.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct AccessSnapshot {
     pub access: Access,
     /// `[[keys]]`. `None` under an older metaserver, which sends them to each worker directly.
     pub keys: Option<KeyRules>,
+    pub caches: CacheRules,
     /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
     used: Arc<Mutex<BTreeMap<String, Arc<ClientRateLimiters>>>>,
@@ -65,8 +67,8 @@ impl AccessControl {
                 return false;
             }
             let used = if rules.access == access { rules.used.clone() } else { Arc::default() };
-            let over_quota = rules.over_quota.clone();
-            *rules = Arc::new(AccessSnapshot { access, keys, over_quota, used });
+            *rules =
+                Arc::new(AccessSnapshot { access, keys, used, ..AccessSnapshot::clone(rules) });
             true
         });
     }
@@ -77,11 +79,23 @@ impl AccessControl {
             if rules.over_quota == over_quota {
                 return false;
             }
-            let (access, used) = (rules.access.clone(), rules.used.clone());
-            *rules =
-                Arc::new(AccessSnapshot { access, keys: rules.keys.clone(), over_quota, used });
+            Arc::make_mut(rules).over_quota = over_quota;
             true
         });
+    }
+
+    pub fn set_caches(&self, caches: &CacheRules) {
+        self.0.send_if_modified(|rules| {
+            let is_changed = rules.caches != *caches;
+            if is_changed {
+                Arc::make_mut(rules).caches = caches.clone();
+            }
+            is_changed
+        });
+    }
+
+    pub fn current(&self) -> Arc<AccessSnapshot> {
+        self.0.borrow().clone()
     }
 
     /// Subscribes to changes of the rules.
@@ -195,7 +209,7 @@ impl Authorizer {
             return;
         };
         let rules = self.rules.borrow_and_update();
-        self.grant = rules.access.of(name);
+        self.grant = rules.access.enforced_for(name);
         self.is_over_quota = rules.over_quota.contains(rules.access.entry_of(name));
         let mut used = rules.used.lock().unwrap_or_else(PoisonError::into_inner);
         self.used = match &self.grant {

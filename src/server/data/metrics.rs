@@ -32,6 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The counters and gauges of one worker.
 #[derive(Debug, Default)]
 pub struct WorkerMetrics {
+    pub evicted_keys: AtomicU64,
     requests: [AtomicU64; Command::NAMES.len()],
     answers: [AtomicU64; Reply::NAMES.len()],
     scripts: [AtomicU64; ScriptResult::NAMES.len()],

@@ -15,6 +15,7 @@ mod client_usage;
 mod closed_primaries;
 mod codec;
 mod context;
+mod eviction;
 mod executors;
 mod failovers;
 mod files;

@@ -3,16 +3,18 @@
 //! Every member keeps the counts, so that a failover needs no scan. Only primaries report them, so
 //! that each key is counted once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tandem_os::clock;
+use tandem_protocol::database::functions_key;
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 
 use super::access::AccessControl;
+use super::eviction;
 use super::thread::WorkerDriver;
 
 /// The interval between reports.
@@ -25,20 +27,26 @@ const PAUSE: Duration = Duration::from_millis(4);
 /// The prefixes of each entry with a quota.
 type QuotaPrefixes = BTreeMap<String, Vec<Key>>;
 
-/// Counts and reports whenever quotas are configured, for the life of the worker.
+/// Counts and reports whenever quotas or sized caches exist, for the life of the worker.
 pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     loop {
         let known = rules.borrow_and_update().clone();
         let entries = known.access.quotas();
-        let quotas: QuotaPrefixes =
-            entries.map(|(name, it)| (name.clone(), outermost(it.written_prefixes()))).collect();
-        driver.with(|_, runtime| runtime.usage.count(quotas.values().flatten().cloned().collect()));
+        let quotas: QuotaPrefixes = entries
+            .map(|(name, it)| {
+                (name.clone(), outermost(it.written_prefixes().chain([functions_key(name)])))
+            })
+            .collect();
+        let mut prefixes = BTreeSet::from_iter(eviction::counted_prefixes(&known.caches));
+        prefixes.extend(quotas.values().flatten().cloned());
+        let is_counting = !prefixes.is_empty() || !quotas.is_empty();
+        driver.with(|_, runtime| runtime.usage.count(prefixes));
         tokio::select! {
             biased;
             // The sender lives as long as this task.
             _ = rules.changed() => {}
-            () = follow(&driver, &quotas), if !quotas.is_empty() => {}
+            () = follow(&driver, &quotas), if is_counting => {}
         }
     }
 }

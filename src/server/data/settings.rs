@@ -4,7 +4,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use tandem_protocol::message::ToServer;
-use tandem_protocol::settings::{SettingsCache, VersionedSettings};
+use tandem_protocol::settings::{CacheRules, SettingsCache, VersionedSettings};
 use tandem_protocol::types::{ClusterId, WorkerId};
 use tandem_replication::effect::WorkerInput;
 
@@ -82,12 +82,18 @@ pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     }
 }
 
-/// Passes `[[keys]]` to a worker's state machine, now and after every change.
+/// Passes `[[keys]]` and `[[cache]]` to a worker's state machine, now and after every change.
 pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     rules.mark_changed();
+    let mut caches = CacheRules::default();
     while rules.changed().await.is_ok() {
-        let keys = rules.borrow_and_update().keys.clone();
+        let current = rules.borrow_and_update().clone();
+        if caches != current.caches {
+            caches = current.caches.clone();
+            driver.submit(WorkerInput::Caches(caches.clone()));
+        }
+        let keys = current.keys.clone();
         if let Some(keys) = keys.filter(|it| driver.with(|machine, _| machine.key_rules() != it)) {
             driver.submit(WorkerInput::FromMeta(ToServer::Keys(keys)));
         }
@@ -97,6 +103,7 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
 fn enforce(context: &ServerContext, current: &VersionedSettings) {
     context.format.raise(current.format);
     context.credentials.set_revocations(&current.revocations);
+    context.access.set_caches(&current.settings.caches);
     context.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
 }
 

@@ -7,8 +7,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -16,17 +16,21 @@ use tandem_config::Engine;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_os::clock;
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
+use tandem_protocol::time::Span;
 use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::context::ServerContext;
+use super::eviction::{self, SpaceExcess};
 use super::storage::reclaim::{ReclaimTrigger, StoreFootprint};
 use super::thread::WorkerDriver;
 
 /// The interval between measurements. An idle worker still measures, because other processes fill
 /// disks too.
-const INTERVAL: Duration = Duration::from_millis(200);
+const INTERVAL: Span = Span::from_millis(200);
+/// A cache fills all free space, so its eviction must start soon.
+const CACHE_INTERVAL: Span = Span::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
@@ -35,6 +39,12 @@ const LOG_SHARE: u64 = 32;
 
 /// The smallest size of a log file.
 const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
+
+/// With caches, a store gets space for garbage and for a compaction's copy: this multiple of its
+/// live data. A large store is compacted in parts, and needs only a fraction and a fixed amount.
+const COMPACTION_FACTOR: u64 = 3;
+const LARGE_COMPACTION_SHARE: u64 = 4;
+const LARGE_COMPACTION_BYTES: u64 = 1 << 30;
 
 /// The limits on this server's space, and the memory that its workers use.
 pub struct SpaceGauge {
@@ -45,6 +55,8 @@ pub struct SpaceGauge {
     state: Box<Path>,
     /// Bytes in memory, by worker.
     memory: Vec<AtomicU64>,
+    /// By worker. `None` with the in-memory engine, and until a restarted store is counted.
+    stores: Vec<Mutex<Option<StoreFootprint>>>,
 }
 
 impl SpaceGauge {
@@ -59,6 +71,7 @@ impl SpaceGauge {
             memory_capacity: server.memory_capacity,
             state: server.state.as_path().into(),
             memory: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
+            stores: server.workers.iter().map(|_| Mutex::default()).collect(),
         }
     }
 
@@ -82,6 +95,27 @@ impl SpaceGauge {
     /// Records how much a worker's engine holds in memory.
     fn hold(&self, worker: WorkerId, bytes: u64) {
         self.memory[usize::from(worker.0)].store(bytes, Ordering::Relaxed);
+    }
+
+    fn store(&self, worker: usize) -> MutexGuard<'_, Option<StoreFootprint>> {
+        self.stores[worker].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The bytes to evict, so that the usage stays below the soft threshold. Deleted data occupies
+    /// a disk until it is compacted, so a durable engine counts its live data instead.
+    fn excess(&self, space: &SpaceUsage) -> Option<u64> {
+        let limit = self.thresholds.eviction_bytes(space.capacity);
+        if self.engine == Engine::Memory {
+            return space.used.checked_sub(limit);
+        }
+        let mut needed = space.used;
+        for worker in 0..self.stores.len() {
+            let StoreFootprint { stored_bytes, live_bytes, .. } = (*self.store(worker))?;
+            let large = live_bytes / LARGE_COMPACTION_SHARE + LARGE_COMPACTION_BYTES;
+            needed += live_bytes + large.min(COMPACTION_FACTOR * live_bytes);
+            needed = needed.saturating_sub(stored_bytes);
+        }
+        Some(needed.checked_sub(limit)? / (COMPACTION_FACTOR + 1))
     }
 
     /// Measures the server's space. `before` is the previous level.
@@ -134,17 +168,25 @@ pub fn disk_usage(path: &Path) -> io::Result<DiskSpaceUsage> {
 
 /// Measures for one worker as long as it runs.
 pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: WorkerId) {
-    if !context.gauge.measures() {
-        return;
-    }
-    let mut looks = interval(INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut rules, workers) = (context.access.subscribe(), context.metrics.len());
     let mut known: Option<SpaceUsage> = None;
+    let mut next = clock::now();
     let mut trigger = ReclaimTrigger::new(clock::now());
     loop {
+        let has_caches = !rules.borrow_and_update().caches.is_empty();
+        if !has_caches && !context.gauge.measures() {
+            // The sender lives as long as this task.
+            let _ = rules.changed().await;
+            continue;
+        }
         let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
-        looks.tick().await;
-        context.gauge.hold(worker, driver.with(|_, runtime| runtime.memory_bytes()));
+        sleep(next.since(clock::now()).into()).await;
+        next = clock::now() + if has_caches { CACHE_INTERVAL } else { INTERVAL };
+        driver.with(|_, runtime| {
+            context.gauge.hold(worker, runtime.memory_bytes());
+            let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
+            *context.gauge.store(worker.0.into()) = store;
+        });
         let before = known.map_or(SpaceLevel::Ok, |it| it.level);
         // A hung disk must not block requests that are served from memory.
         let measuring = context.clone();
@@ -157,17 +199,19 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             }
             Err(_) => continue,
         };
+        if has_caches {
+            let bytes = context.gauge.excess(&space).unwrap_or(0);
+            let excess = SpaceExcess { bytes, workers: workers as u64 };
+            eviction::request(&driver, &context.access.current().caches, excess);
+        }
+        if !context.gauge.measures() {
+            continue;
+        }
         let is_low_on_space = space.level >= SpaceLevel::High;
         if is_low_on_space || before >= SpaceLevel::High {
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
         }
-        reclaim_if_due(
-            &driver,
-            &mut trigger,
-            context.gauge.thresholds,
-            &space,
-            context.metrics.len(),
-        );
+        reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
         // Whole percents are shown, so smaller changes are not reported.
         let shown = |it: &SpaceUsage| (it.level, it.of, it.capacity, it.per_mille() / 10);
         if known.as_ref().map(shown) == Some(shown(&space)) {
@@ -187,10 +231,11 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
 fn reclaim_if_due(
     driver: &WorkerDriver,
     trigger: &mut ReclaimTrigger,
-    thresholds: SpaceThresholds,
+    context: &ServerContext,
     space: &SpaceUsage,
-    workers: usize,
+    has_caches: bool,
 ) {
+    let (thresholds, workers) = (context.gauge.thresholds, context.metrics.len());
     driver.with(|machine, runtime| {
         let Some(store) = runtime.engine.durable().and_then(|it| StoreFootprint::of(it)) else {
             return;
@@ -198,7 +243,11 @@ fn reclaim_if_due(
         // After a mass delete, all workers compact at the same time.
         let copies = store.live_bytes * workers as u64;
         let peak = thresholds.level(space.used + copies, space.capacity, space.level);
-        if trigger.observe(clock::now(), store) && peak < SpaceLevel::High {
+        // A cache is never quiet, so its garbage is compacted before the copy would no longer fit.
+        let is_urgent = has_caches
+            && trigger.has_garbage(store)
+            && space.used + 2 * copies >= thresholds.eviction_bytes(space.capacity);
+        if (trigger.observe(clock::now(), store) || is_urgent) && peak < SpaceLevel::High {
             runtime.engine.reclaim(machine);
             trigger.on_started(store);
         }
@@ -244,6 +293,7 @@ mod tests {
             memory_capacity: capacity.filter(|_| engine == Engine::Memory),
             state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
             memory: (0..2).map(|_| AtomicU64::new(0)).collect(),
+            stores: (0..2).map(|_| Mutex::default()).collect(),
         }
     }
 

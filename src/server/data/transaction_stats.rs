@@ -1,5 +1,6 @@
 //! Publishes a worker's transaction statistics to the metrics, and to the metaserver for `status`.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tandem_os::clock;
@@ -19,7 +20,10 @@ pub async fn watch(driver: WorkerDriver) {
         driver.until(|machine| !machine.is_idle()).await;
         tokio::time::sleep(INTERVAL).await;
         driver.with(|machine, runtime| {
-            let report = measure(machine);
+            let (report, evicted) = measure(machine);
+            if runtime.metrics.evicted_keys.swap(evicted, Relaxed) != evicted {
+                runtime.send_meta(&ToMeta::EvictedKeys(evicted), false);
+            }
             let old = std::mem::replace(&mut *runtime.metrics.transactions(), report.clone());
             if report != old {
                 runtime.send_meta(&ToMeta::Transactions(Box::new(report)), false);
@@ -33,13 +37,16 @@ pub fn report_again(driver: &WorkerDriver) {
     driver.with(|_, runtime| {
         let report = Box::new(runtime.metrics.transactions().clone());
         runtime.send_meta(&ToMeta::Transactions(report), false);
+        let evicted = runtime.metrics.evicted_keys.load(Relaxed);
+        runtime.send_meta(&ToMeta::EvictedKeys(evicted), false);
     });
 }
 
-fn measure(machine: &Worker) -> TransactionReport {
+/// Also returns the number of evicted keys.
+fn measure(machine: &Worker) -> (TransactionReport, u64) {
     let TransactionStats { counters, intents, records, leases, lock_waiters, blocked } =
         machine.transaction_stats(clock::now());
-    TransactionReport {
+    let report = TransactionReport {
         commits: counters.commits,
         lock_waits: counters.lock_waits,
         conflict_aborts: counters.lock_conflicts,
@@ -50,7 +57,8 @@ fn measure(machine: &Worker) -> TransactionReport {
         records,
         leases,
         blocked,
-    }
+    };
+    (report, counters.evicted_keys)
 }
 
 /// Adds the sums over all workers.
@@ -58,7 +66,8 @@ pub fn add_metrics<'a>(
     sheet: &mut MetricsSnapshot,
     workers: impl Iterator<Item = &'a WorkerMetrics>,
 ) {
-    let reports: Vec<TransactionReport> = workers.map(|it| it.transactions().clone()).collect();
+    let (reports, evicted): (Vec<TransactionReport>, Vec<u64>) =
+        workers.map(|it| (it.transactions().clone(), it.evicted_keys.load(Relaxed))).unzip();
     let sum: TransactionReport = reports.iter().sum();
     sheet.counter("lock_waits", "Requests that waited for a transaction's lock", sum.lock_waits);
     sheet.gauge("lock_waiters", "Requests that are waiting for a key", sum.lock_waiters as f64);
@@ -77,4 +86,5 @@ pub fn add_metrics<'a>(
     sheet.gauges("transaction_intents_blocked", help, blocked);
     sheet.gauge("leases", "Leases and locks, including waiting ones", sum.leases as f64);
     sheet.counter("expired_keys", "Keys deleted because their TTL ran out", sum.expired_keys);
+    sheet.counter("evicted_keys", "Keys of caches deleted to free space", evicted.iter().sum());
 }

@@ -37,6 +37,7 @@ use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::servers::exits::LastServerExits;
+use crate::meta::sidecars::SidecarRegistry;
 use crate::process::notify::Watchdog;
 
 /// The capacity of the queue to the control thread. Further requests are refused as busy.
@@ -77,6 +78,7 @@ pub struct MetaStatusSources {
     pub standbys: StandbyTracker,
     pub transactions: TransactionReports,
     pub activity: ActivityTracker,
+    pub sidecars: SidecarRegistry,
     pub backups: LastBackup,
     /// This process, if its store allows no standby.
     pub sole_metaserver: Option<MetaserverStatus>,
@@ -91,6 +93,8 @@ impl MetaStatusSources {
         overview.metaservers = self.standbys.report();
         overview.majority = self.standbys.majority();
         overview.transactions = self.transactions.total();
+        overview.sidecars = self.sidecars.status();
+        overview.evicted_keys = self.transactions.evicted_keys();
         overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
         self.activity.add_to(clock::now(), overview);
         if let Some(cluster) = &mut overview.cluster_details {
@@ -225,6 +229,13 @@ impl FrameHandler for ClusterRequestReader {
         let request = wire::compat::upgrade_cluster_request(request);
         if request == ClusterRequest::Ping {
             answer(&self.connection, id, ClusterAnswer::Noted);
+            return Ok(());
+        }
+        if let ClusterRequest::Sidecar(request) = request {
+            let (connection, sidecars) = (self.connection.clone(), self.facts.sidecars.clone());
+            spawn_local(async move {
+                answer(&connection, id, sidecars.answer(connection.identity(), request).await);
+            });
             return Ok(());
         }
         if request == ClusterRequest::View {

@@ -84,6 +84,7 @@ pub struct ControlThread {
     /// Counts server heartbeat timeouts, for the metrics.
     pub heartbeat_timeouts: Arc<AtomicU64>,
     pub quota_metrics: QuotaMetrics,
+    pub sidecars: super::sidecars::SidecarRegistry,
 }
 
 /// Why the control thread stopped.
@@ -161,6 +162,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         credentials,
     );
     runtime.quotas.metrics = control.quota_metrics;
+    runtime.sidecars = control.sidecars;
     runtime.replicas = machine.replicas();
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
@@ -423,6 +425,10 @@ impl FrameHandler for ServerMessageReader {
         }
         if let ToMeta::Transactions(report) = message {
             self.transactions.on_report(self.link, *report);
+            return Ok(());
+        }
+        if let ToMeta::EvictedKeys(count) = message {
+            self.transactions.on_evicted_keys(self.link, count);
             return Ok(());
         }
         if let ToMeta::Activity(report) = message {

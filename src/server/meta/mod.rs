@@ -34,6 +34,7 @@ mod restart;
 mod runtime;
 mod servers;
 mod settings;
+mod sidecars;
 mod state;
 
 use std::cell::OnceCell;
@@ -273,6 +274,7 @@ fn parts(
     let endings = LastServerExits::default();
     let transactions = monitoring::transactions::TransactionReports::default();
     let activity = ActivityTracker::new();
+    let sidecars = sidecars::SidecarRegistry::default();
     let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
     let clients = clients::ClientListener {
@@ -296,6 +298,7 @@ fn parts(
             endings: endings.clone(),
             transactions: transactions.clone(),
             activity: activity.clone(),
+            sidecars: sidecars.clone(),
             backups,
             sole_metaserver: monitoring::standbys::sole_metaserver(config),
             standbys: StandbyTracker::default(),
@@ -323,6 +326,7 @@ fn parts(
         child_ended: None,
         heartbeat_timeouts: Arc::default(),
         quota_metrics: QuotaMetrics::default(),
+        sidecars,
     };
     (clients, control)
 }

@@ -28,6 +28,7 @@ use crate::driver::EffectRuntime;
 use crate::meta::servers::older::OlderServerFilter;
 use crate::meta::settings::quotas::QuotaTracker;
 use crate::meta::settings::size_limits::SizeLimitNegotiator;
+use crate::meta::sidecars::SidecarRegistry;
 use crate::meta::state::writer::MetaRecordBatch;
 
 /// The connections, channels and settings that the metaserver's effects act on.
@@ -45,6 +46,7 @@ pub struct MetaRuntime {
     /// `[access]` of the cluster settings, for quotas and for older servers.
     access: Access,
     pub quotas: QuotaTracker,
+    pub sidecars: SidecarRegistry,
     /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
     /// The replication factor, for the probes of servers.
@@ -80,6 +82,7 @@ impl MetaRuntime {
             older_servers: OlderServerFilter::default(),
             size_limits: SizeLimitNegotiator::default(),
             quotas: QuotaTracker::new(clock::now()),
+            sidecars: SidecarRegistry::default(),
             credentials,
             access: Access::default(),
             key_rules: KeyRules::default(),
@@ -96,6 +99,7 @@ impl MetaRuntime {
     /// Puts the cluster settings into effect in this process, and on servers of older versions.
     pub fn enforce(&mut self, current: &VersionedSettings) {
         self.credentials.set_revocations(&current.revocations);
+        self.sidecars.on_settings(current);
         self.access = current.settings.access.clone();
         self.key_rules = current.settings.key_rules();
         self.quotas.evaluate(clock::now(), &self.access);

@@ -79,6 +79,11 @@ pub trait MetricsSource: 'static {
         None
     }
 
+    /// The content of `/console/keys.json`. `None` if the token is not valid.
+    fn console_keys(&self, _token: &str) -> Option<String> {
+        None
+    }
+
     /// The content of `/console.json`. `None` if the metaserver is too busy to provide it.
     fn console(&self) -> impl Future<Output = Option<Bytes>> {
         async { None }
@@ -244,6 +249,14 @@ async fn answer<S: MetricsSource>(
                 text(StatusCode::SERVICE_UNAVAILABLE, "the metaserver is busy or shutting down\n")
             }
         },
+        "/console/keys.json" if S::HAS_PAGE => {
+            // `Authorization` is left to a reverse proxy.
+            let token = request.headers().get("tandem-token").and_then(|it| it.to_str().ok());
+            match token.and_then(|token| source.console_keys(token)) {
+                Some(body) => for_console("application/json", body),
+                None => text(StatusCode::FORBIDDEN, "get a token with `tandem console`\n"),
+            }
+        }
         "/events" if S::HAS_PAGE => match viewers.clone().try_acquire_owned() {
             Ok(viewer) => {
                 let mut response =

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tandem_os::clock;
-use tandem_protocol::message::{CertificateValidity, CredentialsReport, Overview};
+use tandem_protocol::message::{CertificateValidity, CredentialsReport, Overview, SidecarStatus};
 use tandem_protocol::types::ServerId;
 use time::OffsetDateTime;
 
@@ -13,6 +13,8 @@ use super::timestamp;
 pub struct CertificateStatusReport {
     pub report: CredentialsReport,
     pub standbys: Vec<(u16, CertificateValidity)>,
+    /// By identity and host.
+    pub sidecars: Vec<(String, CertificateValidity)>,
     /// Unix time in seconds.
     pub now: i64,
 }
@@ -23,9 +25,14 @@ impl CertificateStatusReport {
     pub fn of(overview: &Overview) -> Option<CertificateStatusReport> {
         let report = overview.certificates.clone()?;
         let standbys = overview.standby_certificates.clone();
+        let sidecars =
+            overview.sidecars.iter().filter_map(|SidecarStatus { identity, report, .. }| {
+                Some((format!("{identity}@{}", report.host), report.certificate?))
+            });
         Some(CertificateStatusReport {
             report,
             standbys,
+            sidecars: sidecars.collect(),
             now: clock::wall_clock().unix_timestamp(),
         })
     }
@@ -46,7 +53,16 @@ impl CertificateStatusReport {
         found.map(|(_, facts)| self.json(facts))
     }
 
-    fn json(&self, facts: &CertificateValidity) -> Value {
+    /// Every process that has reported its certificate, with its name in `status`.
+    pub fn processes(&self) -> impl Iterator<Item = (String, &CertificateValidity)> {
+        let standbys = self.standbys.iter().map(|(id, facts)| (format!("standby-{id}"), facts));
+        let servers = self.report.servers.iter().map(|(id, facts)| (id.to_string(), facts));
+        let sidecars = self.sidecars.iter().map(|(name, facts)| (name.clone(), facts));
+        let metaserver = ("metaserver".to_owned(), &self.report.metaserver);
+        [metaserver].into_iter().chain(standbys).chain(servers).chain(sidecars)
+    }
+
+    pub(super) fn json(&self, facts: &CertificateValidity) -> Value {
         let (own, authority) = self.days(facts);
         json!({
             "days_left": own,

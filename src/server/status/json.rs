@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tandem_protocol::message::{
     CausesReport, FormatBlocker, FormatStatus, MetaserverState, MetaserverStatus, Overview,
-    PlannedWork, ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, StaleReplica,
-    TransactionReport,
+    PlannedWork, ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, SidecarStatus,
+    StaleReplica, TransactionReport,
 };
 use tandem_protocol::records::Recovery;
 use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
@@ -129,6 +129,8 @@ pub fn overview(overview: &Overview) -> Value {
         })).collect::<Vec<_>>(),
         "data": data_size(overview),
         "transactions": overview.transactions.as_ref().map(transactions),
+        "evicted_keys": overview.evicted_keys,
+        "sidecars": Vec::from_iter(overview.sidecars.iter().map(|it| sidecar(it, certificates))),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
         "failures": causes.map(|it| it.failures),
@@ -143,6 +145,24 @@ pub fn overview(overview: &Overview) -> Value {
 pub fn page(all: Overview) -> Value {
     let Overview { status, spaces, losses, causes, .. } = all;
     overview(&Overview { status, spaces, losses, causes, ..Overview::default() })
+}
+
+fn sidecar(sidecar: &SidecarStatus, certificates: Option<&CertificateStatusReport>) -> Value {
+    let SidecarStatus { identity, report, is_silent } = sidecar;
+    json!({
+        "host": report.host,
+        "address": report.address,
+        "user": report.user,
+        "identity": identity,
+        "state": if *is_silent { "silent" } else { "up" },
+        "version": report.version,
+        "uptime_seconds": report.uptime.as_millis() / 1_000,
+        "connections": report.connections,
+        "commands_per_second": report.commands_per_second,
+        "errors_per_minute": report.errors_per_minute,
+        "errors": report.errors,
+        "certificate": certificates.zip(report.certificate).map(|(all, facts)| all.json(&facts)),
+    })
 }
 
 fn risk(risk: &DeploymentRisk) -> Value {

@@ -185,6 +185,7 @@ impl TransactionPart {
                 Requirement::Key(_)
                 | Requirement::Lease { .. }
                 | Requirement::Uncontended(_)
+                | Requirement::Draining
                 | Requirement::Reserved(..) => it.clone(),
             }));
         }

@@ -80,6 +80,10 @@ impl Redis {
     /// Sends a command, and returns the bytes of its RESP2 or RESP3 reply.
     pub fn ask_raw(&mut self, arguments: &[&str]) -> Vec<u8> {
         self.send(arguments);
+        self.receive_raw()
+    }
+
+    pub fn receive_raw(&mut self) -> Vec<u8> {
         self.0.receive_raw().expect("the sidecar replies").to_vec()
     }
 

@@ -6,9 +6,9 @@ use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::placement::key_set;
 
-use super::{small_cluster, text, texts};
+use super::{TIMEOUT, small_cluster, text, texts};
 use crate::cluster::harness::sidecar::{Sidecar, ok};
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
 fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
     OwnedFrame::Array(vec![text(kind), text(name), OwnedFrame::Integer(count)])
@@ -28,6 +28,12 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
     assert_eq!(publisher.ask(&["PUBLISH", "news", "early"]), OwnedFrame::Integer(0));
     assert_eq!(own.ask(&["SUBSCRIBE", "news"]), confirmation("subscribe", "news", 1));
     assert_eq!(other.ask(&["PSUBSCRIBE", "n*s"]), confirmation("psubscribe", "n*s", 1));
+    wait::until("the other sidecar's subscriber", TIMEOUT, || {
+        match publisher.ask(&["PUBSUB", "NUMPAT"]) {
+            OwnedFrame::Integer(1) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
     for round in 0..20 {
         if round == 10 {
             cluster.kill(Role::Server(victim)).expect("a running server");
@@ -45,8 +51,8 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
             &script,
             &publish(3),
         ]);
-        assert_eq!(replies[4], OwnedFrame::Array(vec![ok(), OwnedFrame::Integer(1)]));
-        assert_eq!(replies[5..], [OwnedFrame::Integer(1), OwnedFrame::Integer(1)]);
+        assert_eq!(replies[4], OwnedFrame::Array(vec![ok(), OwnedFrame::Integer(2)]));
+        assert_eq!(replies[5..], [OwnedFrame::Integer(2), OwnedFrame::Integer(2)]);
     }
     assert_eq!(publisher.ask(&["EXISTS", "news"]), OwnedFrame::Integer(0));
     for message in (0..80).map(|it| format!("{}.{}", it / 4, it % 4)) {

@@ -53,11 +53,11 @@ export class ConsoleWindow {
     const window = new ConsoleWindow();
     const page = await (await browser.createBrowserContext()).newPage();
     const complain = (text) => window.#complaints.push(text);
-    const isData = (address) => /\/(console|history)\.json$/.test(address ?? "");
+    const isData = (address) => /\/(console|history|keys)\.json$/.test(address ?? "");
     // Requests for data fail while a metaserver is down.
     page.on("console", (message) => isData(message.location().url) || complain(message.text()));
     page.on("pageerror", (error) => complain(String(error)));
-    page.on("request", (request) => request.url().startsWith(url) || complain(`outside request: ${request.url()}`));
+    page.on("request", (request) => request.url().startsWith(url.split("#")[0]) || complain(`outside request: ${request.url()}`));
     const setLanguage = (value) => void Object.defineProperty(Navigator.prototype, "language", { get: () => value });
     if (language) await page.evaluateOnNewDocument(setLanguage, language);
     page.setDefaultTimeout(TIMEOUT);

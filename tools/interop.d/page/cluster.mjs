@@ -78,6 +78,7 @@ export class Cluster {
   }
 
   // Sends up to 200 requests per second to the sidecar, one at a time. A fifth of them read `hotKey`.
+  // A large key and a slow command, which both name it, come first.
   async startLoad(hotKey) {
     const dial = async () => {
       const socket = connect(SIDECAR_PORT, "127.0.0.1");
@@ -88,7 +89,8 @@ export class Cluster {
     const deadline = Date.now() + LOAD_MS_MAX;
     let [round, isAnswered] = [0, true];
     socket.on("data", () => (isAnswered = true));
-    socket.write(command("SET", hotKey, "hot"));
+    socket.write(command("SET", hotKey, "hot") + command("SET", `large ${hotKey}`, "v".repeat(200_000)));
+    socket.write(command("EVAL", "for _ = 1, 2e7 do end", "1", hotKey));
     this.#load = setInterval(() => {
       if (!isAnswered || Date.now() > deadline) return;
       isAnswered = false;

@@ -21,7 +21,13 @@ function state(tick) {
   const recovery = (index) => ({
     recovery: 20 - index, server: 7, primaries: 41, secondaries: 82, step: "done", finished_ms: [40, 900, 61e3, 62e3], started: null,
   });
+  const sidecar = (index) => ({
+    host: `${HTML}-${index}`, address: HTML, user: HTML, identity: "client-shop", state: index === 2 ? "silent" : "up", version: "1",
+    uptime_seconds: tick, connections: 12_000, commands_per_second: 90_000 + tick, errors_per_minute: index,
+    certificate: { days_left: index, warning: index < 30 ? "expires soon" : null },
+  });
   return {
+    sidecars: range(200).map(sidecar),
     name: HTML, cluster: HTML, version: "1", now, health: "warning", headline: `${HTML} ${tick}`, replicas: "all",
     problems: range(30).map((id) => ({ id, severity: "warning", summary: `${HTML} ${tick}`, detail: HTML.repeat(9), remedy: `${HTML} \`${HTML}\`` })),
     servers: range(100).map(server), sets: range(4096).map(set), events: range(300).map(event), recoveries: range(20).map(recovery),
@@ -49,7 +55,7 @@ export async function checkLargeCluster(browser, files, screenshots) {
   await once(mock.listen(0, "127.0.0.1"), "listening");
   // Chromium reports this language in the POSIX locale. It is not a valid tag, but the graphs must appear.
   const window = await ConsoleWindow.open(browser, `http://127.0.0.1:${mock.address().port}/`, screenshots, "en-US@posix");
-  for (const selector of ["#name", "#health", "#problems code", "#servers td", "#metaservers", "#events p", "#planned", "footer"]) {
+  for (const selector of ["#name", "#health", "#problems code", "#servers td", "#sidecars td", "#metaservers", "#events p", "#planned", "footer"]) {
     await window.shows(selector, HTML);
   }
   await window.shows("#set-legend", "4,055 healthy 41 under-replicated");

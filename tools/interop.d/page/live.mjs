@@ -2,7 +2,7 @@
 // Method: load, a kill, a drain, an invalid cluster.toml and two metaserver failovers.
 import assert from "node:assert/strict";
 
-import { ConsoleWindow, DESKTOP, HTML, until } from "./browser.mjs";
+import { ConsoleWindow, DESKTOP, HTML, PHONE, until } from "./browser.mjs";
 
 // All processes share one machine, and there is no backup.
 const HEALTHY = "At risk 64 key sets available, with all copies in sync · 3 problems";
@@ -18,6 +18,7 @@ export async function checkLiveCluster(browser, cluster, screenshots, manual) {
   assert.match(first.response.headers()["content-security-policy"], /^default-src 'none'; script-src 'self';/);
 
   await underLoad(first, zone);
+  await profile(browser, cluster, screenshots);
   await kill(first, cluster, manual);
   await drain(first, cluster);
   await graphs(first);
@@ -34,12 +35,33 @@ async function underLoad(window, zone) {
   await window.shows("#servers td:last-child", /^[1-9]/);
   await window.shows("#storage li", /^Server 1 \d+% of 64 MiB memory/);
   await window.shows("#hottest li", /^Key set \d+ [1-9]/);
+  await window.shows("#sidecars tbody tr", /up 127\.0\.0\.1:14782 default as client-\S+ 0\.\S+ .* 1 [1-9]\d* 0 [\d,]+ days$/);
+  await window.shows("#profile-note", /^To see slow commands/);
+  assert.doesNotMatch((await window.texts("#events li")).join(), /settings changed/);
   await window.shows("#identity", "Format 3");
   for (const risk of ["so many metaservers", "key sets share a host", "no backup"]) {
     await window.shows("#problems li", new RegExp(`^Risk .*${risk}`));
   }
   assert.ok(!(await window.page.content()).includes("secret"), "the console shows no keys");
   await window.inspect("load");
+}
+
+async function profile(browser, cluster, screenshots) {
+  const link = (await cluster.run("console")).trim();
+  const window = await ConsoleWindow.open(browser, link, screenshots);
+  await window.shows("#slow-commands li", `secret${HTML}`);
+  await window.shows("#hottest-keys li:first-child", `secret${HTML}`);
+  await window.shows("#largest-keys li:first-child", `large secret${HTML} 19`);
+  assert.equal(window.page.url(), cluster.consoleOf(1), "the token leaves the address bar");
+  await window.inspect("profile");
+  await window.resize(PHONE, "light");
+  await window.shows("nav a", "Sidecars");
+  await window.close();
+
+  const stranger = await ConsoleWindow.open(browser, `${cluster.consoleOf(1)}#token=0123`, screenshots);
+  await stranger.shows("#profile-note", "This link has expired.");
+  assert.ok(!(await stranger.page.content()).includes("secret"), "keys need a valid token");
+  await stranger.close();
 }
 
 async function kill(window, cluster, manual) {
@@ -63,7 +85,7 @@ async function kill(window, cluster, manual) {
 
   cluster.startServer(1);
   await until("the last step", steps, (it) => it === "done,done,done,done");
-  await window.shows("#events [data-category=failure]", "Recovery from the failure of server 1 completed");
+  await window.shows("#events [data-category=failure]", "Resolved Recovery from the failure of server 1 completed");
   await window.shows("#health", HEALTHY);
 }
 

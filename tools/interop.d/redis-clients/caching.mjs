@@ -1,44 +1,61 @@
-// node-redis serves counters from its client-side cache, while another client increments them and a
-// server is killed. No value may be stale for more than a second.
+#!/usr/bin/env node
+// node-redis serves counters from its client-side cache, while a process behind the other sidecar
+// increments them. No value may be stale for more than a second.
 //
-//   node caching.mjs PORT FILE    runs until FILE exists, and for some more rounds
+//   tools/chaos --sidecar-client caching.mjs
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { appendFileSync, existsSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { BasicClientSideCache, createClient } from "redis";
 
 const STALE_MS_MAX = 1000;
-const ROUNDS_AFTER_KILL = 20;
-const KEYS = Array.from({ length: 32 }, (_, index) => `cached:${index}`);
+const KEYS = 8;
+const WRITE_INTERVAL_MS = 400;
 
-const [port, killed] = process.argv.slice(2);
-const socket = { host: "127.0.0.1", port: Number(port) };
+const [port, own, directory] = process.argv.slice(2);
+const other = 3 - Number(own);
+const socket = { host: "127.0.0.1", port: Number(port), reconnectStrategy: 100 };
 const cache = new BasicClientSideCache();
-const reader = await createClient({ socket, RESP: 3, clientSideCache: cache }).connect();
-const writer = await createClient({ socket }).connect();
+const connect = (options) => createClient({ socket, ...options }).on("error", () => {}).connect();
+const [reader, writer] = await Promise.all([connect({ RESP: 3, clientSideCache: cache }), connect()]);
 
-let staleMs = 0;
+const isRunning = () => !existsSync(`${directory}/healed`);
+const keyOf = (sidecar, index) => `~app/cached-${sidecar}-${index}`;
+// Each line has the value and the time of an acknowledged increment.
+const journalOf = (sidecar, index) => `${directory}/cached-${sidecar}-${index}`;
 
-async function count(key) {
-  for (let left = ROUNDS_AFTER_KILL; left > 0; left -= existsSync(killed) ? 1 : 0) {
-    const before = await reader.get(key);
-    assert.equal(await reader.get(key), before);
-    const written = await writer.incr(key);
-    const writtenAt = performance.now();
-    for (;;) {
-      // The pause lets the client read the invalidations that have arrived.
-      const age = performance.now() - writtenAt;
-      await sleep(10);
-      if (Number(await reader.get(key)) === written) break;
-      assert.ok(age <= STALE_MS_MAX, `${key} is stale after ${age} ms`);
-      staleMs = Math.max(staleMs, age);
-    }
+function unavailable(error) {
+  assert.match(error.message, /^(TRYAGAIN|UNCERTAIN)/);
+}
+
+async function write(index) {
+  while (isRunning()) {
+    const value = await writer.incr(keyOf(own, index)).catch(unavailable);
+    if (value) appendFileSync(journalOf(own, index), `${value} ${Date.now()}\n`);
+    await sleep(WRITE_INTERVAL_MS);
   }
 }
 
-await Promise.all(KEYS.map(count));
+let [staleMs, changes] = [0, 0];
+
+async function read(index) {
+  for (let previous = 0; isRunning(); ) {
+    const lines = readFileSync(journalOf(other, index), { encoding: "utf8", flag: "a+" }).split("\n").slice(0, -1);
+    const startedAt = Date.now();
+    // The pause lets the client read the invalidations that have arrived.
+    await sleep(25);
+    const value = await reader.get(keyOf(other, index)).then(Number, unavailable);
+    if (value === undefined) continue;
+    const missed = lines.map((line) => line.split(" ").map(Number)).find(([written]) => written > value);
+    staleMs = Math.max(staleMs, missed ? startedAt - missed[1] : 0);
+    assert.ok(staleMs <= STALE_MS_MAX, `${keyOf(other, index)} is stale after ${staleMs} ms`);
+    [changes, previous] = [changes + (value !== previous), value];
+  }
+}
+
+await Promise.all([...Array(KEYS).keys()].flatMap((index) => [write(index), read(index)]));
 const { hitCount } = cache.stats();
-assert.ok(hitCount > 0, "the cache was not used");
-console.log(`node-redis: ${hitCount} cache hits, stale for at most ${Math.ceil(staleMs)} ms`);
+assert.ok(hitCount > 0 && changes > 0, "the cache was not used");
+console.log(`node-redis: ${hitCount} cache hits, ${changes} changes, stale for at most ${staleMs} ms`);
 await Promise.all([reader.close(), writer.close()]);

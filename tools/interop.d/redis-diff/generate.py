@@ -49,7 +49,8 @@ MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
 CONNECTION = """
 UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
 SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n; ROLE; MEMORY USAGE k ?SAMPLES+n; CLUSTER INFO;
-READONLY|READWRITE; LATENCY LATEST|RESET; SLOWLOG RESET; SLOWLOG GET 0|-2; CONFIG GET databases
+READONLY|READWRITE; LATENCY LATEST|RESET; SLOWLOG RESET; SLOWLOG GET 0|-2; CONFIG GET databases;
+ACL WHOAMI|USERS
 """
 CONNECTION_TEMPLATES = templates(CONNECTION)
 PATTERNS = [b"*", b"{x}*", b"{?}*a", b"*[ab]", b"*[^a]", b"\\{y*", b"*[a-b]", b"", b"[", b"*\\"]
@@ -74,6 +75,7 @@ SCRIPTS = [
     b"#!lua flags=no-writes\nreturn " + PCALL,
     b"return redis.call('SET', KEYS[1], #ARGV / 2)",
 ]
+FUNCTION = b"redis.register_function{function_name = '%s_%d', callback = function(KEYS, ARGV) %s end, flags = {%s}}\n"
 
 WORDS = {
     b"m": collections.MEMBERS,
@@ -114,6 +116,8 @@ class Generator:
         self.keys = self.random.choice(tags) if self.chance(0.3) else self.random.sample(self.all_keys, 3)
         # Different TTLs are at least 1,000 s apart, so no reply depends on timing.
         self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 100)
+        # The name of the batch's library, if it has one.
+        self.library = b"library%d" % seed if self.chance(0.1) else None
         # Most batches use mainly one type of collection.
         self.family = self.random.choice(collections.FAMILIES) if self.chance(0.7) else None
 
@@ -219,10 +223,28 @@ class Generator:
             source = SCRIPTS[1]
         arguments = [b"3", *self.keys, *command]
         suffix = b"_RO" if self.chance(0.2) else b""
+        if self.library is not None and not source.startswith(b"#!"):
+            function = b"%s_%d" % (self.library, SCRIPTS.index(source))
+            return [[b"FCALL" + suffix, function, *arguments]]
         if self.chance(0.8):
             return [[b"EVAL" + suffix, source, *arguments]]
         digest = hashlib.sha1(source).hexdigest().encode()
         return [[b"SCRIPT", b"LOAD", source], [b"EVALSHA" + suffix, digest, *arguments]]
+
+    def load_library(self, name: bytes) -> list[Command]:
+        """Each script becomes a function. Only one is listed, because their order is undefined."""
+        code = b"#!lua name=%s\n" % name
+        for number, source in enumerate(SCRIPTS):
+            if not source.startswith(b"#!"):
+                flags = b"'no-writes'" if self.chance(0.3) else b""
+                code += FUNCTION % (name, number, source, flags)
+        listed = b"#!lua name=%s\n" % name + FUNCTION % (name, 0, SCRIPTS[0], b"'no-writes'")
+        return [
+            [b"FUNCTION", b"LOAD", listed],
+            [b"FUNCTION", b"LIST", b"LIBRARYNAME", name, *self.fill([b"?WITHCODE"], [])],
+            [b"FUNCTION", b"LOAD", code],
+            [b"FUNCTION", b"LOAD", b"REPLACE", code],
+        ]
 
     def commands(self, now: int, count: int, is_atomic: bool) -> list[Command]:
         commands: list[Command] = []
@@ -314,6 +336,8 @@ class Generator:
                 steps[0].commands += self.initial_commands(key)
                 if self.chance(0.3):
                     steps[0].commands.append([b"EXPIRE", key, b"%d" % self.ttls.pop()])
+        if self.library is not None:
+            steps[0].commands += self.load_library(self.library)
         match self.random.choice(["single", "pipeline", "multi", "watch"]):
             case "single":
                 steps += [Step(0, [it]) for it in self.commands(now, 4, False)]
@@ -327,4 +351,7 @@ class Generator:
                 steps.append(Step(0, self.transaction(now)))
         for step in steps[1:]:
             step.is_alone = self.chance(ALONE_SHARE) or any(it[0] in KEYSPACE for it in step.commands)
+        if self.library is not None:
+            delete: Command = [b"FUNCTION", b"DELETE", self.library]
+            steps.append(Step(0, [[b"RESET"], delete, delete, [b"FCALL", self.library + b"_0", b"0"]]))
         return steps

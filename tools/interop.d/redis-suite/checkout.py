@@ -12,8 +12,6 @@ EDITS = [
     # The suite's database is 9, which is one key set. Its option --singledb would select database 0,
     # but skip the tests of MOVE and SELECT.
     ("**/*.tcl", rb"\b(select|set db) 9\b", rb"\1 0"),
-    # This unit runs most tests twice: with FCALL, which Tandem does not have, and with EVAL.
-    ("unit/scripting.tcl", rb"is_eval \{0 1\}", rb"is_eval {1}"),
     # The first block of this unit needs no server of its own.
     ("unit/pubsubshard.tcl", rb"\A(start_server .*) external:skip", rb"\1"),
 ]

@@ -12,15 +12,16 @@ from queue import SimpleQueue
 from threading import Event
 
 import stores
-from reasons import UNEXPLAINED
+from reasons import INTERNALS, UNEXPLAINED
 from units import UnitResult, run_unit
 
 # The slowest units start first.
 UNITS = """
-type/list-3 type/zset scan type/set type/list-2 type/stream type/hash type/list type/string bitops
-scripting type/stream-cgroups expire keyspace multi pubsub pubsubshard bitfield type/incr protocol quit
+hyperloglog type/list-3 type/zset scan geo sort type/set type/list-2 type/stream type/hash type/list type/string bitops
+tracking scripting functions dump type/stream-cgroups expire keyspace multi pubsub pubsubshard bitfield
+type/incr protocol quit
 """.split()
-PASSED_SHARE_MIN = 0.9
+PASSED_SHARE_MIN = 0.95
 PORTS_PER_JOB = 50
 
 
@@ -76,10 +77,18 @@ def summarize(results: list[UnitResult], is_verbose: bool) -> bool:
         print(f"{count:5}  {reason}")
     passed, aborts = sum(it.passed for it in results), sum(len(it.aborts) for it in results)
     total = passed + sum(len(it.failures) for it in results)
-    print(f"\n{passed} of {total} tests pass ({100 * passed / max(total, 1):.1f} %)")
+    skipped = sum(it.skipped.total() for it in results)
+    applicable = total - len(by_reason[INTERNALS])
+    print()
+    for count, which in [
+        (applicable, "tests that run and do not inspect Valkey's internals"),
+        (total, "tests that run"),
+        (total + skipped, "tests, with each skipped test or block as one"),
+    ]:
+        print(f"{passed} of {count} {which} pass ({100 * passed / max(count, 1):.1f} %)")
     if aborts:
         print(f"The result is incomplete: {aborts} blocks of tests were aborted")
-    return passed > 0 and passed >= PASSED_SHARE_MIN * total and not aborts
+    return passed > 0 and passed >= PASSED_SHARE_MIN * applicable and not aborts
 
 
 def main() -> int:

@@ -4,9 +4,10 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY};
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::system::RESERVED_PREFIX;
+use tandem_rdb::functions;
 
 use super::{RdbKey, RdbReader, RdbRecord, RdbValuePart, describe_key};
 use crate::import::item::{
@@ -41,18 +42,32 @@ pub fn items<'a>(
 ) -> Result<ImportItems<'a>, String> {
     let reader =
         RdbReader::new(from, options.limits.value_bytes_max as usize + NODE_OVERHEAD_BYTES)?;
-    Ok(item::items(RdbItemReader { reader, options }))
+    Ok(item::items(RdbItemReader { reader, options, libraries: Vec::new() }))
 }
 
 struct RdbItemReader<R> {
     reader: RdbReader<R>,
     options: RdbImportOptions,
+    /// The libraries of functions, which precede the keys and are stored together.
+    libraries: Vec<Bytes>,
 }
 
 impl<R: Read> ImportFormatReader for RdbItemReader<R> {
     fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String> {
-        match self.reader.record()? {
+        let record = self.reader.record()?;
+        if !matches!(record, Some(RdbRecord::Library(_))) && !self.libraries.is_empty() {
+            self.store_libraries(out);
+        }
+        match record {
             None => return Ok(false),
+            Some(RdbRecord::Library(code)) => {
+                let bytes: usize = self.libraries.iter().chain([&code]).map(Bytes::len).sum();
+                if bytes > functions::FUNCTIONS_BYTES_MAX / 2 {
+                    out.push(ImportItem::Missing("a function library beyond 8 MiB".to_owned()));
+                } else {
+                    self.libraries.push(code);
+                }
+            }
             Some(RdbRecord::Unsupported(what)) => out.push(ImportItem::Missing(what)),
             Some(RdbRecord::Slot) if self.options.slots.is_some() => {}
             Some(RdbRecord::Slot) => out.note_once("shard", || {
@@ -67,6 +82,22 @@ impl<R: Read> ImportFormatReader for RdbItemReader<R> {
 }
 
 impl<R: Read> RdbItemReader<R> {
+    fn store_libraries(&mut self, out: &mut ImportItemQueue) {
+        let value = functions::encode(&std::mem::take(&mut self.libraries));
+        if self.options.database.is_some() || !self.options.prefix.is_empty() {
+            out.note_once("functions", || {
+                "functions are omitted, because they belong to no database or prefix; load them \
+                 with FUNCTION LOAD"
+                    .to_owned()
+            });
+        } else if !self.options.allows_empty_key {
+            out.push(ImportItem::Missing("the function libraries: they need format 3".to_owned()));
+        } else {
+            let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
+            out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }));
+        }
+    }
+
     fn read_key(&mut self, source: &RdbKey, out: &mut ImportItemQueue) -> Result<(), String> {
         if self.options.database.is_some_and(|it| it != source.database) {
             return self.reader.value(&mut drop);

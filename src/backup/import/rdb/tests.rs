@@ -122,7 +122,7 @@ fn what_cannot_be_imported_is_named() {
         &read(include_bytes!("fixtures/unsupported.rdb")),
         &[
             "fine=value",
-            "missing: the function library '#!lua name=library'",
+            "missing: the function libraries: they need format 3",
             "'' in database 0: it is the empty key, which needs format 3",
             "'high' in database 16: it is in a database above 15",
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",

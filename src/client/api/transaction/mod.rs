@@ -36,7 +36,7 @@ use self::hints::PageHint;
 use self::reads::{KeyReader, KeyReads};
 use self::reservation::KeyReservation;
 use super::atomic::BatchOutcome;
-use super::error::{Error, Result, describe};
+use super::error::{Error, ErrorKind, Result, describe};
 use super::handle::Session;
 use super::staged;
 use crate::compat::NotDone;
@@ -469,7 +469,13 @@ impl Transaction {
                 None if attempt == Attempt::First => self.yield_to_retries(&mut batch),
                 None => {}
             }
-            match self.execute(&batch, is_large).await {
+            let mut outcome = self.execute(&batch, is_large).await;
+            if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+                && let Some(draining) = Box::pin(self.as_draining(&batch)).await
+            {
+                outcome = Box::pin(self.execute(&draining, is_large)).await;
+            }
+            match outcome {
                 Ok(BatchOutcome::Committed { position, .. }) => {
                     self.reservation.iter().for_each(|it| it.on_committed(&batch));
                     let position = position.filter(|_| !batch.steps.is_empty());
@@ -517,6 +523,22 @@ impl Transaction {
             }
             None => BatchOutcome::Committed { results: Vec::new(), position: None },
         })
+    }
+
+    /// The form of `batch` that a full server accepts, if the transaction takes elements from a
+    /// queue (rule 16). A producer must not pass with the consumers whose commit it shares.
+    async fn as_draining(&self, batch: &Batch) -> Option<Batch> {
+        let mut events = self.keys.values().flat_map(|buffered| buffered.events.as_slice());
+        if self.merged > 0 || !events.any(|event| event.takes_elements()) {
+            return None;
+        }
+        self.session.supports_format_3(&batch.steps.first()?.key).await.ok()?.then_some(())?;
+        let stored =
+            BTreeSet::from_iter(batch.steps.iter().filter(|it| it.stores()).map(|it| &it.key));
+        let mut batch = batch.clone();
+        let mark = |key: &Key| Condition { key: key.clone(), requires: Requirement::Draining };
+        batch.conditions.extend(stored.into_iter().map(mark));
+        Some(batch)
     }
 
     fn has_reserved_all(&self) -> bool {

@@ -16,8 +16,9 @@ use crate::message::{
     FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
     FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
     FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_VOTERS, FEATURE_WATCHES,
-    FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal, ToMeta, ToServer,
+    FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_VOTERS,
+    FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal, SettingsRequest,
+    ToMeta, ToServer,
 };
 use crate::row::FormatVersion;
 use crate::row::Row;
@@ -46,6 +47,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
         ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
         ToMeta::Location(_) if features & FEATURE_LOCATION == 0 => None,
+        ToMeta::EvictedKeys(_) if features & FEATURE_FORMAT_3 == 0 => None,
         ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
         ToMeta::CopyCancelled { .. } if features & FEATURE_ABANDONED_COPIES == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
@@ -85,6 +87,7 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
         | PeerMessage::OutcomesCopied { .. }
         | PeerMessage::ReleaseOutcomes(_) => FEATURE_OUTCOMES,
         PeerMessage::Clock { .. } => FEATURE_CLOCK,
+        PeerMessage::Evict { .. } => FEATURE_FORMAT_3,
         PeerMessage::History { .. } => FEATURE_PRIMARY_ONLY_WRITES,
         PeerMessage::Watched { .. }
         | PeerMessage::Backfill { .. }
@@ -222,6 +225,12 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         }
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
+        ClusterRequest::Settings(SettingsRequest::Apply { settings, .. })
+            if !settings.caches.is_empty() && features & FEATURE_FORMAT_3 == 0 =>
+        {
+            None
+        }
+        ClusterRequest::Sidecar(_) if features & FEATURE_SIDECARS == 0 => None,
         ClusterRequest::FinalizeFormat if features & FEATURE_FORMAT_2 == 0 => None,
         ClusterRequest::RaiseFormat(_) if features & FEATURE_FORMAT_3 == 0 => None,
         ClusterRequest::SizeLimits if features & FEATURE_CLIENT_LIMITS == 0 => None,

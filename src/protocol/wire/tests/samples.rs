@@ -24,6 +24,7 @@ mod revisions;
 mod rows;
 mod settings;
 mod shortages;
+mod sidecars;
 mod sizes;
 mod transactions;
 
@@ -218,6 +219,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(settings::all());
     samples.extend(commands::all());
     samples.extend(transactions::all());
+    samples.extend(sidecars::all());
     samples
 }
 

@@ -85,7 +85,8 @@ mod tests {
         for (bytes, fitting) in [(1, SCRIPTS_MAX), (1 << 20, CACHE_BYTES_MAX >> 20)] {
             let (source, writes) = (vec![b' '; bytes].into(), DeclaredWriteMode::Undeclared);
             let (digest, bytecode) = Default::default();
-            let program = Arc::new(CompiledScript { source, digest, bytecode, writes });
+            let program =
+                Arc::new(CompiledScript { source, digest, bytecode, writes, is_library: false });
             let mut cache = ScriptCache::default();
             cache.insert("loaded", program.clone(), CachedScriptOrigin::Load);
             cache.insert("used", program.clone(), CachedScriptOrigin::Eval);

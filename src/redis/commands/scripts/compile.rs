@@ -18,8 +18,9 @@ use super::limits::ScriptLimits;
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 
-/// How Lua's messages refer to the script.
+/// How Lua's messages refer to a script, and to a library.
 pub const CHUNK_NAME: &str = "@user_script";
+pub const LIBRARY_CHUNK_NAME: &str = "@user_function";
 
 /// Up to this length, even quadratic time is a few milliseconds.
 pub(super) const INLINE_BYTES_MAX: usize = 16 << 10;
@@ -43,6 +44,8 @@ pub struct CompiledScript {
     pub digest: String,
     pub bytecode: Vec<u8>,
     pub writes: DeclaredWriteMode,
+    /// The program registers functions.
+    pub is_library: bool,
 }
 
 /// The write mode that a script's `#!lua` line declares.
@@ -57,12 +60,30 @@ pub enum DeclaredWriteMode {
 /// Compiles a script, or returns the error reply.
 pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
     let is_short = |body: &Bytes| body.len() <= INLINE_BYTES_MAX;
-    compile_with(source, |body| if is_short(&body) { bytecode(&body) } else { on_thread(body) })
+    compile_with(source, |body| {
+        if is_short(&body) { bytecode(&body, CHUNK_NAME) } else { on_thread(body, CHUNK_NAME) }
+    })
 }
 
 /// Like `compile`, for an executor. Its server kills it if that takes too long.
 pub fn compile_on_this_thread(source: &[u8]) -> Result<CompiledScript, RespReply> {
-    compile_with(source, |body| bytecode(&body))
+    compile_with(source, |body| bytecode(&body, CHUNK_NAME))
+}
+
+/// Compiles a library, after its `#!lua name=...` line. Only a thread that may block calls this.
+pub fn compile_library(code: &[u8], is_executor: bool) -> Result<CompiledScript, RespReply> {
+    let source = Bytes::copy_from_slice(code);
+    let body = source.slice(code.iter().position(|it| *it == b'\n').unwrap_or(code.len())..);
+    let is_inline = is_executor || body.len() <= INLINE_BYTES_MAX;
+    let bytecode = if is_inline {
+        bytecode(&body, LIBRARY_CHUNK_NAME)
+    } else {
+        on_thread(body, LIBRARY_CHUNK_NAME)
+    };
+    let bytecode = bytecode
+        .map_err(|cause| RespReply::error(format!("ERR Error compiling function: {cause}")))?;
+    let writes = DeclaredWriteMode::Possible;
+    Ok(CompiledScript { digest: digest(code), source, bytecode, writes, is_library: true })
 }
 
 /// The SHA-1 digest that names a script.
@@ -87,7 +108,7 @@ fn compile_with(
     let bytecode = bytecode(body).map_err(|cause| {
         RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
-    Ok(CompiledScript { digest: digest(&source), source, bytecode, writes })
+    Ok(CompiledScript { digest: digest(&source), source, bytecode, writes, is_library: false })
 }
 
 fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
@@ -117,7 +138,7 @@ fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
     Ok(writes)
 }
 
-fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
+fn on_thread(body: Bytes, name: &'static str) -> Result<Vec<u8>, String> {
     let args = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
     if args.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
         return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));
@@ -132,7 +153,7 @@ fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
     let thread = Builder::new().name("lua-compiler".into()).spawn(move || {
         let _ = clock_sender.send(ThreadClock::of_current_thread());
         // After a timeout there is no receiver.
-        let _ = sender.send(bytecode(&body));
+        let _ = sender.send(bytecode(&body, name));
     });
     let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
     let failed = || "the compiler has failed".to_owned();
@@ -152,7 +173,7 @@ fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
     ))
 }
 
-fn bytecode(body: &[u8]) -> Result<Vec<u8>, String> {
+fn bytecode(body: &[u8], name: &str) -> Result<Vec<u8>, String> {
     // The signature of bytecode. Text mode refuses it too, but not with Redis's message.
     if body.starts_with(b"\x1b") {
         return Err("user_script:1: unexpected symbol near 'char(27)'".into());
@@ -162,7 +183,7 @@ fn bytecode(body: &[u8]) -> Result<Vec<u8>, String> {
         // A collection during parsing can free the chunk's name (CVE-2025-49844).
         lua.gc_stop();
         lua.set_memory_limit(HEAP_BYTES_MAX)?;
-        let chunk = lua.load(body).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
+        let chunk = lua.load(body).set_name(name).set_mode(ChunkMode::Text);
         let function = chunk.into_function()?;
         lua.set_memory_limit(0)?;
         Ok(function.dump(false))

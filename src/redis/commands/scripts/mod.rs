@@ -1,23 +1,58 @@
-//! The commands `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
+//! The commands `EVAL`, `EVALSHA`, `FCALL`, their read-only forms, and `SCRIPT`.
 
 pub mod cache;
 pub mod compile;
+pub mod functions;
 pub mod kill;
+pub mod library;
 pub mod limits;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::commands::CommandFlag::{
+    CallsFunction, ManagesFunctions, RefusedInScript, UsesScriptCache,
+};
 use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
-use crate::commands::{is_keyword, wrong_arity};
+use crate::commands::table::{NO_KEYS, read, write};
+use crate::commands::{
+    CommandSpec, ParseResult, counted_keys, is_keyword, subcommands, wrong_arity,
+};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use cache::{CachedScriptOrigin, ScriptCache};
 use compile::{CompiledScript, DeclaredWriteMode, compile};
-use kill::KillFlag;
+use kill::{KillFlag, RunningScripts};
+use library::FunctionCache;
+
+pub const COMMANDS: &[CommandSpec] = &[
+    runs_script(write("eval", -3, NO_KEYS, needs_user)),
+    runs_script(read("eval_ro", -3, NO_KEYS, needs_user)),
+    runs_script(write("evalsha", -3, NO_KEYS, needs_user)),
+    runs_script(read("evalsha_ro", -3, NO_KEYS, needs_user)),
+    runs_script(write("fcall", -3, NO_KEYS, needs_user)).with(CallsFunction),
+    runs_script(read("fcall_ro", -3, NO_KEYS, needs_user)).with(CallsFunction),
+    write("function", -2, NO_KEYS, needs_user)
+        .with(RefusedInScript)
+        .with(UsesScriptCache)
+        .with(ManagesFunctions),
+    read("script", -2, NO_KEYS, needs_user)
+        .with_subcommands(subcommands::SCRIPT)
+        .with(RefusedInScript)
+        .with(UsesScriptCache),
+];
+
+const fn runs_script(spec: CommandSpec) -> CommandSpec {
+    spec.with_movable_keys(counted_keys::<2>).with(RefusedInScript).with(UsesScriptCache)
+}
+
+/// `UserScripts::parse` parses these commands.
+fn needs_user(_: &[Bytes]) -> ParseResult {
+    Err(RespReply::error("ERR this command can run only in a sidecar"))
+}
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;
@@ -38,13 +73,20 @@ const HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-/// The scripts of all threads.
-static CACHE: LazyLock<Mutex<ScriptCache>> = LazyLock::new(Mutex::default);
+/// The scripts and functions of one user.
+#[derive(Default)]
+pub struct UserScripts {
+    cache: Mutex<ScriptCache>,
+    pub functions: FunctionCache,
+    pub running: RunningScripts,
+}
 
 /// A compiled script with its keys and arguments.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScriptInvocation {
     pub program: Arc<CompiledScript>,
+    /// If the program is a library, the function to call. `None` lists its functions instead.
+    pub function: Option<Bytes>,
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
     pub is_read_only: bool,
@@ -52,25 +94,124 @@ pub struct ScriptInvocation {
     pub kill_flag: KillFlag,
 }
 
-/// `EVAL` and `EVAL_RO`.
-pub(super) fn eval(args: &[Bytes], is_read_only: bool) -> Result<ParsedCommand, RespReply> {
-    invocation(args, is_read_only, |source| Ok(load(source, CachedScriptOrigin::Eval)?.1))
-}
-
-/// `EVALSHA` and `EVALSHA_RO`.
-pub(super) fn evalsha(args: &[Bytes], is_read_only: bool) -> Result<ParsedCommand, RespReply> {
-    if args[1].len() != DIGEST_BYTES {
-        return Err(no_script());
+impl UserScripts {
+    /// Parses the command `name` of `COMMANDS`, whose arity is right.
+    pub fn parse(&self, name: &str, args: &[Bytes]) -> ParseResult {
+        let is_read_only = name.ends_with("_ro");
+        let script = |program: Arc<CompiledScript>| (program.writes, program, None);
+        match name.trim_end_matches("_ro") {
+            "eval" => invocation(args, is_read_only, || {
+                Ok(script(self.load(&args[1], CachedScriptOrigin::Eval)?.1))
+            }),
+            "evalsha" if args[1].len() != DIGEST_BYTES => Err(no_script()),
+            "evalsha" => invocation(args, is_read_only, || self.cached(&args[1]).map(script)),
+            "fcall" => {
+                let found = self.functions.find(&args[1]);
+                let (program, function) =
+                    found.ok_or_else(|| RespReply::error("ERR Function not found"))?;
+                if integer(&args[2]).is_none() {
+                    return Err(RespReply::error("ERR Bad number of keys provided"));
+                }
+                invocation(args, is_read_only, || {
+                    Ok((function.writes(), program, Some(function.name)))
+                })
+            }
+            "function" => functions::parse(args, &self.running),
+            _ => self.manage(args),
+        }
     }
-    invocation(args, is_read_only, cached)
+
+    /// `SCRIPT`, which takes effect immediately.
+    fn manage(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
+        let name = String::from_utf8_lossy(&args[1][..args[1].len().min(128)]);
+        let reply = match (name.to_ascii_lowercase().as_str(), &args[2..]) {
+            ("load", [source]) => RespReply::bulk(self.load(source, CachedScriptOrigin::Load)?.0),
+            ("show", [digest]) => RespReply::Bulk(self.cached(digest)?.source.clone()),
+            ("exists", digests @ [_, ..]) => {
+                let cache = self.cache.lock();
+                let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
+                RespReply::Array(
+                    digests.iter().map(|it| RespReply::Integer(exists(it).into())).collect(),
+                )
+            }
+            ("flush", []) => self.flush(),
+            ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => {
+                self.flush()
+            }
+            ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+            ("kill", []) => self.running.kill_oldest(),
+            ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => RespReply::OK,
+            ("debug", [mode] | [mode, _])
+                if is_keyword(mode, "yes") || is_keyword(mode, "sync") =>
+            {
+                RespReply::error("ERR the Lua debugger is not supported")
+            }
+            ("debug", [_, ..]) => RespReply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+            ("help", []) => RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()),
+            (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
+                wrong_arity(&format!("script|{known}"))
+            }
+            _ => RespReply::error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+        };
+        match reply {
+            RespReply::Error(_) => Err(reply),
+            _ => Ok(ParsedCommand::Reply(reply)),
+        }
+    }
+
+    fn flush(&self) -> RespReply {
+        *self.cache.lock() = ScriptCache::default();
+        RespReply::OK
+    }
+
+    /// The digest of a source and its program, which is compiled unless it is cached.
+    fn load(
+        &self,
+        source: &[u8],
+        origin: CachedScriptOrigin,
+    ) -> Result<(String, Arc<CompiledScript>), RespReply> {
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(RespReply::error(format!(
+                "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
+            )));
+        }
+        let digest = compile::digest(source);
+        let found = self.cache.lock().get(&digest, origin);
+        let program = match found {
+            Some(program) => program,
+            None => {
+                // Compiling can take long, so the cache is unlocked, and another thread may be
+                // faster.
+                let program = Arc::new(compile(source)?);
+                let mut cache = self.cache.lock();
+                cache.get(&digest, origin).unwrap_or_else(|| {
+                    cache.insert(&digest, program.clone(), origin);
+                    program
+                })
+            }
+        };
+        // SHA-1 collisions are practical, and must not run another client's script.
+        if program.source != source {
+            return Err(RespReply::error("ERR another script has the same SHA-1 digest"));
+        }
+        Ok((digest, program))
+    }
+
+    fn cached(&self, digest: &[u8]) -> Result<Arc<CompiledScript>, RespReply> {
+        let find = |digest: String| self.cache.lock().get(&digest, CachedScriptOrigin::Eval);
+        normalized(digest).and_then(find).ok_or_else(no_script)
+    }
 }
 
-/// As in Redis, the number of keys is checked before `find_program` gets the first argument.
+/// A script, or a library and the name of its function.
+type FoundProgram = (DeclaredWriteMode, Arc<CompiledScript>, Option<Bytes>);
+
+/// As in Redis, the number of keys is checked before the program is looked up.
 fn invocation(
     args: &[Bytes],
     is_read_only: bool,
-    find_program: fn(&[u8]) -> Result<Arc<CompiledScript>, RespReply>,
-) -> Result<ParsedCommand, RespReply> {
+    find: impl FnOnce() -> Result<FoundProgram, RespReply>,
+) -> ParseResult {
     let count = integer(&args[2]);
     let count =
         count.ok_or_else(|| RespReply::error("ERR value is not an integer or out of range"))?;
@@ -79,16 +220,17 @@ fn invocation(
     let Some((keys, arguments)) = args[3..].split_at_checked(count) else {
         return Err(RespReply::error("ERR Number of keys can't be greater than number of args"));
     };
-    let program = find_program(&args[1])?;
-    if is_read_only && program.writes == DeclaredWriteMode::Possible {
+    let (writes, program, function) = find()?;
+    if is_read_only && writes == DeclaredWriteMode::Possible {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(RespReply::error(message));
     }
-    let is_read_only = is_read_only || program.writes == DeclaredWriteMode::Forbidden;
+    let is_read_only = is_read_only || writes == DeclaredWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
     let (scope, kill_flag) = Default::default();
     Ok(ParsedCommand::Eval(ScriptInvocation {
         program,
+        function,
         keys,
         arguments,
         is_read_only,
@@ -97,89 +239,10 @@ fn invocation(
     }))
 }
 
-/// `SCRIPT`, which takes effect immediately.
-///
-/// # Errors
-/// The error reply.
-pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
-    let name = String::from_utf8_lossy(&args[1][..args[1].len().min(128)]);
-    let reply = match (name.to_ascii_lowercase().as_str(), &args[2..]) {
-        ("load", [source]) => RespReply::bulk(load(source, CachedScriptOrigin::Load)?.0),
-        ("show", [digest]) => RespReply::Bulk(cached(digest)?.source.clone()),
-        ("exists", digests @ [_, ..]) => {
-            let cache = CACHE.lock();
-            let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
-            RespReply::Array(
-                digests.iter().map(|it| RespReply::Integer(exists(it).into())).collect(),
-            )
-        }
-        ("flush", []) => flush(),
-        ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => flush(),
-        ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-        ("kill", []) if kill::kill_oldest() => RespReply::OK,
-        ("kill", []) => RespReply::error("NOTBUSY No scripts in execution right now."),
-        ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => RespReply::OK,
-        ("debug", [mode] | [mode, _]) if is_keyword(mode, "yes") || is_keyword(mode, "sync") => {
-            RespReply::error("ERR the Lua debugger is not supported")
-        }
-        ("debug", [_, ..]) => RespReply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
-        ("help", []) => RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()),
-        (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
-            wrong_arity(&format!("script|{known}"))
-        }
-        _ => RespReply::error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
-    };
-    match reply {
-        RespReply::Error(_) => Err(reply),
-        _ => Ok(ParsedCommand::Reply(reply)),
-    }
-}
-
 /// Whether parsing these arguments of a script command may compile a long script.
 pub fn may_compile_slowly(args: &[Bytes]) -> bool {
     let source = if is_keyword(&args[0], "script") { args.get(2) } else { args.get(1) };
     source.is_some_and(|source| source.len() > compile::INLINE_BYTES_MAX)
-}
-
-fn flush() -> RespReply {
-    *CACHE.lock() = ScriptCache::default();
-    RespReply::OK
-}
-
-/// The digest of a source and its program, which is compiled unless it is cached.
-fn load(
-    source: &[u8],
-    origin: CachedScriptOrigin,
-) -> Result<(String, Arc<CompiledScript>), RespReply> {
-    if source.len() > SOURCE_BYTES_MAX {
-        return Err(RespReply::error(format!(
-            "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
-        )));
-    }
-    let digest = compile::digest(source);
-    let found = CACHE.lock().get(&digest, origin);
-    let program = match found {
-        Some(program) => program,
-        None => {
-            // Compiling can take long, so the cache is unlocked, and another thread may be faster.
-            let program = Arc::new(compile(source)?);
-            let mut cache = CACHE.lock();
-            cache.get(&digest, origin).unwrap_or_else(|| {
-                cache.insert(&digest, program.clone(), origin);
-                program
-            })
-        }
-    };
-    // SHA-1 collisions are practical, and must not run another client's script.
-    if program.source != source {
-        return Err(RespReply::error("ERR another script has the same SHA-1 digest"));
-    }
-    Ok((digest, program))
-}
-
-fn cached(digest: &[u8]) -> Result<Arc<CompiledScript>, RespReply> {
-    let find = |digest: String| CACHE.lock().get(&digest, CachedScriptOrigin::Eval);
-    normalized(digest).and_then(find).ok_or_else(no_script)
 }
 
 fn normalized(digest: &[u8]) -> Option<String> {

@@ -6,6 +6,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, RequestHandle};
 
 use super::Primary;
+use super::eviction::Eviction;
 use super::replicate::release_outcomes;
 use super::requests::{QueuedRequest, RequestQueueKind};
 use super::validate::validate;
@@ -196,6 +197,8 @@ impl Primary {
     /// Redirects all requests, because this primary no longer serves.
     pub fn redirect_all(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         std::mem::take(&mut self.requests).redirect(state, ctx);
+        // Its read or task has ended too.
+        self.eviction = Eviction::default();
     }
 
     pub fn on_client_disconnected(&mut self, link: LinkId) {

@@ -107,23 +107,24 @@ impl ExpiryProgress {
         }
     }
 
-    /// Requests a turn if something is due before housekeeping has run twice more.
+    /// Requests a turn for eviction, or if something is due before housekeeping has run twice more.
     pub fn schedule(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         leases: &LeaseTable,
+        is_evicting: bool,
     ) {
         let Some(clock) = ctx.clock.filter(|_| !self.is_reading) else { return };
         let remaining_ms = match self.next_expiry(state, leases) {
-            _ if self.has_garbage(ctx) => 0,
+            _ if is_evicting || self.has_garbage(ctx) => 0,
             Some(deadline) => deadline.0.saturating_sub(clock.time.0),
             None => return,
         };
         if remaining_ms > ctx.timing.lease.as_millis() / 3 {
             return;
         }
-        let pause = if self.is_behind { Span::ZERO } else { TURN_INTERVAL };
+        let pause = if self.is_behind || is_evicting { Span::ZERO } else { TURN_INTERVAL };
         let at = (ctx.now + Span::from_millis(remaining_ms)).max(self.last_turn + pause);
         if self.scheduled.is_none_or(|scheduled| at < scheduled) {
             ctx.pending.expiry.schedule(state.set, self.scheduled.replace(at), at);

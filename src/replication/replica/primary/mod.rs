@@ -30,12 +30,14 @@
 //! | `primary_ack` | primary-only writes, and the ops that they may have used |
 //! | `tables`: `transactions`, `leases`, `pages` | the newest state of the system rows |
 //! | `expiry`, `calls` | the position in the TTL index; the requests to other key sets |
+//! | `eviction`, `space` | the next keys to evict; since when a server lacks space |
 
 mod admission;
 mod calls;
 mod commit;
 mod epoch;
 mod evaluate;
+mod eviction;
 mod expiry;
 mod key_polls;
 mod learners;
@@ -53,6 +55,7 @@ mod resync;
 mod run_tasks;
 mod scan;
 mod scripts;
+mod space;
 mod system_writes;
 mod tables;
 mod task;
@@ -72,6 +75,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Expiry, KeySet, LinkId, Member, Op};
 
 use self::calls::OutgoingCalls;
+use self::eviction::Eviction;
 use self::expiry::ExpiryProgress;
 use self::leases::{OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
@@ -80,6 +84,7 @@ use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::{LocalLogProgress, broadcast_commit_point, send_new_entries};
 use self::requests::UnansweredRequests;
+use self::space::EvictionGrace;
 use self::tables::Tables;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
@@ -110,6 +115,8 @@ pub struct Primary {
     revocations: Revocations,
     orphans: OrphanSearch,
     expiry: ExpiryProgress,
+    eviction: Eviction,
+    eviction_grace: EvictionGrace,
     calls: OutgoingCalls,
 }
 
@@ -128,6 +135,8 @@ impl Primary {
             revocations: Revocations::default(),
             orphans: OrphanSearch::default(),
             expiry: ExpiryProgress::default(),
+            eviction: Eviction::default(),
+            eviction_grace: EvictionGrace::default(),
             calls: OutgoingCalls::default(),
         }
     }
@@ -179,6 +188,7 @@ impl Primary {
         self.requests.turns.expire(ctx.now);
         self.requests.reservations.expire(ctx);
         self.tables.transactions.staging.expire(ctx.now);
+        self.eviction_grace.observe(ctx, self.shortage(ctx));
         self.schedule_expiry(state, ctx);
         if self.is_open() && self.tables.has_format_row {
             self.maintain_system_rows(state, ctx);

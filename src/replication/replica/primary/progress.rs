@@ -149,9 +149,9 @@ impl Followers {
             .all(|it| it.is_leased(now, lease))
     }
 
-    /// A required follower's server that is out of space, if there is one.
-    pub fn full_server(&self) -> Option<ServerId> {
-        self.required_members().find(|(_, it)| it.is_full()).map(|(member, _)| member.server)
+    /// A required follower's server that has reached a space level, if there is one.
+    pub fn server_at(&self, level: SpaceLevel) -> Option<ServerId> {
+        self.required_members().find(|(_, it)| it.level >= level).map(|(member, _)| member.server)
     }
 
     /// The follower that sent a reply, unless the reply is from an earlier epoch, link or resync.

@@ -243,6 +243,10 @@ impl Reservations {
         Some((reserved.holder, holder.reservation))
     }
 
+    pub fn is_reserved(&self, key: &Key) -> bool {
+        self.keys.get(key).is_some_and(|reserved| self.holders.contains_key(&reserved.holder))
+    }
+
     pub fn keep_alive(&mut self, now: Time, nonce: TransactionNonce) {
         if let Some(holder) = self.by_nonce.get(&nonce).and_then(|id| self.holders.get_mut(id)) {
             holder.until = now + RESERVATION_TIMEOUT;

@@ -181,6 +181,10 @@ impl Primary {
                 self.expiry.on_garbage_candidates_read(&records, through, tasks, locks);
                 self.schedule_expiry(state, ctx);
             }
+            Some(PendingStoreRead::EvictionCandidates) => {
+                self.eviction.on_read(ctx, &records, through);
+                self.schedule_expiry(state, ctx);
+            }
             Some(PendingStoreRead::OrphanSearch) => self.orphans.on_index_read(&records, through),
             Some(
                 PendingStoreRead::Point { .. }

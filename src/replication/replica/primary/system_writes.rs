@@ -8,7 +8,7 @@ use tandem_protocol::message::{
     TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::RowChange;
+use tandem_protocol::row::{FormatVersion, RowChange};
 use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{EntryChange, Key, Op, RequestHandle, Revision, Written};
 
@@ -147,7 +147,7 @@ impl Primary {
         record: Option<Revision>,
     ) {
         let is_rejected =
-            planted(Mutant::ResolveRejectedWhenFull) && self.full_server(ctx).is_some();
+            planted(Mutant::ResolveRejectedWhenFull) && self.shortage(ctx).full.is_some();
         let record = record.filter(|_| !is_rejected);
         if let Some(changes) = self.tables.transactions.resolution(ctx, nonce, record) {
             self.append_rows(state, ctx, changes);
@@ -273,11 +273,26 @@ impl Primary {
 
     pub(super) fn schedule_expiry(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.is_open() {
-            self.expiry.schedule(state, ctx, &self.tables.leases);
+            let is_evicting = self.eviction.needs_turn() && self.can_append(state, ctx);
+            self.expiry.schedule(state, ctx, &self.tables.leases, is_evicting);
         }
     }
 
-    /// Handles one page of the keys and leases that are due.
+    /// A server needs `bytes` of the space of any cache, or `cache` exceeds its size (rule 71).
+    pub fn evict(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        cache: Option<&Key>,
+        bytes: u64,
+    ) {
+        if self.is_open() && ctx.policy.format >= FormatVersion::V3 {
+            self.eviction.on_request(ctx, state.set, cache, bytes);
+            self.schedule_expiry(state, ctx);
+        }
+    }
+
+    /// Handles one page of the keys and leases that are due, and one step of eviction.
     pub fn on_expiry_turn(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         // Housekeeping schedules the next turn.
         if !self.expiry.start_turn(ctx.now) || !self.can_append(state, ctx) {
@@ -295,8 +310,10 @@ impl Primary {
             ctx.pending.expiry.charge(ctx.now, leases + keys);
             let is_behind = leases.max(keys) == rows_max;
             self.expiry.read_index(state, ctx, is_behind, &mut self.requests.reads);
-            self.run_tasks(state, ctx);
         }
+        let keys = (&mut self.requests.tasks, self.tables.transactions.locks());
+        self.eviction.take_turn(ctx, state.set, &mut self.requests.reads, keys);
+        self.run_tasks(state, ctx);
         self.schedule_expiry(state, ctx);
     }
 

@@ -1,6 +1,6 @@
 //! The checks of a request that need its key set's format, and the cluster's key sets.
 
-use tandem_protocol::database::{Database, EMPTY_NAME_KEY};
+use tandem_protocol::database::{Database, EMPTY_NAME_KEY, is_functions_key};
 use tandem_protocol::message::{
     BatchCommand, BatchRole, Command, Condition, Refusal, Requirement, ReservationUse,
     SCRIPT_KEYS_MAX, StepAction,
@@ -31,7 +31,10 @@ pub fn validate(
     {
         return Err(Refusal::EmptyKey);
     }
-    if command.any_key(|key| is_reserved(key)) && (state.is_format_2(ctx) || command.stores()) {
+    let is_refused = |key: &[u8]| {
+        is_reserved(key) || ctx.policy.format < FormatVersion::V3 && is_functions_key(key)
+    };
+    if command.any_key(|key| is_refused(key)) && (state.is_format_2(ctx) || command.stores()) {
         return Err(Refusal::ReservedKey);
     }
     if !state.is_format_2(ctx)

@@ -137,7 +137,7 @@ impl Primary {
     #[inline]
     pub(super) fn puts_must_read(&self, ctx: &ReplicaContext<'_>) -> bool {
         self.tables.pages.has_pages && !planted(Mutant::OverwrittenNotCollected)
-            || self.full_server(ctx).is_some()
+            || self.shortage(ctx).limits_any_key()
     }
 
     /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused,

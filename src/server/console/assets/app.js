@@ -8,9 +8,11 @@ import { showHottest, showKeySets } from "./key-sets.js";
 import { showBanner, showOverview } from "./overview.js";
 import { showPlannedWork, showRecoveries } from "./recoveries.js";
 import { showServers, showStorage } from "./servers.js";
+import { showProfile, showSidecars } from "./sidecars.js";
 
 const STATE_INTERVAL_MS = 1000;
 const HISTORY_INTERVAL_MS = 5000;
+const PROFILE_INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 10_000;
 // Silence is the only sign of a frozen process or a partition.
 const SILENCE_MS = 4000;
@@ -18,7 +20,8 @@ const SILENCE_MS = 4000;
 const REQUEST_TIMEOUT_MS = 15_000;
 
 const SECTIONS = [
-  showOverview, showServers, showStorage, showHottest, showKeySets, showEvents, showRecoveries, showPlannedWork,
+  showOverview, showServers, showSidecars, showStorage, showHottest, showKeySets, showEvents, showRecoveries,
+  showPlannedWork,
 ];
 
 // The last response of an active metaserver.
@@ -27,9 +30,9 @@ let latest = null;
 let silence = null;
 
 // Null if the metaserver does not answer.
-async function get(path) {
+async function get(path, headers) {
   try {
-    const response = await fetch(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    const response = await fetch(path, { headers, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
     return response.ok ? await response.json() : null;
   } catch {
     return null;
@@ -71,6 +74,7 @@ async function refreshState() {
     setConnection("live", "ok", "Live");
     byId("cluster").hidden = false;
     refreshHistory();
+    refreshProfile();
   }
   for (const show of SECTIONS) show(cluster);
 }
@@ -79,6 +83,22 @@ async function refreshHistory() {
   if (document.body.dataset.connection !== "live") return;
   const history = await get("history.json");
   if (history) showHistory(history);
+}
+
+// Moves the token of a `tandem console` link out of the address bar, where it would be copied.
+function takeToken() {
+  const token = location.hash.match(/^#token=(\w+)$/)?.[1];
+  if (token) {
+    sessionStorage.setItem("token", token);
+    history.replaceState(null, "", location.pathname + location.search);
+  }
+  return sessionStorage.getItem("token");
+}
+
+async function refreshProfile() {
+  const token = takeToken();
+  if (document.body.dataset.connection !== "live") return;
+  showProfile(token && await get("console/keys.json", { "tandem-token": token }), Boolean(token));
 }
 
 // Calls `refresh` after each interval, and at once when the user returns to the tab.
@@ -94,6 +114,8 @@ async function poll(refresh, interval) {
   }
 }
 
+takeToken();
+poll(refreshProfile, PROFILE_INTERVAL_MS);
 poll(refreshHistory, HISTORY_INTERVAL_MS);
 await refreshState().catch(reportError);
 poll(refreshState, STATE_INTERVAL_MS);

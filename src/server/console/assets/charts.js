@@ -1,7 +1,7 @@
 // The graphs of `history.json`, drawn by uPlot.
 
 import { byId } from "./dom.js";
-import { UNKNOWN, clock, compact, number } from "./format.js";
+import { UNKNOWN, clock, compact, latency, number } from "./format.js";
 
 // The time axis grows from five minutes to an hour as samples arrive.
 const SPAN_SECONDS_MIN = 300;
@@ -13,6 +13,7 @@ const CHARTS = [
   { id: "requests-chart", lines: [["reads", "Reads", "--series-1"], ["writes", "Writes", "--series-2"]] },
   {
     id: "latency-chart",
+    format: latency,
     lines: [["p50_ms", "p50", "--series-2"], ["p95_ms", "p95", "--series-1"], ["p99_ms", "p99", "--series-3"]],
   },
   { id: "errors-chart", lines: [["errors", "Errors", "--critical"]] },
@@ -27,18 +28,18 @@ function isolatedSamples(plot, index) {
   return [...values.keys()].filter((at) => values[at] != null && values[at - 1] == null && values[at + 1] == null);
 }
 
-function series([, label, variable]) {
+function series([, label, variable], format = number) {
   return {
     label,
     stroke: colour(variable),
     width: 1.5,
     points: { show: true, size: 4, fill: colour(variable), filter: isolatedSamples },
     // Without a cursor, the legend shows the latest sample.
-    value: (plot, value, index, at) => number(at == null ? plot.data[index]?.at(-1) : value),
+    value: (plot, value, index, at) => format(at == null ? plot.data[index]?.at(-1) : value),
   };
 }
 
-function create({ id, lines }) {
+function create({ id, lines, format }) {
   const host = byId(id);
   const axis = {
     stroke: colour("--faint"),
@@ -56,11 +57,11 @@ function create({ id, lines }) {
     scales: { y: { range: (_, __, highest) => (highest > 0 ? uPlot.rangeNum(0, highest, 0.1, true) : [0, 1]) } },
     axes: [
       { ...axis, grid: { show: false }, size: 24, space: 60, incrs: TICK_SECONDS, values: minutes },
-      { ...axis, size: 44, space: 28, values: (_, values) => values.map(compact) },
+      { ...axis, size: format ? 58 : 44, space: 28, values: (_, values) => values.map(format ?? compact) },
     ],
     series: [
       { label: "Time", value: (plot, time) => (time ?? plot.data[0]?.at(-1) ? clock(time ?? plot.data[0].at(-1)) : UNKNOWN) },
-      ...lines.map(series),
+      ...lines.map((line) => series(line, format)),
     ],
   }, [[], ...lines.map(() => [])], host);
   plot.over.setAttribute("role", "img");
@@ -69,8 +70,8 @@ function create({ id, lines }) {
   return plot;
 }
 
-function description(history, lines) {
-  const peak = (values) => (values.some((it) => it != null) ? number(Math.max(...values)) : "unknown");
+function description(history, { lines, format = number }) {
+  const peak = (values) => (values.some((it) => it != null) ? format(Math.max(...values)) : "unknown");
   return `Peaks in the last hour: ${lines.map(([field, label]) => `${label} ${peak(history[field])}`).join(", ")}`;
 }
 
@@ -85,7 +86,7 @@ export function showHistory(history) {
       plot.setData([history.time, ...values]);
       plot.setScale("x", { min: start, max: end });
     });
-    plot.over.setAttribute("aria-label", description(history, chart.lines));
+    plot.over.setAttribute("aria-label", description(history, chart));
     plot.over.classList.toggle("no-samples", values.flat().every((it) => it == null));
   }
 }

@@ -13,7 +13,7 @@ filter.onchange = () => showEvents(latest);
 function entry(it, now) {
   return h("li", { key: it.id, "data-category": it.category },
     h("time", { datetime: new Date(it.time * 1000).toISOString() }, moment(it.time, now)),
-    state(...CATEGORIES[it.category]),
+    it.is_resolution ? state("ok", "Resolved") : state(...CATEGORIES[it.category]),
     h("div", {},
       h("p", {}, it.text, it.repeats && h("span", { class: "faint" }, ` (${it.repeats} times)`)),
       it.detail && h("p", { class: "detail" }, it.detail)));

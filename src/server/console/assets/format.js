@@ -40,6 +40,8 @@ export function milliseconds(count) {
   return count < 120_000 ? `${number(count / 1000)} s` : duration(count / 1000);
 }
 
+export const latency = orUnknown((ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`));
+
 // Times are Unix times in seconds, and are shown in the browser's time zone.
 const timeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
 const dayOfYear = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });

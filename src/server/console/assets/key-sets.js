@@ -83,7 +83,7 @@ export function showKeySets(cluster) {
 }
 
 export function showHottest(cluster) {
-  const hottest = cluster.hottest ?? [];
+  const hottest = (cluster.hottest ?? []).filter((it) => it.requests_per_second > 0);
   const highest = Math.max(1, ...hottest.map((it) => it.requests_per_second));
   // Rows have no keys: they stay in place while the ranking changes.
   const row = (it) => h("li", {},

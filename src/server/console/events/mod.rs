@@ -174,6 +174,7 @@ impl EventEntry {
             "id": self.id,
             "time": self.time,
             "category": self.message.category.name(),
+            "is_resolution": self.message.category == EventCategory::Resolution,
             "text": self.text(),
             "detail": self.message.detail,
             "repeats": self.subjects.values().max().filter(|it| is_counted && **it > 1),

@@ -1,12 +1,12 @@
 //! The category and the sentence for each event of the metaserver.
 
-use tandem_metaserver::effect::MetaEvent;
+use tandem_metaserver::effect::{MetaEvent, SettingsChangeSource};
 use tandem_protocol::message::RegistrationRefusal;
 use tandem_protocol::message::StopPhase;
 use tandem_protocol::records::PlannedCause;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use self::EventCategory::{Failure, Info, Planned};
+use self::EventCategory::{Failure, Info, Planned, Resolution};
 use self::EventSubject::{Cluster, Server, Set};
 
 /// A longer detail is truncated.
@@ -16,6 +16,8 @@ const DETAIL_CHARS_MAX: usize = 400;
 pub enum EventCategory {
     /// A failure, or a step of the recovery from it.
     Failure,
+    /// The end of a failure. It is listed with the failures.
+    Resolution,
     Planned,
     /// An event that can follow either, such as the registration of a server.
     Info,
@@ -24,7 +26,7 @@ pub enum EventCategory {
 impl EventCategory {
     pub fn name(self) -> &'static str {
         match self {
-            Failure => "failure",
+            Failure | Resolution => "failure",
             Planned => "planned",
             Info => "info",
         }
@@ -72,7 +74,7 @@ pub fn activated(has_state: bool) -> EventMessage {
 /// The end of a recovery or, if it has a `cause`, of planned work.
 pub fn completed(cause: Option<PlannedCause>) -> EventMessage {
     match cause {
-        None => message(Failure, "Recovery from the failure of {} completed"),
+        None => message(Resolution, "Recovery from the failure of {} completed"),
         Some(PlannedCause::Stop) => message(Planned, "Restored the replicas of {} after a stop"),
         Some(PlannedCause::Drain) => message(Planned, "Drain: moved replicas to {}"),
         Some(PlannedCause::AddReplicas) => message(Planned, "Added replicas on {}"),
@@ -94,7 +96,9 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
     use MetaEvent as E;
     let (category, template, subject) = match *event {
         E::Suspected { member } => (Failure, "{} missed heartbeats", Server(member.server)),
-        E::SuspicionCleared { member } => (Failure, "{} resumed heartbeats", Server(member.server)),
+        E::SuspicionCleared { member } => {
+            (Resolution, "{} resumed heartbeats", Server(member.server))
+        }
         E::Dead { member } => (Failure, "Confirmed the death of {}", Server(member.server)),
         E::RecoveryStarted { failed, .. } => {
             (Failure, "{} failed; recovery started", Server(failed.server))
@@ -125,7 +129,7 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
         E::NeverIssued { .. } | E::Outdated { .. } | E::StaysOutdated { .. } => {
             (Failure, "This metaserver's state is stale; waiting for all servers", Cluster)
         }
-        E::CaughtUp { .. } => (Failure, "This metaserver's state has caught up", Cluster),
+        E::CaughtUp { .. } => (Resolution, "This metaserver's state has caught up", Cluster),
         E::ProtocolViolation { .. } => (Failure, "A server violated the protocol", Cluster),
 
         E::PlannedStarted { server, cause, .. } => (Planned, started(cause), Server(server)),
@@ -139,6 +143,7 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
 
         E::Registered { member } => (Info, "{} registered", Server(member.server)),
         E::Initialized { .. } => (Info, "Created the key sets", Cluster),
+        E::SettingsChanged { cause: SettingsChangeSource::Creation, .. } => return None,
         E::SettingsChanged { .. } => (Info, "The cluster settings changed", Cluster),
         E::SettingsRejected { .. } => (Info, "Rejected cluster.toml", Cluster),
         E::SettingsFileIgnored { .. } => {

@@ -244,10 +244,8 @@ fn standbys(overview: &Overview) -> Vec<Problem> {
 fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
     let Some(expiry) = CertificateStatusReport::of(overview) else { return Vec::new() };
     let expiry = CertificateStatusReport { now, ..expiry };
-    let standbys = expiry.standbys.iter().map(|(_, it)| it);
-    let servers = expiry.report.servers.iter().map(|(_, it)| it);
     let mut days_by_remedy: BTreeMap<&str, Vec<i64>> = BTreeMap::new();
-    for validity in servers.chain(standbys).chain([&expiry.report.metaserver]) {
+    for (_, validity) in expiry.processes() {
         let (own, authority) = expiry.days(validity);
         if let Some(remedy) = expiry_warning(own, authority) {
             days_by_remedy.entry(remedy).or_default().push(own.min(authority.unwrap_or(own)));

@@ -14,6 +14,9 @@ use tandem_protocol::time::{Span, Time};
 /// A compaction is due at this multiple of the space amplification that it can achieve.
 const AMPLIFICATION_FACTOR: f64 = 2.0;
 
+/// The same if space is short.
+const URGENT_FACTOR: f64 = 1.5;
+
 /// A worker is quiet below this write rate, at which level 0 takes more than an hour to fill.
 const QUIET_BYTES_PER_SECOND: u64 = 256 << 10;
 
@@ -28,7 +31,7 @@ const QUIET_MAX: Span = Span::from_millis(600_000);
 /// A measurement of a durable engine.
 #[derive(Clone, Copy)]
 pub struct StoreFootprint {
-    stored_bytes: u64,
+    pub stored_bytes: u64,
     /// The estimated size of the store after a major compaction.
     pub live_bytes: u64,
     /// As `DurableEngine::backlog`.
@@ -79,6 +82,12 @@ impl ReclaimTrigger {
         let quiet = QUIET_MIN + Span::from_millis(store.stored_bytes / QUIET_BYTES_PER_MS);
         now.since(self.quiet_since) >= quiet.min(QUIET_MAX)
             && store.amplification() >= AMPLIFICATION_FACTOR * self.achievable
+    }
+
+    /// Whether a compaction is worthwhile if space is short.
+    pub fn has_garbage(&mut self, store: StoreFootprint) -> bool {
+        self.achievable = self.achievable.min(store.amplification()).max(1.0);
+        store.amplification() >= URGENT_FACTOR * self.achievable
     }
 
     pub fn on_started(&mut self, store: StoreFootprint) {

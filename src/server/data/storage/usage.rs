@@ -1,4 +1,5 @@
-//! Counts the bytes of each key set under the prefixes that have a quota (rule 25).
+//! Counts the bytes of each key set under the prefixes that have a quota (rule 25), or are a cache
+//! with a size (rule 71).
 //!
 //! A scan counts the existing keys, one page at a time. A write to a key that the scan has passed
 //! corrects the count, at the cost of reading the old value. Other writes cost nothing. Counts are
@@ -123,6 +124,13 @@ impl WorkerQuotaUsage {
         let found =
             starts.filter_map(|it| self.prefixes.binary_search_by(|known| known[..].cmp(it)).ok());
         found.filter(move |&prefix| count.is_some_and(|it| it.has_passed(prefix, key)))
+    }
+
+    /// The bytes under one prefix in one key set, once its scan has ended.
+    pub fn complete_count(&self, set: KeySet, prefix: &Key) -> Option<u64> {
+        let index = self.prefixes.binary_search(prefix).ok()?;
+        let count = self.sets.get(&set).filter(|count| count.scanning > index)?;
+        Some(count.bytes.get(&index).copied().unwrap_or(0))
     }
 
     /// The bytes under each prefix in these key sets, as counted so far.

@@ -269,6 +269,10 @@ impl MetricsSource for ClusterMetrics {
         Some(shown.to_string())
     }
 
+    fn console_keys(&self, token: &str) -> Option<String> {
+        self.console.keys_json(token)
+    }
+
     async fn console(&self) -> Option<Bytes> {
         self.console.json(self.ask_overview()).await
     }

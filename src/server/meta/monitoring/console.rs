@@ -25,6 +25,11 @@ impl ConsoleSource {
         ConsoleSource { name: name.to_owned(), facts, events, latest: Mutex::default() }
     }
 
+    /// The content of `/console/keys.json` for the holder of `token`.
+    pub fn keys_json(&self, token: &str) -> Option<String> {
+        Some(self.facts.sidecars.profile_json(token)?.to_string())
+    }
+
     /// The response. `overview` queries the state machine, and runs only if none is cached.
     pub async fn json(&self, overview: impl Future<Output = Option<Overview>>) -> Option<Bytes> {
         let mut latest = self.latest.lock().await;

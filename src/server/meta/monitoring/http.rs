@@ -110,6 +110,10 @@ impl MetricsSource for MetaMetricsSource {
         self.0.get().ok_or("this metaserver is a standby")?.readiness().await
     }
 
+    fn console_keys(&self, token: &str) -> Option<String> {
+        self.0.get()?.console_keys(token)
+    }
+
     async fn console(&self) -> Option<Bytes> {
         match self.0.get() {
             Some(cluster) => cluster.console().await,

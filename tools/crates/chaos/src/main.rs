@@ -117,6 +117,11 @@ pub struct Arguments {
     /// must fail if only that key set has an outage, which shows that the dependency is detected.
     #[arg(long)]
     couple_clients: bool,
+    /// Also run this program next to each sidecar, with the arguments PORT, the sidecar's number
+    /// and a directory. Its keys must start with `~app/`, and it must exit with 0 once the file
+    /// `healed` is in that directory. The sidecars are then not paused.
+    #[arg(long, value_name = "PROGRAM")]
+    sidecar_client: Option<PathBuf>,
     /// Only repeat the checks of the transactions on the journals, the archive and the backups that
     /// a failed run has left.
     #[arg(long)]

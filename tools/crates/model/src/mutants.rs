@@ -234,5 +234,6 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::ImportUnfenced
         | Mutant::ImportIgnoresExpiry
         | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),
+        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => Out("there are no caches here"),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tandem_config::SettingsDocument;
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Grant, OnPending, Revocations, SettingsReport, SettingsRequest};
 use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::types::Key;
@@ -93,6 +94,13 @@ fn settings_json(settings: &ClusterSettings) -> Value {
         let ack = if rule.is_some() { "primary" } else { "every" };
         json!({ "prefix": text(prefix), "ack": ack, "on_pending": on_pending })
     });
+    let caches = settings.caches.0.iter().map(|(prefix, rule)| {
+        let name = |key: &Key| String::from_utf8_lossy(Database::split(key).1).into_owned();
+        json!({
+            "database": Database::split(prefix).0.index(), "prefix": name(prefix),
+            "size": rule.bytes_max, "except": rule.except.iter().map(name).collect::<Value>(),
+        })
+    });
     let servers = settings.servers.iter().map(|(id, zone)| json!({ "id": id.0, "zone": zone }));
     let (elastic, scaling) = (settings.elastic, settings.elastic.scaling);
     json!({
@@ -101,6 +109,7 @@ fn settings_json(settings: &ClusterSettings) -> Value {
         "admins": named("admin/"),
         "access": access,
         "keys": keys.collect::<Value>(),
+        "caches": caches.collect::<Value>(),
         "elastic": {
             "balance": if elastic.is_automatic { "auto" } else { "manual" },
             "high": scaling.map(|it| it.high), "low": scaling.map(|it| it.low),

@@ -12,6 +12,7 @@ use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let grant = Grant { write: vec!["app/".into()], requests: Some(5), ..Grant::default() };
     let settings = ClusterSettings {
+        caches: Default::default(),
         servers: [(ServerId(1), None), (ServerId(2), Some("a".to_owned()))].into(),
         identities: ["client/app".to_owned()].into(),
         access: Access { grants: Some([("app".to_owned(), grant)].into()) },

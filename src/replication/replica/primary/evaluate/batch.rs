@@ -239,6 +239,7 @@ impl Evaluator<'_> {
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
                 // `Reservations::admit` has checked it.
                 Requirement::Reserved(..) => false,
+                Requirement::Draining => false,
             }
         })?;
         Some(index as u32)
@@ -283,7 +284,7 @@ impl Evaluator<'_> {
     ) -> Result<StepResult, NoLogEntryReason> {
         match &step.action {
             StepAction::PutWithLease { value, lease } => {
-                self.check_space(row.length(), Some(value.len()))?;
+                self.check_space(&row.key, row.length(), Some(value.len()))?;
                 row.put(value.clone(), Expiration::WithLease(*lease));
                 Ok(StepResult::Written(Written::Stored))
             }

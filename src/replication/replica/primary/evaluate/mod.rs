@@ -22,16 +22,16 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
-use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::{IndexEntry, ResidentRow};
 use tandem_protocol::types::{
-    EntryChange, Key, Op, Position, Record, Revision, RowsChange, ServerId, Written,
+    EntryChange, Key, Op, Position, Record, Revision, RowsChange, Written,
 };
 
 use self::working_row::WorkingRow;
 use super::Primary;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest, UnansweredRequests};
+use super::space::SpaceShortage;
 use super::tables::Tables;
 use super::task::{
     BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows, Ticket,
@@ -86,8 +86,7 @@ struct Evaluator<'a> {
     steps: StepEvaluator,
     /// The revision that the entry will get.
     revision: Revision,
-    /// While a server is full, writes that add data are refused.
-    full_server: Option<ServerId>,
+    shortage: SpaceShortage,
 }
 
 impl Mutation {
@@ -148,7 +147,7 @@ impl<'a> Evaluator<'a> {
         tables: &'a Tables,
         turns: &'a KeyTurns,
         next_op: Op,
-        full_server: Option<ServerId>,
+        shortage: SpaceShortage,
     ) -> Self {
         let value_bytes_max = ctx.policy.sizes.value_bytes_max as usize;
         let steps = StepEvaluator {
@@ -158,7 +157,7 @@ impl<'a> Evaluator<'a> {
             reads_paged_strings: false,
         };
         let revision = state.revision_at(next_op);
-        Evaluator { state, ctx, tables, turns, steps, revision, full_server }
+        Evaluator { state, ctx, tables, turns, steps, revision, shortage }
     }
 
     fn command(
@@ -190,11 +189,14 @@ impl<'a> Evaluator<'a> {
     /// Refuses to add a key or lengthen a value while a server is full (rule 16).
     fn check_space(
         &self,
+        key: &Key,
         old_length: Option<usize>,
         new_length: Option<usize>,
     ) -> Result<(), Refusal> {
-        let full_server = self.full_server.filter(|_| new_length > old_length);
-        full_server.map_or(Ok(()), |server| Err(Refusal::Full { server }))
+        if new_length <= old_length {
+            return Ok(());
+        }
+        self.shortage.check_growth(&self.ctx.policy.caches, key)
     }
 }
 
@@ -205,8 +207,7 @@ impl Primary {
         ctx: &'a ReplicaContext<'a>,
     ) -> Evaluator<'a> {
         let next_op = self.ops.next_op(state, ctx);
-        let full_server = self.full_server(ctx);
-        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, full_server)
+        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, self.shortage(ctx))
     }
 
     /// Evaluates a task whose rows are loaded, and acts on the outcome.
@@ -235,6 +236,14 @@ impl Primary {
             }
             Job::Upkeep(KeyUpkeep::SettleLeases, _) => {
                 (self.evaluator(state, ctx).settle_leases(&mut rows), None)
+            }
+            Job::Evict(victims) => {
+                let is_reserved = |key: &Key| self.requests.reservations.is_reserved(key);
+                let op = self.ops.next_op(state, ctx);
+                self.eviction.evaluate(ctx, victims, &mut rows, op, is_reserved);
+                self.schedule_expiry(state, ctx);
+                let changes = rows.changes();
+                ((!changes.is_empty()).then(|| Mutation::of_rows(changes, None)), None)
             }
             Job::Index(mut entries, purpose) => {
                 // The TTL clock may have moved back while the task waited for a lock (rule 30).
@@ -305,7 +314,8 @@ impl Primary {
                 return ctx.refuse(queued.handle, Refusal::Busy);
             }
             let mut slice = ctx.pending.slices.current;
-            let evaluator = self.evaluator(state, ctx);
+            let mut evaluator = self.evaluator(state, ctx);
+            evaluator.shortage = evaluator.shortage.for_batch(&batch.batch);
             let evaluated = evaluator.batch(batch, &mut rows, &mut progress, &mut slice);
             ctx.pending.slices.current = slice;
             let has_more_parts = progress.staged.as_ref().is_some_and(|it| it.has_more_parts());
@@ -355,7 +365,10 @@ impl Primary {
                     self.tables.transactions.on_contended_commit(id.nonce);
                 }
             }
-            Err(NoLogEntryReason::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
+            Err(NoLogEntryReason::Refused(refusal)) => {
+                self.eviction_grace.observe(ctx, self.shortage(ctx));
+                ctx.refuse(queued.handle, self.eviction_grace.soften(ctx, refusal));
+            }
             // These outcomes depend on no key, and need no lease. Their request may need no store
             // read either, so queuing it again until the leases are back would loop forever.
             Err(NoLogEntryReason::Unchanged(UnchangedOutcome::Executed(
@@ -399,7 +412,7 @@ impl Primary {
             clock: ctx.clock,
             revision,
             first_sequence: self.requests.tasks.reserved_ids.first_free(revision),
-            is_full: self.full_server(ctx).is_some(),
+            is_full: self.shortage(ctx).full.is_some(),
             records_events: state.records_key_events(),
         }
     }
@@ -412,7 +425,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         ticket: Ticket,
     ) -> bool {
-        let full_server = self.full_server(ctx);
+        let shortage = self.shortage(ctx);
         let next_op = self.ops.next_op(state, ctx);
         let UnansweredRequests { tasks, turns, .. } = &mut self.requests;
         let Some(Task { job: Job::Request(queued), rows, progress: Some(progress), .. }) =
@@ -422,7 +435,7 @@ impl Primary {
         };
         let Command::Batch(command) = &queued.request.command else { return false };
         // These steps may grow, even if the server was full before and is full again afterwards.
-        progress.start.is_full &= full_server.is_some();
+        progress.start.is_full &= shortage.full.is_some();
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
         let may_have_expired =
@@ -433,23 +446,23 @@ impl Primary {
             return false;
         }
         let mut slice = ctx.pending.slices.current;
-        Evaluator::new(state, ctx, &self.tables, turns, next_op, full_server)
-            .advance(command, rows, progress, &mut slice);
+        Evaluator::new(
+            state,
+            ctx,
+            &self.tables,
+            turns,
+            next_op,
+            shortage.for_batch(&command.batch),
+        )
+        .advance(command, rows, progress, &mut slice);
         ctx.pending.slices.current = slice;
         ctx.clock = clock;
         progress.end.is_none()
     }
 
-    /// A server that must store every write and is out of space, if there is one (rule 16).
-    pub(super) fn full_server(&self, ctx: &ReplicaContext<'_>) -> Option<ServerId> {
-        if planted(Mutant::FullIgnored) {
-            return None;
-        }
-        if ctx.level >= Some(SpaceLevel::Hard) {
-            Some(ctx.me.server)
-        } else {
-            self.followers.full_server()
-        }
+    #[inline]
+    pub(super) fn shortage(&self, ctx: &ReplicaContext<'_>) -> SpaceShortage {
+        SpaceShortage::of(ctx, &self.followers)
     }
 }
 

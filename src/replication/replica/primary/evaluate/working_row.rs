@@ -66,7 +66,7 @@ impl WorkingKey for WorkingRow<'_> {
         }
         // An existing counter grows by a few digits at most, so a full server still accepts that.
         if !(matches!(action, Action::Increment(_)) && old_length.is_some()) {
-            self.evaluator.check_space(old_length, self.row.length())?;
+            self.evaluator.check_space(&self.row.key, old_length, self.row.length())?;
         }
         self.row.note(action.events().iter().copied());
         Ok(())
@@ -79,7 +79,7 @@ impl WorkingKey for WorkingRow<'_> {
         events: impl Iterator<Item = KeyEvent>,
     ) -> Result<(), Refusal> {
         if operation.access() == OperationAccess::Store || planted(Mutant::PopRefusedWhenFull) {
-            self.evaluator.check_space(None, Some(0))?;
+            self.evaluator.check_space(&self.row.key, None, Some(0))?;
         }
         self.row.change_collection(change);
         self.row.note(events);

@@ -37,6 +37,8 @@ pub enum PendingStoreRead {
     DueRows,
     /// Index rows that may be stale.
     GarbageCandidates,
+    /// Index rows or keys of a cache.
+    EvictionCandidates,
     /// The next row of the lease index.
     OrphanSearch,
     /// A chunk of a full resync, after this key.
@@ -128,6 +130,7 @@ impl PendingStoreRead {
             | PendingStoreRead::PolledKey { .. }
             | PendingStoreRead::DueRows
             | PendingStoreRead::GarbageCandidates
+            | PendingStoreRead::EvictionCandidates
             | PendingStoreRead::OrphanSearch
             | PendingStoreRead::RangeChunk { .. }
             | PendingStoreRead::DeltaChunk { .. } => None,

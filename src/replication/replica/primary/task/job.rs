@@ -7,6 +7,7 @@ use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::Key;
 
 use super::rows::{KeyAccess, RowNeed, TaskRows};
+use crate::replica::primary::eviction::Victim;
 use crate::replica::primary::requests::QueuedRequest;
 use crate::replica::primary::transactions::Upload;
 
@@ -19,6 +20,8 @@ pub enum Job {
     Upkeep(KeyUpkeep, Key),
     /// Validates index rows against their keys, and deletes the stale rows.
     Index(Vec<IndexEntry>, IndexPurpose),
+    /// Deletes keys of caches (rule 71).
+    Evict(Vec<Victim>),
 }
 
 /// The maintenance of one key.
@@ -48,6 +51,7 @@ impl Job {
             Job::Request(queued) => Some(queued),
             Job::Index(_, IndexPurpose::Revoke { queued, .. }) => Some(queued),
             Job::Upkeep(..)
+            | Job::Evict(_)
             | Job::Index(_, IndexPurpose::Expire | IndexPurpose::CollectGarbage) => None,
         }
     }
@@ -73,6 +77,9 @@ impl Job {
         match self {
             Job::Request(queued) => command_rows(&queued.request.command, queued.upload.as_deref()),
             Job::Upkeep(_, key) => TaskRows::one(key.clone(), KeyAccess::REPLACE),
+            Job::Evict(victims) => {
+                TaskRows::of(victims.iter().map(|it| (it.key.clone(), KeyAccess::REPLACE)))
+            }
             Job::Index(entries, _) => {
                 TaskRows::of(entries.iter().map(|it| (it.key.clone(), KeyAccess::REPLACE)))
             }

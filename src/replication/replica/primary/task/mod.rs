@@ -334,7 +334,7 @@ impl Tasks {
             Job::Upkeep(upkeep, key) => {
                 self.upkeep.remove(&(*upkeep, key.clone()));
             }
-            Job::Request(_) | Job::Index(..) => {}
+            Job::Request(_) | Job::Index(..) | Job::Evict(_) => {}
         }
         Some(task)
     }

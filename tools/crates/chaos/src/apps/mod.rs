@@ -83,6 +83,8 @@ struct AppContext {
     failure_log: FailureLog,
     directory: PathBuf,
     seed: u64,
+    /// Whether the cluster has format 3 throughout, so that the settings can define a cache.
+    has_cache: bool,
     /// The start of the times in the logs.
     origin: Time,
     /// When the nemesis healed its last fault.
@@ -107,12 +109,13 @@ impl Apps {
             failure_log: failure_log.clone(),
             directory: cluster.root(),
             seed,
+            has_cache: !cluster.has_old_server(),
             origin: clock::now(),
             healed: Arc::default(),
         };
         Ok(Apps {
             transactions: transactions::TransactionsApp::start(&context, arguments)?,
-            redis: redis::RedisApp::start(&context, arguments.couple_clients)?,
+            redis: redis::RedisApp::start(&context, arguments)?,
             lock: lock::LockApp::start(&context)?,
             settings: settings::SettingsApp::start(&context, arguments.lose_state)?,
             context,

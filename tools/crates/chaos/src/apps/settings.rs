@@ -44,8 +44,11 @@ impl SettingsApp {
 }
 
 fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppReport> {
-    let base =
+    let mut base =
         std::fs::read_to_string(context.cluster.config.path()).context("reading cluster.toml")?;
+    if context.has_cache {
+        base += &super::redis::cache_section();
+    }
     let file = context.directory.join("applied.toml");
     let mut report = SettingsAppReport::default();
     for generation in 1.. {

@@ -162,6 +162,7 @@ impl ModelWorld {
             | PeerMessage::RunLost { .. }
             | PeerMessage::Beacon { .. }
             | PeerMessage::Space { .. }
+            | PeerMessage::Evict { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::Clock { .. }

@@ -67,6 +67,12 @@ pub enum Fault {
     Space(ServerId, SpaceLevel),
     /// Sets the resync capacity of the server's store.
     ResyncCapacity(ServerId, ResyncCapacity),
+    /// The server asks its key sets to evict, for its space or for the size of a cache.
+    Evict {
+        server: ServerId,
+        bytes: u64,
+        is_for_size: bool,
+    },
     /// An operator drains the server, or cancels the drain.
     Drain(ServerId, bool),
     /// An operator sets the number of replicas.
@@ -157,7 +163,7 @@ impl Fault {
             Fault::Isolate(_) => Some(FaultCategory::Isolate),
             Fault::Stop(_) => Some(FaultCategory::Stop),
             Fault::Stall(..) => Some(FaultCategory::Stall),
-            Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) => None,
+            Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) | Fault::Evict { .. } => None,
             Fault::PutBack(_) | Fault::Clone(_) | Fault::Majority(_) => None,
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
@@ -182,6 +188,7 @@ impl Fault {
                 [Some(from), Some(to)]
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
+            Fault::Evict { .. } => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) | Fault::Majority(_) => {
                 [None, None]
             }
@@ -324,6 +331,9 @@ impl World {
                     fault_state.resync_capacities.insert(server, capacity);
                 }
                 self.report_resync_capacity(server);
+            }
+            Fault::Evict { server, bytes, is_for_size } => {
+                self.request_eviction(server, bytes, is_for_size)
             }
             Fault::Drain(server, drained) => {
                 self.ask_metaserver(ClusterRequest::Drain { server, drained });

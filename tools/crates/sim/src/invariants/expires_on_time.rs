@@ -1,8 +1,9 @@
 //! A key expires at its deadline, by the TTL clock of the server that acts on it (rule 43).
 //!
-//! A primary deletes a key on its own only if the key is due or attached to a lease, and no server
-//! returns a key that was due when the request arrived. Every row with an expiration has its index
-//! row. `quiescent` checks that every key that is due is eventually deleted.
+//! A primary deletes a key on its own only if the key is due, attached to a lease, or in a cache
+//! (rule 71), and no server returns a key that was due when the request arrived. Every row with an
+//! expiration has its index row. `quiescent` checks that every key that is due is eventually
+//! deleted.
 
 use tandem_protocol::row::{Expiration, RowChange};
 use tandem_protocol::system::IndexEntry;
@@ -11,6 +12,7 @@ use tandem_protocol::time::Time;
 use super::Invariant;
 use crate::oracle::commits::Commit;
 use crate::oracle::{Fact, GroundTruth};
+use crate::storage::caches::is_in_cache;
 
 #[derive(Clone, Debug, Default)]
 pub struct ExpiresOnTime;
@@ -31,7 +33,12 @@ impl Invariant for ExpiresOnTime {
         }
     }
 
-    fn check_commit(&mut self, _: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(
+        &mut self,
+        _: Time,
+        commit: &Commit,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
         let Commit { entry, before, after, .. } = commit;
         for row in commit.own_changes().filter(|it| it.value.is_none()) {
             let is_early = before.keys.get(&row.key).is_some_and(|it| match it.expiration {
@@ -39,7 +46,7 @@ impl Invariant for ExpiresOnTime {
                 Expiration::At(deadline) => entry.clock.is_some_and(|now| now < deadline),
                 Expiration::WithLease(_) => false,
             });
-            if is_early {
+            if is_early && !(truth.has_caches && is_in_cache(&row.key)) {
                 return Err(format!("deletes {:?} early: {:?}", row.key, before.keys[&row.key]));
             }
         }

@@ -119,6 +119,8 @@ pub enum Fact<'a> {
     },
     /// From now on nothing is lost or delayed: the only faults are crashes.
     OnlyCrashes,
+    /// A server has learned the rules of `is_in_cache`.
+    CachesDefined,
     /// A primary assigned the op of an entry when its TTL clock showed `clock`.
     Logged {
         set: KeySet,
@@ -383,6 +385,7 @@ pub struct GroundTruth {
     pub ancestors: BTreeMap<(KeySet, LossEpoch), Revision>,
     pub primary_acked: BTreeMap<(KeySet, Position), Committed>,
     pub commits: Commits,
+    pub has_caches: bool,
     /// The runs that have finished, by their program and their replies.
     pub scripts: BTreeMap<(Value, Value), Vec<ScriptTrace>>,
 }
@@ -475,6 +478,7 @@ impl GroundTruth {
                 let traces = self.scripts.entry((program.clone(), replies.clone())).or_default();
                 traces.push(trace.clone());
             }
+            Fact::CachesDefined => self.has_caches = true,
             Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
                 let ancestor =
                     Revision { loss_epoch: lost, op: self.replica(process, set).applied };

@@ -16,6 +16,7 @@ use tandem_protocol::types::ServerId;
 use super::application::Application;
 use super::backpressure::BackpressureFaults;
 use super::disasters::Disasters;
+use super::evictions::EvictionRequests;
 use super::format::Finalization;
 use super::idle::IdlePeriods;
 use super::majority::MajorityFaults;
@@ -55,6 +56,7 @@ pub(super) struct RandomDriver<'a> {
     /// For a run in which servers fill up.
     pub(super) space_faults: Option<SpaceFaults>,
     pub(super) backpressure: Option<BackpressureFaults>,
+    pub(super) evictions: Option<EvictionRequests>,
     /// For a run with disk rollbacks.
     pub(super) images: Option<Images>,
     /// For a run in which an administrator moves key sets.
@@ -180,6 +182,7 @@ impl RandomDriver<'_> {
                     self.cut_power_if_due();
                     self.change_space_if_due();
                     self.change_resync_capacity_if_due();
+                    self.evict_if_due();
                     self.move_if_due();
                     self.raise_if_due();
                     self.edit_settings_if_due();

@@ -31,6 +31,9 @@ pub const FIRST_FORMAT_3_SEED: u64 = 620;
 /// Lower seeds never draw `Feature::Majority`, for the same reason.
 pub const FIRST_MAJORITY_SEED: u64 = 660;
 
+/// Lower seeds never draw `Feature::Caches`, for the same reason.
+pub const FIRST_CACHE_SEED: u64 = 700;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -90,10 +93,12 @@ pub enum Feature {
     /// Three or five metaservers commit by majority, lose their disks, and are replaced. No
     /// metaserver spawns servers then.
     Majority,
+    /// Some keys are in caches, and servers ask for evictions. Only format 3 has caches.
+    Caches,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 27] = [
+    pub const ALL: [Feature; 28] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -121,6 +126,7 @@ impl Feature {
         Feature::Redis,
         Feature::Format3,
         Feature::Majority,
+        Feature::Caches,
     ];
 
     /// The name on the command line and in trace files.
@@ -154,6 +160,7 @@ impl Feature {
             Feature::Redis => "redis",
             Feature::Format3 => "format-3",
             Feature::Majority => "majority",
+            Feature::Caches => "caches",
         }
     }
 }
@@ -213,14 +220,15 @@ impl Features {
             Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
             Feature::Redis => seed >= FIRST_REDIS_SEED,
             Feature::Format3 => seed >= FIRST_FORMAT_3_SEED,
-            Feature::Majority => false,
+            Feature::Majority | Feature::Caches => false,
             _ => true,
         };
-        // This draw leaves `rng` unchanged, and therefore the worlds that lack the feature.
-        let has_majority = Rng::new(rng.clone().next_u64()).chance(share);
-        let majority = (seed >= FIRST_MAJORITY_SEED && has_majority).then_some(Feature::Majority);
+        // These draws leave `rng` unchanged, and therefore the worlds that lack the features.
+        let mut apart = Rng::new(rng.clone().next_u64());
+        let later = [(Feature::Majority, FIRST_MAJORITY_SEED), (Feature::Caches, FIRST_CACHE_SEED)]
+            .map(|(feature, first)| (apart.chance(share) && seed >= first).then_some(feature));
         let others = Feature::ALL.into_iter().filter(may_draw);
-        others.filter(|it| rng.chance(share_of(*it))).chain(majority).collect()
+        others.filter(|it| rng.chance(share_of(*it))).chain(later.into_iter().flatten()).collect()
     }
 }
 
@@ -283,7 +291,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_MAJORITY_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_CACHE_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

@@ -17,6 +17,7 @@ mod disk_images;
 mod divergence;
 mod driver;
 mod elections;
+mod evictions;
 pub mod features;
 mod format;
 mod host_loss;
@@ -174,6 +175,7 @@ pub fn simulate_with(
         power: PowerCuts::new(seed, options.power_cuts),
         space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
         backpressure,
+        evictions: has(Feature::Caches).then(|| evictions::EvictionRequests::new(seed)),
         images: has(Feature::Images).then(|| Images::new(seed)),
         moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
         standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),

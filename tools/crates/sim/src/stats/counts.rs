@@ -115,6 +115,8 @@ counts! {
     OpeningsWithLeases "openings_with_leases";
     /// Keys that were deleted at their deadline, at format 2.
     ExpiredKeys "expired_keys";
+    /// Keys of caches that were deleted before their deadline, or without one.
+    EvictedKeys "evicted_keys";
     Renewals "renewals";
     ExpiredLeases "expired_leases";
     /// Keys that were deleted with a lease of another key set.

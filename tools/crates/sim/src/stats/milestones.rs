@@ -64,6 +64,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::Transactions(_)
         | ToMeta::Activity(_)
         | ToMeta::Location(_)
+        | ToMeta::EvictedKeys(_)
         | ToMeta::CopyCancelled { .. }
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
@@ -140,6 +141,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Beacon { .. }
         | PeerMessage::Grant { .. }
         | PeerMessage::Space { .. }
+        | PeerMessage::Evict { .. }
         | PeerMessage::Behind { .. }
         | PeerMessage::RunHolds { .. }
         | PeerMessage::Clock { .. }

@@ -104,11 +104,16 @@ impl World {
         self.counts.add(Count::DiscardedIntents, aborted as u64);
         for row in commit.own_changes().filter(|it| it.value.is_none()) {
             match before.keys.get(&row.key).map(|it| it.expiration) {
-                Some(Expiration::At(_)) => self.counts.add(Count::ExpiredKeys, 1),
+                Some(Expiration::At(deadline)) if entry.clock.is_none_or(|now| deadline <= now) => {
+                    self.counts.add(Count::ExpiredKeys, 1)
+                }
+                Some(Expiration::At(_) | Expiration::Never) => {
+                    self.counts.add(Count::EvictedKeys, 1)
+                }
                 Some(Expiration::WithLease(it)) if it.set != commit.set => {
                     self.counts.add(Count::KeysDeletedByRemoteLeases, 1);
                 }
-                Some(Expiration::WithLease(_) | Expiration::Never) | None => {}
+                Some(Expiration::WithLease(_)) | None => {}
             }
         }
         for nonce in entry.changed_leases() {

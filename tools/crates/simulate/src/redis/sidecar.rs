@@ -58,6 +58,8 @@ impl Sidecar {
             database: Default::default(),
             channel_database: Default::default(),
             may_flush: false,
+            flushable_databases: Vec::new(),
+            has_users: false,
             allow_split: false,
             is_unordered: false,
             reply_bytes_max: 1 << 20,

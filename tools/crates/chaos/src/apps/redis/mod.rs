@@ -7,8 +7,10 @@
 mod batches;
 pub mod connection;
 mod counters;
+mod eviction;
 mod isolation;
 mod order;
+mod programs;
 mod queues;
 mod sequence;
 mod sidecars;
@@ -16,6 +18,7 @@ mod transfers;
 mod workload;
 
 pub use counters::sequence_position;
+pub use eviction::cache_section;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -28,8 +31,10 @@ use tandem_os::clock;
 use tandem_protocol::time::Span;
 
 use super::{AppContext, lists};
+use crate::Arguments;
 use crate::failures::FailureLog;
 use crate::nodes::{Node, SIDECARS};
+use programs::ClientPrograms;
 use sidecars::Sidecars;
 use workload::{CommandCounts, Workload, WorkloadClient};
 
@@ -42,6 +47,7 @@ const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct RedisApp {
     stalls: JoinHandle<Result<(Sidecars, u64)>>,
     workloads: Vec<RunningWorkload>,
+    programs: ClientPrograms,
 }
 
 struct RunningWorkload {
@@ -60,8 +66,8 @@ struct ClientProgress {
 pub struct RedisReport {
     stalls: u64,
     workloads: Vec<WorkloadReport>,
-    /// The failure of a sidecar process.
-    exit: Option<String>,
+    /// The failures of sidecars and of client programs.
+    exits: Vec<String>,
 }
 
 struct WorkloadReport {
@@ -73,27 +79,32 @@ struct WorkloadReport {
 impl RedisApp {
     /// # Errors
     /// A sidecar or a thread does not start.
-    pub fn start(context: &AppContext, couples_clients: bool) -> Result<RedisApp> {
+    pub fn start(context: &AppContext, arguments: &Arguments) -> Result<RedisApp> {
         let (sidecars, key_sets) = (Sidecars::start(context)?, context.cluster.config.key_sets());
-        let all: [Arc<dyn Workload>; 6] = [
+        let mut all: Vec<Arc<dyn Workload>> = vec![
             Arc::new(counters::Counters::new(key_sets)),
             Arc::new(order::PipelineOrder::new(key_sets)),
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
             Arc::new(queues::JobQueues::new(key_sets, context.cluster.has_old_server())),
-            Arc::new(isolation::Isolation::new(context, couples_clients)?),
+            Arc::new(isolation::Isolation::new(context, arguments.couple_clients)?),
         ];
+        if context.has_cache {
+            all.push(Arc::new(eviction::Eviction::default()));
+        }
         let (count, mut workloads) = (all.len() as u64, Vec::new());
         for (index, workload) in (0..).zip(all) {
             let phase = PERIOD.scaled(index, count);
             let clients = (1..=SIDECARS).map(|it| start_client(context, &workload, it, phase));
             workloads.push(RunningWorkload { clients: clients.collect::<Result<_>>()?, workload });
         }
-        let context = context.clone();
-        let stalls = std::thread::Builder::new()
-            .name("stalls".to_owned())
-            .spawn(move || sidecars.inject_stalls(&context).map(|stalls| (sidecars, stalls)))?;
-        Ok(RedisApp { stalls, workloads })
+        let program = arguments.sidecar_client.as_deref();
+        let programs = program.map(|it| ClientPrograms::start(context, it)).transpose()?;
+        let (context, may_pause) = (context.clone(), program.is_none());
+        let stalls = std::thread::Builder::new().name("stalls".to_owned()).spawn(move || {
+            sidecars.inject_stalls(&context, may_pause).map(|stalls| (sidecars, stalls))
+        })?;
+        Ok(RedisApp { stalls, workloads, programs: programs.unwrap_or_default() })
     }
 
     /// Waits for the clients, stops the sidecars, and checks every workload.
@@ -107,7 +118,8 @@ impl RedisApp {
             .into_iter()
             .map(|it| (it.workload, it.clients.into_iter().map(join).collect()))
             .collect();
-        let exit = sidecars.stop().err().map(|error| format!("{error:#}"));
+        let mut exits = self.programs.finish(context)?;
+        exits.extend(sidecars.stop().err().map(|error| format!("{error:#}")));
         let client = context.cluster.connect(Node::Observer)?;
         // A cluster that has failed may never answer.
         let timeout = if context.failure_log.has_failures() {
@@ -126,7 +138,7 @@ impl RedisApp {
         let check = |(workload, clients): (Arc<dyn Workload>, _)| {
             WorkloadReport::new(workload.name(), clients, || workload.check(&read))
         };
-        Ok(RedisReport { stalls, workloads: ended.into_iter().map(check).collect(), exit })
+        Ok(RedisReport { stalls, workloads: ended.into_iter().map(check).collect(), exits })
     }
 }
 
@@ -157,7 +169,7 @@ fn start_client(
             let (is_healed, is_last) = (context.healed().is_some(), context.is_past_deadline());
             let round = workload.round(&mut client)?;
             progress.counts.add(round);
-            progress.has_recovered = is_healed && round.is_success();
+            progress.has_recovered = is_healed && round.is_success() && workload.has_covered();
             if is_last {
                 break;
             }
@@ -199,7 +211,7 @@ impl WorkloadReport {
 
 impl RedisReport {
     pub fn record_failures(&self, failure_log: &FailureLog) {
-        failure_log.record_all("sidecars", self.exit.as_slice());
+        failure_log.record_all("sidecars", &self.exits);
         for WorkloadReport { name, failures, .. } in &self.workloads {
             failure_log.record_all(&format!("sidecars, {name}"), failures);
         }

@@ -30,7 +30,7 @@ const STALL_INTERVAL: Range<Span> = Span::from_millis(500)..Span::from_millis(2_
 const DELAY: Span = Span::from_millis(150);
 
 /// Each sidecar listens on the loopback device of its own network namespace.
-const PORT: u16 = 6379;
+pub const PORT: u16 = 6379;
 
 const STARTUP: Duration = Duration::from_secs(30);
 
@@ -46,6 +46,7 @@ enum Stall {
     Paused,
 }
 
+/// `Paused` is the last one.
 const STALLS: &[Stall] = &[
     Stall::RepliesLost,
     Stall::RequestsLost,
@@ -74,8 +75,9 @@ impl Sidecars {
     ///
     /// # Errors
     /// A process cannot be signalled.
-    pub fn inject_stalls(&self, context: &AppContext) -> Result<u64> {
-        let (mut rng, mut bag, mut stalls) = (context.rng("stalls"), ShuffleBag::new(STALLS), 0);
+    pub fn inject_stalls(&self, context: &AppContext, may_pause: bool) -> Result<u64> {
+        let kinds = if may_pause { STALLS } else { &STALLS[..STALLS.len() - 1] };
+        let (mut rng, mut bag, mut stalls) = (context.rng("stalls"), ShuffleBag::new(kinds), 0);
         while context.sleep_unless_healed(rng.span(STALL_INTERVAL.start, STALL_INTERVAL.end)) {
             self.stall(context, bag.draw(&mut rng), &mut rng)?;
             stalls += 1;

@@ -28,6 +28,11 @@ pub trait Workload: Send + Sync {
     /// The connection failed, or a reply was unexpected.
     fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts>;
 
+    /// Whether the workload has seen what it is meant to test. Its clients continue until then.
+    fn has_covered(&self) -> bool {
+        true
+    }
+
     /// The failures in the recorded outcomes and the final values.
     ///
     /// # Errors

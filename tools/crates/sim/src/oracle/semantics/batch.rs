@@ -41,6 +41,7 @@ pub fn condition_may(condition: &Condition, holds: bool, state: &State) -> bool 
         Requirement::Uncontended(only) => !holds || only.holds(found.map(current_value)),
         // `wound-wait` checks the failures.
         Requirement::Reserved(..) => true,
+        Requirement::Draining => holds,
         // The lease may have reached its deadline. `leases` checks the revocation.
         Requirement::Lease { nonce, .. } => {
             !holds || state.holds(*nonce) && state.leases[nonce].key == condition.key

@@ -1,0 +1,128 @@
+//! `--resp-users`: the file of users, and the identity under which each reaches the cluster.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use aws_lc_rs::digest::{SHA256, digest};
+use tandem_client::{ClientBuilder, ClientCredentials};
+use tandem_config::{CredentialSource, RedisUser, RequiredRole, ResolvedClientConfig};
+use tandem_net::TlsCredentials;
+use tandem_redis::{SharedSidecar, UserDefinition, UserIdentity};
+use tokio::task::{spawn_blocking, spawn_local};
+
+use super::snapshots;
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+type Users = BTreeMap<String, UserDefinition>;
+
+pub fn client_builder(
+    config: &ResolvedClientConfig,
+    credentials: &ClientCredentials,
+    timeout: Duration,
+) -> ClientBuilder {
+    ClientBuilder::resolved(config, credentials).timeout(timeout).weaken_updates_for_old_servers()
+}
+
+pub fn identity(
+    config: &ResolvedClientConfig,
+    credentials: &ClientCredentials,
+    timeout: Duration,
+) -> UserIdentity {
+    let builder = client_builder(config, credentials, timeout);
+    let (ca_file, files) = (config.ca_file.clone(), credentials.files.clone());
+    UserIdentity {
+        description: format!("{credentials:?}"),
+        snapshots: snapshots::source(builder.clone(), timeout),
+        connect: Arc::new(move || {
+            let (client, running) = builder.clone().connect_local().map_err(|it| it.to_string())?;
+            spawn_local(running);
+            Ok(client)
+        }),
+        certificate: Arc::new(move || {
+            Some(TlsCredentials::load(&ca_file, &files.certificate, &files.key).ok()?.facts())
+        }),
+    }
+}
+
+#[derive(Clone)]
+pub struct UsersFile {
+    pub path: PathBuf,
+    pub config: ResolvedClientConfig,
+    pub timeout: Duration,
+}
+
+impl UsersFile {
+    /// Returns the file's entries, and their users unless the entries are `known`.
+    pub fn load(
+        &self,
+        known: Option<&[RedisUser]>,
+    ) -> anyhow::Result<(Vec<RedisUser>, Option<Users>)> {
+        let entries = RedisUser::load_all(&self.path)?;
+        if known == Some(&entries) {
+            return Ok((entries, None));
+        }
+        let define = |entry: &RedisUser| {
+            let user = self.define(entry).with_context(|| {
+                format!(
+                    "{}: the user {:?} has no usable certificate",
+                    self.path.display(),
+                    entry.name
+                )
+            })?;
+            anyhow::Ok((entry.name.clone(), user))
+        };
+        let users = entries.iter().map(define).collect::<Result<_, _>>()?;
+        Ok((entries, Some(users)))
+    }
+
+    fn define(&self, entry: &RedisUser) -> anyhow::Result<UserDefinition> {
+        let mut config = self.config.clone();
+        config.identity = entry.client.clone();
+        match (&entry.files, &config.credentials) {
+            (Some(files), _) => config.credentials = CredentialSource::Files(files.clone()),
+            (None, CredentialSource::Files(_)) => {
+                bail!("the sidecar has no certificate directory; set `certificate` and `key`")
+            }
+            (None, CredentialSource::Directory(_)) => {
+                config.identity.get_or_insert_with(|| entry.name.clone());
+            }
+        }
+        let credentials = ClientCredentials::select(&config, RequiredRole::ClientOnly)?;
+        let hashes = entry.password_hashes.clone();
+        Ok(UserDefinition {
+            identity: identity(&config, &credentials, self.timeout),
+            // The time of comparing hashes reveals nothing that helps to find a password.
+            accepts: Arc::new(move |password| {
+                let hash = digest(&SHA256, password);
+                hashes.iter().any(|known| known == hash.as_ref())
+            }),
+        })
+    }
+
+    /// Applies each change of the file, forever. While it is invalid, the earlier users remain.
+    pub async fn follow(self, sidecar: &SharedSidecar, mut known: Vec<RedisUser>) {
+        let mut logged = String::new();
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let (file, before) = (self.clone(), known.clone());
+            let loaded = spawn_blocking(move || file.load(Some(&before))).await;
+            match loaded.unwrap_or_else(|error| Err(error.into())) {
+                Ok((_, None)) => logged.clear(),
+                Ok((entries, Some(users))) => {
+                    tracing::info!(users = users.len(), "reloaded the Redis users");
+                    sidecar.set_users(users).await;
+                    known = entries;
+                }
+                Err(error) if format!("{error:#}") == logged => {}
+                Err(error) => {
+                    logged = format!("{error:#}");
+                    tracing::error!("keeping the earlier Redis users: {logged}");
+                }
+            }
+        }
+    }
+}

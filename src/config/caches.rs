@@ -1,0 +1,100 @@
+//! `[[cache]]`: the keys that may be evicted.
+
+use tandem_protocol::database::Database;
+use tandem_protocol::settings::{CacheRule, CacheRules};
+use tandem_protocol::types::Key;
+use toml::Spanned;
+
+use super::error::ConfigError;
+use super::section::TomlSection;
+
+pub(super) const CACHE: &[&str] = &["database", "prefix", "size", "except"];
+
+/// The limit on the prefixes of one cache together.
+const PREFIX_BYTES_MAX: usize = 1 << 10;
+
+pub(super) fn cache_rules(root: &TomlSection<'_>) -> Result<CacheRules, ConfigError> {
+    let mut caches = CacheRules::default();
+    for (table, span) in root.tables("cache")? {
+        let section = TomlSection::new(root.source, "cache", CACHE, table, span)?;
+        let wrong = |key, problem, remedy: &str| {
+            Err(section.error(key, &section.span_of(key), problem, remedy))
+        };
+        let number = section.number("database", 0, u64::from(Database::COUNT) - 1)?;
+        let name = section.text("prefix")?.map(Spanned::into_inner);
+        if number.is_none() && name.is_none_or(str::is_empty) {
+            return wrong("prefix", "missing", "name the cache by `database`, `prefix` or both");
+        }
+        let database = number.and_then(|it| Database::new(it.into_inner())).unwrap_or_default();
+        let stored = |name: &str| database.key_prefix(&Key::copy_from_slice(name.as_bytes()));
+        let prefix = stored(name.unwrap_or_default());
+        let except = section.texts("except")?.map(Spanned::into_inner).unwrap_or_default();
+        let mut except = Vec::from_iter(except.iter().map(|name| stored(name.get_ref())));
+        except.sort_unstable();
+        except.dedup_by(|longer, shorter| longer.starts_with(shorter));
+
+        let bytes = prefix.len() + except.iter().map(Key::len).sum::<usize>();
+        if caches.0.len() == CacheRules::COUNT_MAX || bytes > PREFIX_BYTES_MAX {
+            let remedy = format!(
+                "use at most {} caches, with up to {PREFIX_BYTES_MAX} bytes of prefixes each",
+                CacheRules::COUNT_MAX
+            );
+            return wrong("prefix", "too many caches, or the prefixes are too long", &remedy);
+        }
+        if except.iter().any(|longer| !longer.starts_with(&prefix) || *longer == prefix) {
+            let remedy = "write each exception in full, starting with the cache's prefix";
+            return wrong("except", "not a part of the cache", remedy);
+        }
+        let overlaps = |other: &Key| {
+            Database::split(other).0 == Database::split(&prefix).0
+                && (other.starts_with(&prefix) || prefix.starts_with(other))
+        };
+        if caches.0.keys().any(overlaps) {
+            return wrong("prefix", "overlaps another cache", "remove one [[cache]] section");
+        }
+        caches.0.insert(prefix, CacheRule { bytes_max: section.capacity("size")?, except });
+    }
+    Ok(caches)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a cache has exactly the keys that its section names.
+    //! Method: valid sections, and likely mistakes.
+
+    use std::path::Path;
+
+    use super::*;
+    use crate::error::ConfigSource;
+    use crate::{loopback_example, parse};
+
+    fn caches(sections: &str) -> Result<CacheRules, String> {
+        let text = loopback_example("test", 2, 4_700) + sections;
+        let config = parse::cluster(ConfigSource { path: Path::new("cluster.toml"), text: &text });
+        config.map(|it| it.cluster_settings().caches).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_cache_is_a_database_or_a_prefix() {
+        let text = "[[cache]]\ndatabase = 1\nsize = \"2MiB\"\nexcept = [\"lock:\"]\n\
+                    [[cache]]\nprefix = \"page:\"\n";
+        let rules = caches(text).expect("it is valid");
+        let key = |name: &'static str| Database::ALL[1].key(&name.into());
+        assert_eq!(rules.cache_of(&key("a")).and_then(|it| rules.0[it].bytes_max), Some(2 << 20));
+        assert!(rules.cache_of(b"page:1").is_some());
+        assert_eq!((rules.cache_of(&key("lock:a")), rules.cache_of(b"a")), (None, None));
+    }
+
+    #[test]
+    fn mistakes_that_would_evict_other_keys_are_errors() {
+        for (text, cause) in [
+            ("size = \"1GiB\"", "name the cache"),
+            ("prefix = \"\"", "name the cache"),
+            ("prefix = \"page:\"\nexcept = [\"lock:\"]", "not a part"),
+            ("prefix = \"page:\"\n[[cache]]\ndatabase = 0", "overlaps"),
+        ] {
+            let error = caches(&format!("[[cache]]\n{text}\n")).expect_err(text);
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The state of one user on which the meaning of its commands depends. All threads share it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, functions_key};
+use tandem_protocol::message::Grant;
+
+use super::scripts::UserScripts;
+use super::subscribers::SubscriberCounts;
+use super::{CommandFlag, CommandSpec, ParseResult};
+
+#[derive(Default)]
+pub struct UserState {
+    pub subscribers: SubscriberCounts,
+    pub scripts: UserScripts,
+    /// `None` if the user may read every key, or that is not known yet.
+    restriction: RwLock<Option<Arc<Restriction>>>,
+    channel_database: AtomicU8,
+}
+
+/// The permissions of a user who may not read every key. Servers enforce them; the sidecar only
+/// uses them to ask for no more than it gets.
+#[derive(Debug, PartialEq)]
+pub struct Restriction {
+    pub client: String,
+    pub grant: Grant,
+}
+
+impl std::fmt::Debug for UserState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("UserState").finish_non_exhaustive()
+    }
+}
+
+impl UserState {
+    pub fn new(channel_database: Database) -> Arc<UserState> {
+        let channel_database = AtomicU8::new(channel_database.index());
+        Arc::new(UserState { channel_database, ..UserState::default() })
+    }
+
+    /// Channels are stored with the prefix of this database, which places them in its key set.
+    pub fn channel_database(&self) -> Database {
+        Database::new(self.channel_database.load(Relaxed)).unwrap_or_default()
+    }
+
+    pub fn restriction(&self) -> Option<Arc<Restriction>> {
+        self.restriction.read().clone()
+    }
+
+    /// A user who can write only to whole databases gets the channels of the first of them.
+    pub fn on_grant(&self, client: String, grant: Option<Grant>) {
+        let grant = grant.filter(|grant| !grant.reads(b""));
+        if let Some(grant) = &grant {
+            let current = self.channel_database();
+            let has_channels = grant.written_prefixes().any(|it| Database::split(&it).0 == current);
+            let whole = Database::ALL.into_iter().find(|it| grant.writes(it.prefix()));
+            if let Some(database) = whole.filter(|_| !has_channels) {
+                self.channel_database.store(database.index(), Relaxed);
+            }
+        }
+        let restriction = grant.map(|grant| Arc::new(Restriction { client, grant }));
+        *self.restriction.write() = restriction;
+    }
+
+    /// The stored key with the user's functions (rule 72).
+    pub fn functions_key(&self) -> Bytes {
+        let own = self.restriction().map(|restriction| functions_key(&restriction.client));
+        own.unwrap_or(Bytes::from_static(SHARED_FUNCTIONS_KEY))
+    }
+
+    /// Like `CommandSpec::parse`, also for the commands that use the user's scripts.
+    pub fn parse(&self, spec: &CommandSpec, args: &[Bytes]) -> ParseResult {
+        if !spec.has(CommandFlag::UsesScriptCache) {
+            return spec.parse(args);
+        }
+        spec.check_arity(args)?;
+        self.scripts.parse(spec.name, args)
+    }
+}
+
+impl Restriction {
+    /// The readable prefixes within one database and `prefix`: sorted, and none starts with
+    /// another.
+    pub fn prefixes_within(&self, database: Database, prefix: &Bytes) -> Vec<Bytes> {
+        if self.grant.reads(prefix) {
+            return vec![prefix.clone()];
+        }
+        let is_within = |it: &Bytes| it.starts_with(prefix) && Database::split(it).0 == database;
+        let mut prefixes = Vec::from_iter(self.grant.readable_prefixes().filter(is_within));
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        prefixes
+    }
+}

@@ -1,0 +1,106 @@
+-- Runs libraries of functions. `prelude.lua` passes in its parts.
+--
+-- A library's top level runs before each call, so that a function leaves nothing behind. Meanwhile
+-- the library sees only the globals for registration, and afterwards those of a script.
+
+local prelude, globals, read_only, redis = ...
+local error, next, rawget, select, type = error, next, rawget, select, type
+local find, lower = string.find, string.lower
+
+local FLAGS = { "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys" }
+local ARGUMENT_TYPES = { function_name = "string", description = "string", callback = "function" }
+
+-- While a top level runs: its callbacks by their names in lowercase, and their descriptions.
+local callbacks, descriptions
+
+local function refuse(message)
+    error({ err = "ERR " .. message })
+end
+
+local function flags_of(given)
+    if type(given) ~= "table" then
+        refuse("flags argument to server.register_function must be a table representing function flags")
+    end
+    local is_given, known = {}, {}
+    for _, flag in ipairs(FLAGS) do known[flag] = true end
+    for _, flag in ipairs(given) do
+        if type(flag) ~= "string" or not known[lower(flag)] then refuse("unknown flag given") end
+        is_given[lower(flag)] = true
+    end
+    return is_given
+end
+
+local function named_arguments(given)
+    if type(given) ~= "table" then
+        refuse("calling server.register_function with a single argument is only applicable to Lua " ..
+            "table (representing named arguments).")
+    end
+    for name, value in next, given do
+        local wanted = ARGUMENT_TYPES[name]
+        if not wanted and name ~= "flags" then
+            refuse("unknown argument given to server.register_function")
+        elseif wanted and type(value) ~= wanted then
+            refuse(name .. " argument given to server.register_function must be a " .. wanted)
+        end
+    end
+    local flags = rawget(given, "flags")
+    flags = flags ~= nil and flags_of(flags)
+    return rawget(given, "function_name") or refuse("server.register_function must get a function name argument"),
+        rawget(given, "callback") or refuse("server.register_function must get a callback argument"),
+        rawget(given, "description"), flags
+end
+
+local function register_function(...)
+    if not callbacks then refuse("server.register_function can only be called on FUNCTION LOAD command") end
+    local count, name, callback, description, flags = select("#", ...), ...
+    if count == 1 then
+        name, callback, description, flags = named_arguments(name)
+    elseif count ~= 2 then
+        refuse("wrong number of arguments to server.register_function")
+    elseif type(name) ~= "string" then
+        refuse("first argument to server.register_function must be a string")
+    elseif type(callback) ~= "function" then
+        refuse("second argument to server.register_function must be a function")
+    end
+    if not find(name, "^[%w_]+$") then
+        refuse("Library names can only contain letters, numbers, or underscores(_) and must be at " ..
+            "least one character long")
+    end
+    if callbacks[lower(name)] then refuse("Function already exists in the library") end
+    callbacks[lower(name)] = callback
+    local described = { name, description or false }
+    for _, flag in ipairs(FLAGS) do
+        if flags and flags[flag] then described[#described + 1] = flag end
+    end
+    descriptions[#descriptions + 1] = described
+end
+
+local STRICT = getmetatable(globals)
+local registration = { register_function = register_function }
+for _, name in ipairs({
+    "log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION", "REDIS_VERSION_NUM", "SERVER_NAME",
+}) do
+    registration[name] = redis[name]
+end
+registration = read_only(setmetatable(registration, STRICT))
+local top_level_globals = setmetatable({ redis = registration, server = registration }, STRICT)
+
+local metatable = {
+    __index = globals,
+    __newindex = function() error("Attempt to modify a readonly table", 2) end,
+    __metatable = false,
+}
+prelude.library_globals = setmetatable({}, metatable)
+
+-- As `prelude.run`. Without the name of a function, the result describes all functions.
+function prelude.run_library(library, keys, arguments, name)
+    callbacks, descriptions, metatable.__index = {}, {}, top_level_globals
+    local ok, result = prelude.run(library)
+    local registered, described = callbacks, descriptions
+    callbacks, descriptions, metatable.__index = nil, nil, globals
+    if not ok then return false, result end
+    if not name then return true, described end
+    local callback = registered[lower(name)]
+    if not callback then return false, { err = "ERR Function not found" } end
+    return prelude.run(function() return callback(keys, arguments) end)
+end

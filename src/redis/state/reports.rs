@@ -1,0 +1,231 @@
+//! Reports a user's state to the metaserver, and exchanges its subscriber counts (rule 73).
+//!
+//! The answers carry the user's permissions. No command depends on the metaserver: without it, the
+//! sidecar keeps the permissions and the counts that it has.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use tandem_os::clock;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRequest, Profiling, SIDECAR_REPORT_INTERVAL, SUBSCRIBER_POLL_TIME,
+    SidecarAnswer, SidecarId, SidecarReport, SidecarRequest, SubscriberCount, SubscribersCursor,
+};
+use tandem_protocol::time::Time;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::RespServer;
+use super::profile::Profiler;
+use super::shared::SharedSidecar;
+use super::users::{SharedUser, UserIdentity, UserPhase};
+use crate::random::random_number;
+
+/// Also the longest that commands wait for the first report.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two exchanges of counts, in which further changes are batched.
+const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
+
+/// The size of the counts in one request, and of one count without its name.
+const COUNTS_BYTES_MAX: usize = 128 << 10;
+const COUNT_BYTES: usize = 32;
+
+/// Where a sidecar runs.
+pub struct SidecarLocation {
+    pub host: String,
+    pub address: String,
+}
+
+struct Reporter {
+    server: Rc<RespServer>,
+    id: SidecarId,
+    /// Set while the metaserver has all own counts, except the unreported ones.
+    registration: Option<u64>,
+    /// The time of the previous report, and its numbers of commands and errors.
+    previous: (Time, u64, u64),
+    profiler: Profiler,
+}
+
+impl SharedSidecar {
+    /// Starts to report the default user. Call it before `set_users`.
+    pub async fn register(&self, location: SidecarLocation, identity: UserIdentity) {
+        self.location.get_or_init(|| location);
+        self.default_user.identity.get_or_init(|| identity);
+        self.default_user.is_starting.store(true, Relaxed);
+        self.start_reports(self.default_user.clone()).await;
+    }
+
+    /// Removes this sidecar from the cluster's status, if the metaserver answers soon.
+    pub async fn deregister(&self) {
+        let users = self.all_users();
+        users.iter().for_each(|user| user.advance_to(UserPhase::Ending));
+        let ended = join_all(users.iter().map(|user| user.until(UserPhase::Ended)));
+        drop(timeout(REQUEST_TIMEOUT / 4, ended).await);
+    }
+
+    pub(super) async fn start_reports(&self, user: Arc<SharedUser>) {
+        let start = move |default: &Rc<RespServer>| match default.for_user(&user) {
+            Ok(server) => drop(spawn_local(run(server))),
+            Err(cause) => {
+                tracing::warn!(user = user.name, "cannot connect to the cluster: {cause}");
+                user.advance_to(UserPhase::Running);
+            }
+        };
+        self.threads.post(0, start).await;
+    }
+}
+
+async fn run(server: Rc<RespServer>) {
+    let id = SidecarId(random_number());
+    let (previous, profiler) = ((clock::now(), 0, 0), Profiler::new(server.clone()));
+    let mut reporter =
+        Reporter { server: server.clone(), id, registration: None, previous, profiler };
+    tokio::select! {
+        () = server.user.until(UserPhase::Ending) => {}
+        _ = join(reporter.run(), follow_subscribers(&server, id)) => {}
+    }
+    ask(&server, SidecarRequest::Leave { id }, REQUEST_TIMEOUT).await;
+    server.user.advance_to(UserPhase::Ended);
+}
+
+/// `None` if the metaserver refuses or does not answer.
+async fn ask(
+    server: &RespServer,
+    request: SidecarRequest,
+    timeout: Duration,
+) -> Option<ClusterAnswer> {
+    let answer = server.cluster.client.request(ClusterRequest::Sidecar(request), timeout).await;
+    answer.ok().filter(|answer| !matches!(answer, ClusterAnswer::Refused(_)))
+}
+
+impl Reporter {
+    async fn run(&mut self) {
+        let server = self.server.clone();
+        let subscribers = &server.cluster.user().subscribers;
+        loop {
+            let next = clock::now() + SIDECAR_REPORT_INTERVAL;
+            self.report().await;
+            server.user.advance_to(UserPhase::Running);
+            while clock::now() < next {
+                if !self.send_counts().await {
+                    drop(
+                        timeout(next.since(clock::now()).into(), subscribers.changed.notified())
+                            .await,
+                    );
+                } else {
+                    sleep(EXCHANGE_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn report(&mut self) {
+        let report = Box::new(self.measure().await);
+        let profile = Box::new(self.profiler.profile().await);
+        let request = SidecarRequest::Report { id: self.id, report, profile };
+        let (user, answer) =
+            (self.server.cluster.user(), ask(&self.server, request, REQUEST_TIMEOUT).await);
+        let mut wanted = Profiling::Off;
+        if let Some(ClusterAnswer::Sidecar(answer)) = answer
+            && let SidecarAnswer::Reported { registration, client, grant, profiling } = *answer
+        {
+            let restriction = user.restriction();
+            user.on_grant(client, grant);
+            // The metaserver has dropped the counts that the earlier permissions did not cover.
+            if self.registration.replace(registration) != Some(registration)
+                || restriction != user.restriction()
+            {
+                user.subscribers.start_reporting();
+            }
+            wanted = profiling;
+        }
+        self.profiler.set(wanted);
+    }
+
+    async fn measure(&mut self) -> SidecarReport {
+        let RespServer { shared, user, .. } = &*self.server;
+        let counts = self.server.call_all(|server| {
+            let counters = server.counters();
+            [server.registry.len() as u64, counters.commands, counters.error_replies]
+        });
+        let sum = |sum: [u64; 3], more: [u64; 3]| std::array::from_fn(|it| sum[it] + more[it]);
+        let [connections, commands, errors] = counts.await.into_iter().fold([0; 3], sum);
+        let now = clock::now();
+        let before = std::mem::replace(&mut self.previous, (now, commands, errors));
+        let elapsed_ms = now.since(before.0).max(SIDECAR_REPORT_INTERVAL).as_millis();
+        let location = shared.location.get();
+        SidecarReport {
+            host: location.map(|it| it.host.clone()).unwrap_or_default(),
+            address: location.map(|it| it.address.clone()).unwrap_or_default(),
+            user: user.name.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime: now.since(shared.since),
+            connections,
+            commands_per_second: commands.saturating_sub(before.1) * 1_000 / elapsed_ms,
+            errors_per_minute: errors.saturating_sub(before.2) * 60_000 / elapsed_ms,
+            errors,
+            certificate: user.identity.get().and_then(|identity| (identity.certificate)()),
+        }
+    }
+
+    /// Returns false if there was nothing to send.
+    async fn send_counts(&mut self) -> bool {
+        let user = self.server.cluster.user();
+        let (mut counts, mut bytes) = (Vec::new(), 0);
+        while bytes < COUNTS_BYTES_MAX
+            && let Some((kind, name, count)) = user.subscribers.pop_unreported()
+        {
+            bytes += COUNT_BYTES + name.len();
+            counts.push(SubscriberCount {
+                kind,
+                name: user.channel_database().key_prefix(&name),
+                count,
+            });
+        }
+        if counts.is_empty() {
+            return false;
+        }
+        let request = SidecarRequest::Subscribers { id: self.id, counts };
+        if ask(&self.server, request, REQUEST_TIMEOUT).await.is_none() {
+            // Remembering the ended subscriptions of a whole outage would take unbounded memory.
+            // The metaserver forgets all counts instead, and then gets the current ones.
+            user.subscribers.stop_reporting();
+            self.registration = None;
+            let leave = || SidecarRequest::Leave { id: self.id };
+            while ask(&self.server, leave(), REQUEST_TIMEOUT).await.is_none() {
+                sleep(REQUEST_TIMEOUT).await;
+            }
+        }
+        true
+    }
+}
+
+async fn follow_subscribers(server: &RespServer, id: SidecarId) {
+    let (user, mut after) = (server.cluster.user(), SubscribersCursor::default());
+    server.user.until(UserPhase::Running).await;
+    loop {
+        let request = SidecarRequest::AwaitSubscribers { id, after };
+        let answer =
+            ask(server, request, Duration::from(SUBSCRIBER_POLL_TIME) + REQUEST_TIMEOUT).await;
+        let Some(ClusterAnswer::Sidecar(answer)) = answer else {
+            sleep(SIDECAR_REPORT_INTERVAL.into()).await;
+            continue;
+        };
+        if let SidecarAnswer::Subscribers { counts, through } = *answer {
+            let own_database = |SubscriberCount { kind, name, count }| {
+                let (database, channel) = Database::split(&name);
+                (database == user.channel_database())
+                    .then(|| (kind, name.slice_ref(channel), count))
+            };
+            let counts = Vec::from_iter(counts.into_iter().filter_map(own_database));
+            user.subscribers.set_others(&counts, through.generation != after.generation);
+            after = through;
+        }
+        sleep(EXCHANGE_PAUSE).await;
+    }
+}

@@ -1,0 +1,214 @@
+//! The users of a sidecar.
+//!
+//! ```text
+//!                 default user      shop           ...
+//!   thread 0      RespServer        RespServer
+//!   thread 1      RespServer        RespServer     each has its own cluster client
+//!                 SharedUser        SharedUser
+//! ```
+//!
+//! Invariant: users share only the threads, the listener and the limits on connections and buffers.
+//! `AUTH` moves a connection to another `RespServer`, so no command can reach another user's state.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tandem_client::Client;
+use tandem_protocol::message::CertificateValidity;
+use tokio::sync::watch;
+use tokio::task::spawn_local;
+
+use super::RespServer;
+use super::monitors::Monitors;
+use super::shared::{SharedSidecar, SnapshotSource, TuningParameters};
+use super::slowlog::Slowlog;
+use super::stats::CommandRate;
+use crate::commands::user::UserState;
+use crate::execution::cluster::SharedExecution;
+use crate::options::SidecarOptions;
+use crate::pubsub::SharedPubSub;
+
+pub const DEFAULT_USER: &str = "default";
+
+/// The certificate under which a user's commands reach the cluster.
+#[derive(Clone)]
+pub struct UserIdentity {
+    /// Equal for the same certificate files.
+    pub description: String,
+    /// Starts a client on the calling thread.
+    pub connect: Arc<dyn Fn() -> Result<Client, String> + Send + Sync>,
+    pub snapshots: SnapshotSource,
+    /// Reads the current certificate files.
+    pub certificate: Arc<dyn Fn() -> Option<CertificateValidity> + Send + Sync>,
+}
+
+/// Whether a password is the user's.
+pub type PasswordCheck = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
+/// An entry of `--resp-users`.
+#[derive(Clone)]
+pub struct UserDefinition {
+    pub identity: UserIdentity,
+    pub accepts: PasswordCheck,
+}
+
+/// The state of one user that all threads share.
+pub struct SharedUser {
+    pub name: String,
+    /// A simulated sidecar has none.
+    pub identity: OnceLock<UserIdentity>,
+    pub execution: Arc<SharedExecution>,
+    pub pubsub: Arc<SharedPubSub>,
+    pub slowlog: Slowlog,
+    pub monitors: Monitors,
+    pub tuning: Mutex<TuningParameters>,
+    pub command_rate: Mutex<CommandRate>,
+    /// Commands wait while the first report asks for the user's permissions.
+    pub is_starting: AtomicBool,
+    /// The console is open, so the keys of commands are counted.
+    pub is_profiled: AtomicBool,
+    pub phase: watch::Sender<UserPhase>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub enum UserPhase {
+    Starting,
+    Running,
+    /// The user was removed, or the sidecar stops.
+    Ending,
+    /// The metaserver has been informed.
+    Ended,
+}
+
+/// The users of `--resp-users`, by name.
+pub type NamedUsers = BTreeMap<String, (Arc<SharedUser>, PasswordCheck)>;
+
+impl SharedUser {
+    pub fn new(name: &str, options: &SidecarOptions) -> Arc<SharedUser> {
+        Arc::new(SharedUser {
+            name: name.to_owned(),
+            identity: OnceLock::new(),
+            execution: SharedExecution::new(UserState::new(options.channel_database)),
+            pubsub: Arc::default(),
+            slowlog: Slowlog::new(options.slowlog_threshold),
+            monitors: Monitors::default(),
+            tuning: Mutex::default(),
+            command_rate: Mutex::default(),
+            is_starting: AtomicBool::new(false),
+            is_profiled: AtomicBool::new(false),
+            phase: watch::Sender::new(UserPhase::Starting),
+        })
+    }
+
+    pub fn advance_to(&self, phase: UserPhase) {
+        self.phase.send_modify(|current| *current = phase.max(*current));
+        self.is_starting.store(false, Relaxed);
+    }
+
+    pub async fn until(&self, phase: UserPhase) {
+        // This user holds the sender.
+        drop(self.phase.subscribe().wait_for(|current| *current >= phase).await);
+    }
+}
+
+impl SharedSidecar {
+    /// Replaces the named users. The connections of a user end if it is removed or gets another
+    /// identity; as in Redis, they outlast a change of its password.
+    pub async fn set_users(&self, definitions: BTreeMap<String, UserDefinition>) {
+        let mut removed = self.users.read().clone();
+        let (mut users, mut added) = (NamedUsers::new(), Vec::new());
+        for (name, UserDefinition { identity, accepts }) in definitions {
+            let is_same = |user: &SharedUser| {
+                user.identity.get().is_some_and(|it| it.description == identity.description)
+            };
+            let kept =
+                removed.extract_if(name.clone()..=name.clone(), |_, (it, _)| is_same(it)).next();
+            let user = kept.map(|(_, (user, _))| user).unwrap_or_else(|| {
+                let user = SharedUser::new(&name, &self.options);
+                user.identity.get_or_init(|| identity);
+                user.is_starting.store(true, Relaxed);
+                added.push(user.clone());
+                user
+            });
+            users.insert(name, (user, accepts));
+        }
+        *self.users.write() = users;
+        for (user, _) in removed.into_values() {
+            user.advance_to(UserPhase::Ending);
+            self.threads.call_all(move |default| default.remove_user(&user)).await;
+        }
+        for user in added {
+            self.start_reports(user).await;
+        }
+    }
+
+    /// The default user first.
+    pub(crate) fn all_users(&self) -> Vec<Arc<SharedUser>> {
+        let named = Vec::from_iter(self.users.read().values().map(|(user, _)| user.clone()));
+        [vec![self.default_user.clone()], named].concat()
+    }
+
+    /// Runs a function for every user on every thread.
+    pub(crate) async fn call_everywhere<T: Send + 'static>(
+        &self,
+        call: impl Fn(&RespServer) -> T + Clone + Send + 'static,
+    ) -> Vec<T> {
+        let results = self.threads.call_all(move |default| {
+            let others = default.others.borrow();
+            Vec::from_iter([default].into_iter().chain(others.iter()).map(|server| call(server)))
+        });
+        results.await.into_iter().flatten().collect()
+    }
+}
+
+impl RespServer {
+    /// The default user's server on this thread.
+    pub(crate) fn default_server(&self) -> Rc<RespServer> {
+        self.default.upgrade().expect("it outlives the connections of its thread")
+    }
+
+    fn find_user(&self, user: &Arc<SharedUser>) -> Option<Rc<RespServer>> {
+        let default = self.default_server();
+        let others = default.others.borrow();
+        [&default].into_iter().chain(others.iter()).find(|it| Arc::ptr_eq(&it.user, user)).cloned()
+    }
+
+    /// A user's server on this thread. It connects to the cluster when it is first needed.
+    pub(crate) fn for_user(&self, user: &Arc<SharedUser>) -> Result<Rc<RespServer>, String> {
+        if let Some(server) = self.find_user(user) {
+            return Ok(server);
+        }
+        let identity = user.identity.get().filter(|_| *user.phase.borrow() < UserPhase::Ending);
+        let client = (identity.ok_or("the user was removed")?.connect)()?;
+        let default = self.default_server();
+        let server = RespServer::of_user(self.shared.clone(), user.clone(), client, Some(&default));
+        server.cluster.refresh_format();
+        default.others.borrow_mut().push(server.clone());
+        Ok(server)
+    }
+
+    fn remove_user(&self, user: &Arc<SharedUser>) {
+        let Some(server) = self.find_user(user) else { return };
+        self.others.borrow_mut().retain(|other| !Rc::ptr_eq(other, &server));
+        server.registry.all().iter().for_each(|client| server.registry.kill(client));
+        spawn_local(async move {
+            // The running commands of its connections complete.
+            tokio::time::sleep(2 * server.cluster.options.timeout).await;
+            server.cluster.client.clone().close().await;
+        });
+    }
+
+    /// Runs a function on every thread on which this user has had a connection.
+    pub(crate) async fn call_all<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Rc<RespServer>) -> T + Clone + Send + 'static,
+    ) -> Vec<T> {
+        let user = self.user.clone();
+        let results =
+            self.shared.threads.call_all(move |default| Some(call(&default.find_user(&user)?)));
+        results.await.into_iter().flatten().collect()
+    }
+}

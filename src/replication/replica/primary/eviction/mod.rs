@@ -1,0 +1,258 @@
+//! Evicts the keys of caches, nearest deadline first (rule 71).
+//!
+//! ```text
+//!   request: free N bytes --> read candidates --> task: delete a page of them --> commit --+
+//!                                  ^-------------------- while bytes are wanted -----------+
+//! ```
+//!
+//! An eviction is an ordinary log entry without an origin, and shares the turns of expiry. Nothing
+//! here is durable: servers repeat their requests while they need space.
+
+mod candidates;
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::collections::KeyEvent;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::{Expiration, Row, stored_bytes};
+use tandem_protocol::settings::CacheRules;
+use tandem_protocol::system::TTL_INDEX_PREFIX;
+use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry};
+
+pub use self::candidates::Victim;
+use self::candidates::{CandidateRead, Candidates};
+use super::requests::{PendingStoreRead, PendingStoreReads};
+use super::task::{Job, KeyLocks, TaskRows, Tasks};
+use crate::effect::{PageLimits, StoreRead};
+use crate::replica::ReplicaContext;
+
+/// The size of a page until the size of the keys is known.
+const FIRST_PAGE_KEYS: u64 = 4;
+
+/// The eviction at one primary.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Eviction {
+    /// The rules from which `caches` was built.
+    rules: CacheRules,
+    /// The caches in this key set. Empty until the first request.
+    caches: BTreeMap<Key, CacheProgress>,
+    /// The bytes that a server needs from any cache.
+    wanted: u64,
+    step: EvictionStep,
+    /// The mean size of the keys in the last page.
+    key_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+struct CacheProgress {
+    candidates: Candidates,
+    /// The bytes by which the cache exceeds its size.
+    excess: u64,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+enum EvictionStep {
+    #[default]
+    Idle,
+    Reading {
+        cache: Key,
+        read: CandidateRead,
+    },
+    /// The rules have changed during a read.
+    Discarding,
+    Evaluating,
+    /// No measurement includes these freed bytes yet.
+    Committing {
+        op: Op,
+        bytes: u64,
+    },
+}
+
+/// The cache from which a key may be evicted.
+fn cache_of<'a>(rules: &'a CacheRules, key: &Key, expiration: Expiration) -> Option<&'a Key> {
+    match expiration {
+        Expiration::WithLease(_) if !planted(Mutant::EvictsLeasedKey) => None,
+        Expiration::At(_) if planted(Mutant::EvictsProtectedKey) => rules.0.keys().next(),
+        _ => rules.cache_of(key),
+    }
+}
+
+impl Eviction {
+    /// A request is a measurement, so it replaces the earlier one. Of the servers' needs, the
+    /// largest counts.
+    pub fn on_request(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        set: KeySet,
+        cache: Option<&Key>,
+        bytes: u64,
+    ) {
+        self.follow_rules(ctx, set);
+        let bytes = match self.step {
+            EvictionStep::Committing { bytes: freed, .. } => bytes.saturating_sub(freed),
+            _ => bytes,
+        };
+        match cache {
+            None => self.wanted = self.wanted.max(bytes),
+            Some(cache) => self.caches.get_mut(cache).into_iter().for_each(|it| it.excess = bytes),
+        }
+    }
+
+    fn follow_rules(&mut self, ctx: &ReplicaContext<'_>, set: KeySet) {
+        if self.rules != ctx.policy.caches {
+            self.rules.clone_from(&ctx.policy.caches);
+            let caches = self.rules.in_key_set(ctx.view.spread(), set);
+            self.caches = caches.map(|(cache, _)| (cache.clone(), Default::default())).collect();
+            if let EvictionStep::Reading { .. } = self.step {
+                self.step = EvictionStep::Discarding;
+            }
+        }
+    }
+
+    /// Whether a turn has something to do.
+    #[inline]
+    pub fn needs_turn(&self) -> bool {
+        let is_wanted = self.wanted > 0 || self.caches.values().any(|cache| cache.excess > 0);
+        is_wanted && self.step == EvictionStep::Idle
+    }
+
+    /// Notes the keys that a committed entry has stored.
+    #[inline]
+    pub fn on_committed(&mut self, entry: &ReplicationLogEntry) {
+        if matches!(self.step, EvictionStep::Committing { op, .. } if op <= entry.op) {
+            self.step = EvictionStep::Idle;
+        }
+        if self.caches.is_empty() {
+            return;
+        }
+        let is_reading = matches!(self.step, EvictionStep::Reading { .. });
+        for change in entry.changes().filter(|change| change.value.is_some()) {
+            let cache = cache_of(&self.rules, change.key, change.expiration);
+            if let Some(cache) = cache.and_then(|cache| self.caches.get_mut(cache)) {
+                cache.candidates.on_stored(change.key, change.expiration, is_reading);
+            }
+        }
+    }
+
+    /// The caches that must give up keys now.
+    fn shrinking(&mut self) -> impl Iterator<Item = (&Key, &mut Candidates)> {
+        let needs_any = self.wanted > 0;
+        let caches = self.caches.iter_mut().filter(move |(_, cache)| needs_any || cache.excess > 0);
+        caches.map(|(prefix, cache)| (prefix, &mut cache.candidates))
+    }
+
+    /// Reads candidates until each cache has one, and then starts the task for a page.
+    pub fn take_turn(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        set: KeySet,
+        reads: &mut PendingStoreReads,
+        (tasks, locks): (&mut Tasks, &KeyLocks),
+    ) {
+        self.follow_rules(ctx, set);
+        if !self.needs_turn() || self.start_read(ctx, set, reads) {
+            return;
+        }
+        let bytes = self.caches.values().map(|cache| cache.excess).fold(self.wanted, u64::max);
+        let count =
+            bytes.checked_div(self.key_bytes).map_or(FIRST_PAGE_KEYS, |it| it.saturating_add(1));
+        let count = count.min(ctx.limits.index_page_rows_max.into()) as usize;
+        let mut victims = Vec::new();
+        while victims.len() < count
+            && self.shrinking().all(|(_, candidates)| candidates.next_read().is_none())
+        {
+            let deadline =
+                |victim: &Victim| victim.expiration.deadline().unwrap_or(Expiry(u64::MAX));
+            let firsts = self.shrinking().filter_map(|(_, it)| Some((deadline(it.first()?), it)));
+            let Some((_, candidates)) = firsts.min_by_key(|(deadline, _)| *deadline) else { break };
+            match candidates.pop().filter(|victim| tasks.is_free(&victim.key, locks)) {
+                Some(victim) => victims.push(victim),
+                None => candidates.on_skipped(),
+            }
+        }
+        if victims.is_empty() {
+            // Nothing can be evicted before the next request.
+            self.wanted = 0;
+            self.caches.values_mut().for_each(|cache| cache.excess = 0);
+        } else {
+            self.step = EvictionStep::Evaluating;
+            tasks.enqueue(Job::Evict(victims));
+        }
+    }
+
+    /// Returns false if no cache needs a read.
+    fn start_read(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        set: KeySet,
+        reads: &mut PendingStoreReads,
+    ) -> bool {
+        let Some((cache, read)) = self.shrinking().find_map(|(cache, candidates)| {
+            let read = candidates.next_read()?;
+            candidates.on_read_started(&read);
+            Some((cache.clone(), read))
+        }) else {
+            return false;
+        };
+        let (prefix, after) = match &read {
+            CandidateRead::Index { after } => (TTL_INDEX_PREFIX.into(), Some(after.clone())),
+            CandidateRead::Keys { after } => (cache.clone(), after.clone()),
+        };
+        let size = PageLimits::new(ctx.limits.index_page_rows_max, ctx.limits.page_bytes_max);
+        let token = reads.start(ctx, PendingStoreRead::EvictionCandidates);
+        ctx.effect(StoreRead::Range { set, token, prefix, after, size });
+        self.step = EvictionStep::Reading { cache, read };
+        true
+    }
+
+    pub fn on_read(&mut self, ctx: &mut ReplicaContext<'_>, rows: &[Row], through: Option<Key>) {
+        ctx.pending.expiry.charge(ctx.now, rows.len().max(1));
+        if let EvictionStep::Reading { cache, read } = std::mem::take(&mut self.step)
+            && let Some(progress) = self.caches.get_mut(&cache)
+        {
+            let is_evictable =
+                |key: &Key, expiration| cache_of(&self.rules, key, expiration) == Some(&cache);
+            progress.candidates.on_read(&cache, read, (rows, through), is_evictable);
+        }
+    }
+
+    /// Deletes as many victims as are needed, in the entry `op`. Each is checked against the newest
+    /// state of its key and against the current rules.
+    pub fn evaluate(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        victims: Vec<Victim>,
+        rows: &mut TaskRows,
+        op: Op,
+        is_reserved: impl Fn(&Key) -> bool,
+    ) {
+        let (mut freed, mut count, mut unneeded) = (0, 0, Vec::new());
+        for victim in victims {
+            let row = rows.get(&victim.key);
+            let prefix = cache_of(&ctx.policy.caches, &row.key, row.expiration());
+            let (Some(state), Some(prefix)) = (&row.state, prefix) else { continue };
+            let Some(cache) = self.caches.get_mut(prefix) else { continue };
+            if state.expiration != victim.expiration || is_reserved(&row.key) {
+                cache.candidates.on_skipped();
+            } else if self.wanted == 0 && cache.excess == 0 {
+                unneeded.push((prefix, victim));
+            } else {
+                let value_bytes = stored_bytes(state.kind, &state.value).max(state.length as u64);
+                let bytes = row.key.len() as u64 + value_bytes;
+                self.wanted = self.wanted.saturating_sub(bytes);
+                cache.excess = cache.excess.saturating_sub(bytes);
+                (freed, count) = (freed + bytes, count + 1);
+                row.delete();
+                row.note([KeyEvent::Evicted]);
+            }
+        }
+        for (prefix, victim) in unneeded.into_iter().rev() {
+            self.caches.entry(prefix.clone()).or_default().candidates.put_back(victim);
+        }
+        ctx.counters.transactions.evicted_keys += count;
+        self.step = EvictionStep::Idle;
+        if let Some(mean) = freed.checked_div(count) {
+            (self.key_bytes, self.step) = (mean, EvictionStep::Committing { op, bytes: freed });
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Which writes the space of a key set's servers allows (rules 16 and 71).
+//!
+//! ```text
+//!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: nothing can grow
+//! ```
+
+use tandem_protocol::message::{Batch, Refusal};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::settings::CacheRules;
+use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, ServerId};
+
+use super::progress::Followers;
+use crate::replica::ReplicaContext;
+
+/// For this long after a server has filled up, clients retry while eviction frees space. It is
+/// shorter than their default timeout, so that they get the cause if there is nothing to evict.
+const EVICTION_GRACE: Span = Span::from_millis(3_000);
+
+/// The servers that must store every write of a key set, and that lack space.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct SpaceShortage {
+    pub full: Option<ServerId>,
+    /// Set only if there are caches. The rest of this server's space is kept for other keys.
+    pub nearly_full: Option<ServerId>,
+}
+
+impl SpaceShortage {
+    #[inline]
+    pub fn of(ctx: &ReplicaContext<'_>, followers: &Followers) -> SpaceShortage {
+        let at = |level| match ctx.level >= Some(level) {
+            _ if planted(Mutant::FullIgnored) => None,
+            true => Some(ctx.me.server),
+            false => followers.server_at(level),
+        };
+        let nearly_full = if ctx.policy.caches.is_empty() { None } else { at(SpaceLevel::High) };
+        SpaceShortage { full: at(SpaceLevel::Hard), nearly_full }
+    }
+
+    /// Consumers can drain a queue on a full server, even if they move its elements elsewhere.
+    pub fn for_batch(self, batch: &Batch) -> SpaceShortage {
+        if self.limits_any_key() && batch.is_draining() { SpaceShortage::default() } else { self }
+    }
+
+    pub fn limits_any_key(self) -> bool {
+        self != SpaceShortage::default()
+    }
+
+    /// # Errors
+    /// `key` must not grow.
+    pub fn check_growth(self, caches: &CacheRules, key: &Key) -> Result<(), Refusal> {
+        let server = self.full.or(self.nearly_full.filter(|_| caches.cache_of(key).is_some()));
+        server.map_or(Ok(()), |server| Err(Refusal::Full { server }))
+    }
+}
+
+/// Turns the first refusals of a shortage into retries.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct EvictionGrace {
+    shortage: SpaceShortage,
+    since: Time,
+}
+
+impl EvictionGrace {
+    /// Is called regularly, so that the end of a shortage is noticed.
+    pub fn observe(&mut self, ctx: &ReplicaContext<'_>, shortage: SpaceShortage) {
+        if !ctx.policy.caches.is_empty() && shortage != self.shortage {
+            *self = EvictionGrace { shortage, since: ctx.now };
+        }
+    }
+
+    pub fn soften(&self, ctx: &ReplicaContext<'_>, refusal: Refusal) -> Refusal {
+        let may_pass = !ctx.policy.caches.is_empty() && ctx.now < self.since + EVICTION_GRACE;
+        if may_pass && matches!(refusal, Refusal::Full { .. }) { Refusal::Busy } else { refusal }
+    }
+}

@@ -1,0 +1,83 @@
+//! Measures how much the caches must shrink, and asks the worker's key sets to evict that much
+//! (rule 71).
+
+use tandem_protocol::database::Database;
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest};
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{Key, KeySet};
+use tandem_replication::effect::WorkerInput;
+use tandem_replication::worker::Worker;
+
+use super::runtime::WorkerRuntime;
+use super::thread::WorkerDriver;
+
+/// The part of a server's data that must be evicted.
+#[derive(Clone, Copy, Debug)]
+pub struct SpaceExcess {
+    pub bytes: u64,
+    /// The server's workers, each of which frees its share.
+    pub workers: u64,
+}
+
+/// The prefixes whose bytes `request` needs.
+pub fn counted_prefixes(caches: &CacheRules) -> impl Iterator<Item = Key> {
+    let sized = caches.0.iter().filter(|(_, rule)| rule.bytes_max.is_some());
+    sized.flat_map(|(prefix, rule)| excluded(prefix, rule).chain([prefix.clone()]))
+}
+
+/// The prefixes of the keys that start with a cache's prefix, but are not in the cache.
+fn excluded(prefix: &Key, rule: &CacheRule) -> impl Iterator<Item = Key> {
+    let databases = Database::ALL[1..].iter().filter(|_| prefix.is_empty());
+    databases.map(|database| database.prefix().into()).chain(rule.except.iter().cloned())
+}
+
+/// Submits the requests for one measurement.
+pub fn request(driver: &WorkerDriver, caches: &CacheRules, excess: SpaceExcess) {
+    let requests = driver.with(|machine, runtime| {
+        let mut requests = for_space(machine, runtime, caches, excess);
+        for replica in machine.replicas().iter().filter(|it| it.is_primary()) {
+            requests.extend(for_sizes(runtime, caches, replica.set()));
+        }
+        requests
+    });
+    if !requests.is_empty() {
+        driver.submit(WorkerInput::Evict(requests));
+    }
+}
+
+/// Divides the excess among the key sets that have caches, in proportion to their sizes. If one has
+/// too little to evict, the next measurement divides the rest.
+fn for_space(
+    machine: &Worker,
+    runtime: &WorkerRuntime,
+    caches: &CacheRules,
+    excess: SpaceExcess,
+) -> Vec<EvictionRequest> {
+    if excess.bytes == 0 {
+        return Vec::new();
+    }
+    let members = machine.replicas().iter().filter(|it| it.is_primary() || it.is_secondary());
+    let sets = members.map(|replica| replica.set());
+    let sets = sets.filter(|set| caches.in_key_set(runtime.view.spread(), *set).next().is_some());
+    let size = |set| runtime.engine.size(set).map_or(0, DataSize::footprint);
+    let sizes = Vec::from_iter(sets.map(|set| (set, size(set))).filter(|(_, size)| *size > 0));
+    let total = u128::from(excess.workers * sizes.iter().map(|(_, size)| size).sum::<u64>());
+    let share = |size| (u128::from(excess.bytes) * u128::from(size)).div_ceil(total) as u64;
+    let request = |(set, size): (_, u64)| EvictionRequest { set, cache: None, bytes: share(size) };
+    sizes.into_iter().map(request).collect()
+}
+
+fn for_sizes(
+    runtime: &WorkerRuntime,
+    caches: &CacheRules,
+    set: KeySet,
+) -> impl Iterator<Item = EvictionRequest> {
+    let partitioner = runtime.view.spread();
+    caches.in_key_set(partitioner, set).filter_map(move |(prefix, rule)| {
+        let bytes_max = rule.bytes_per_key_set(prefix, partitioner)?;
+        let counted = |prefix: &Key| runtime.usage.complete_count(set, prefix);
+        let others: Option<u64> = excluded(prefix, rule).map(|prefix| counted(&prefix)).sum();
+        let bytes = counted(prefix)?.checked_sub(others?.saturating_add(bytes_max))?;
+        (bytes > 0).then(|| EvictionRequest { set, cache: Some(prefix.clone()), bytes })
+    })
+}

@@ -1,0 +1,122 @@
+//! The console's view of slow commands, hot keys and large keys.
+//!
+//! The console has no login. A client gets a token over its own authenticated connection, and the
+//! holder of that token sees what the client may read.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde_json::{Value, json};
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{Grant, PROFILE_TEXT_BYTES_MAX, SidecarAnswer, SidecarProfile};
+use tandem_protocol::text;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Key;
+
+use super::{Caller, Sidecar};
+use crate::meta::random_bytes;
+
+const TOKEN_LIFETIME: Span = Span::from_millis(8 * 3_600_000);
+
+/// A further token replaces the oldest one of its holder, or else of all.
+const TOKENS_PER_HOLDER_MAX: usize = 32;
+const TOKENS_MAX: usize = 4_096;
+
+/// Sidecars profile for this long after a viewer's last request.
+const WATCH_TIME: Span = Span::from_millis(30_000);
+
+const SHOWN_COMMANDS_MAX: usize = 50;
+const SHOWN_KEYS_MAX: usize = 10;
+
+#[derive(Default)]
+pub struct ConsoleViewers {
+    /// Oldest first. A hash is compared, so that the time of a lookup reveals no token.
+    tokens: VecDeque<(Vec<u8>, Caller, Time)>,
+    watched_until: Time,
+}
+
+impl ConsoleViewers {
+    pub(super) fn issue(&mut self, now: Time, caller: Caller) -> Option<SidecarAnswer> {
+        let token = format!("{:032x}", u128::from_le_bytes(random_bytes().ok()?));
+        let own = || self.tokens.iter().enumerate().filter(|(_, it)| it.1.holder == caller.holder);
+        let oldest_own = own().next().filter(|_| own().count() >= TOKENS_PER_HOLDER_MAX);
+        let oldest = (self.tokens.len() >= TOKENS_MAX).then_some(0);
+        if let Some(index) = oldest_own.map(|(index, _)| index).or(oldest) {
+            self.tokens.remove(index);
+        }
+        self.tokens.push_back((hash_of(&token), caller, now + TOKEN_LIFETIME));
+        Some(SidecarAnswer::ConsoleToken { token, lifetime: TOKEN_LIFETIME })
+    }
+
+    pub(super) fn admit(&mut self, now: Time, token: &str) -> Option<Caller> {
+        let hash = hash_of(token);
+        let (_, caller, _) =
+            self.tokens.iter().find(|(known, _, end)| *known == hash && now < *end)?;
+        self.watched_until = now + WATCH_TIME;
+        Some(caller.clone())
+    }
+
+    pub fn are_watching(&self, now: Time) -> bool {
+        now < self.watched_until
+    }
+}
+
+fn hash_of(token: &str) -> Vec<u8> {
+    digest(&SHA256, token.as_bytes()).as_ref().to_vec()
+}
+
+/// Drops what is too long, and the keys that the sidecar's client may not read.
+pub fn checked(mut profile: SidecarProfile, grant: Option<&Grant>) -> SidecarProfile {
+    profile.slow_commands.retain(|command| command.text.len() <= PROFILE_TEXT_BYTES_MAX);
+    for keys in [&mut profile.hottest, &mut profile.largest] {
+        keys.retain(|(key, _)| key.len() <= PROFILE_TEXT_BYTES_MAX && may_read(grant, key));
+    }
+    profile
+}
+
+fn may_read(grant: Option<&Grant>, key: &[u8]) -> bool {
+    grant.is_none_or(|grant| grant.reads(key))
+}
+
+/// A command can name any key of its client, so it is shown only to that client and to those who
+/// may read everything.
+pub(super) fn json(viewer: &str, grant: Option<&Grant>, sidecars: Vec<(&str, &Sidecar)>) -> Value {
+    let mut commands = Vec::new();
+    let (mut hottest, mut largest) = (BTreeMap::<&Key, u64>::new(), BTreeMap::<&Key, u64>::new());
+    for (holder, Sidecar { report, profile, .. }) in sidecars {
+        if holder == viewer || may_read(grant, b"") {
+            commands.extend(profile.slow_commands.iter().map(|command| (report, command)));
+        }
+        for (key, rate) in &profile.hottest {
+            let sum = hottest.entry(key).or_default();
+            *sum = sum.saturating_add(*rate);
+        }
+        largest.extend(profile.largest.iter().map(|(key, bytes)| (key, *bytes)));
+    }
+    commands.sort_by_key(|(_, command)| Reverse((command.unix_seconds, command.latency)));
+    let commands = commands.iter().take(SHOWN_COMMANDS_MAX).map(|(report, command)| {
+        json!({
+            "time": command.unix_seconds,
+            "microseconds": command.latency.0 / 1_000,
+            "command": command.text,
+            "host": report.host,
+            "user": report.user,
+        })
+    });
+    let top = |keys: BTreeMap<&Key, u64>| {
+        let mut keys = Vec::from_iter(keys.into_iter().filter(|(key, _)| may_read(grant, key)));
+        keys.sort_by_key(|(_, amount)| Reverse(*amount));
+        Vec::from_iter(keys.into_iter().take(SHOWN_KEYS_MAX).map(|(key, amount)| {
+            let (database, name) = Database::split(key);
+            let name = text::escaped(name).to_string();
+            json!({ "database": database.index(), "key": name, "amount": amount })
+        }))
+    };
+    json!({
+        "viewer": viewer,
+        "slow_commands": Vec::from_iter(commands),
+        "hottest": top(hottest),
+        "largest": top(largest),
+    })
+}

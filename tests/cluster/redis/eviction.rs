@@ -1,0 +1,147 @@
+//! Goal: a cache never stops a queue, and only the keys of a cache are evicted (rule 71).
+//! Method: small capacities, a cache that writes three times as much, and killed servers.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use redis_protocol::resp2::types::OwnedFrame::{self, BulkString, Integer};
+use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::types::ServerId;
+
+use super::{TIMEOUT, assert_error, small_spec, started, text, texts};
+use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
+use crate::cluster::harness::{client, until_healthy, wait};
+
+const VALUE_BYTES: usize = 16 << 10;
+
+fn with_capacity(mut spec: ClusterSpec, mebibytes: usize, caches: &str) -> ClusterSpec {
+    let resource = if spec.durable { "disk" } else { "memory" };
+    let capacity = format!("{resource}_capacity = \"{mebibytes}MiB\"");
+    spec.server_settings.extend((1..=spec.servers).map(|id| (id, capacity.clone())));
+    spec.settings.push(caches.to_owned());
+    spec
+}
+
+/// A value that no engine can compress.
+fn value(seed: usize) -> String {
+    let mut state = seed as u64;
+    let mut letter = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(b'0' + (state >> 58) as u8)
+    };
+    (0..VALUE_BYTES).map(|_| letter()).collect()
+}
+
+fn info(redis: &mut Redis, field: &str) -> u64 {
+    let BulkString(all) = redis.ask(&["INFO"]) else { panic!("INFO failed") };
+    let all = String::from_utf8_lossy(&all);
+    let number = all.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    number.and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("no {field} in {all}"))
+}
+
+fn a_cache_does_not_stop_a_queue(spec: ClusterSpec, mebibytes: usize) {
+    const WRITERS: usize = 4;
+    let caches = "[[cache]]\ndatabase = 1\n[[cache]]\nprefix = \"page:\"";
+    let mut cluster = started(&with_capacity(spec.clone(), mebibytes, caches));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let capacity = (mebibytes << 20) * usize::from(spec.servers) / usize::from(spec.replicas);
+    let (values, written) = (3 * capacity / VALUE_BYTES, AtomicUsize::new(0));
+    let mut queue = sidecar.connect();
+    assert_eq!(queue.ask(&["SET", "session", "kept", "EX", "600"]), ok());
+
+    let jobs = std::thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            let (mut cache, written) = (sidecar.connect(), &written);
+            scope.spawn(move || {
+                assert_eq!(cache.ask(&["SELECT", &(writer % 2).to_string()]), ok());
+                while let number = written.fetch_add(1, Relaxed)
+                    && number < values
+                {
+                    let (key, value) = (format!("page:{number}"), value(number));
+                    let words = ["SET", &key, &value, "EX", "3600"];
+                    assert_eq!(cache.ask(&words[..if number % 5 == 0 { 3 } else { 5 }]), ok());
+                }
+            });
+        }
+        let jobs = scope.spawn(|| {
+            let mut jobs = 0;
+            while written.load(Relaxed) < values {
+                let job = jobs.to_string();
+                assert_eq!(queue.ask(&["LPUSH", "waiting", &job]), Integer(1));
+                let take = ["BLMOVE", "waiting", "done", "RIGHT", "RIGHT", "10"];
+                assert_eq!(queue.ask(&take), text(&job));
+                jobs += 1;
+            }
+            jobs
+        });
+        for victim in 1..=2 {
+            wait::until("a further third of the writes", 10 * TIMEOUT, || {
+                let count = written.load(Relaxed);
+                let is_due = count >= values * usize::from(victim) / 3 || jobs.is_finished();
+                if is_due { Ok(()) } else { Err(format!("{count} of {values}")) }
+            });
+            cluster.kill(Role::Server(ServerId(victim))).expect("a running server");
+            until_healthy(&client(&cluster));
+        }
+        jobs.join().expect("the queue has no error")
+    });
+
+    let done = OwnedFrame::Array((0..jobs).map(|job: usize| text(&job.to_string())).collect());
+    assert_eq!(queue.pipeline(&["LRANGE done 0 -1", "GET session"]), [done, text("kept")]);
+    assert!(jobs > 0 && info(&mut queue, "evicted_keys") > 0);
+    assert!(info(&mut queue, "maxmemory") > 0);
+}
+
+#[test]
+fn a_cache_does_not_stop_a_queue_in_memory() {
+    a_cache_does_not_stop_a_queue(ClusterSpec::in_memory(), 24);
+}
+
+#[test]
+fn a_cache_does_not_stop_a_queue_on_disk() {
+    a_cache_does_not_stop_a_queue(ClusterSpec::default(), 64);
+}
+
+#[test]
+fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
+    let mut spec = small_spec(2);
+    spec.settings.push("[[cache]]\ndatabase = 1\nsize = \"1MiB\"\nexcept = [\"lock:\"]".into());
+    let cluster = started(&spec);
+    let sidecar = Sidecar::start(&cluster, &["--resp-flush-databases", "1"]);
+    let (mut redis, mut events) = (sidecar.connect(), sidecar.connect());
+    let (channel, large) = ("__keyevent@1__:evicted", value(0).repeat(10));
+    events.ask(&["SUBSCRIBE", channel]);
+    assert_eq!(redis.pipeline(&["SET other 1 EX 500", "SELECT 1", "SET lock:a 1 EX 500"])[2], ok());
+    assert_eq!(redis.ask(&["SET", "endless", &large]), ok());
+    for seconds in ["900", "700", "1000", "800", "1100", "1200", "1300"] {
+        assert_eq!(redis.ask(&["SET", seconds, &large, "EX", seconds]), ok());
+    }
+    for key in ["700", "800"] {
+        assert_eq!(events.receive(), texts(&["message", channel, key]));
+    }
+    assert_eq!(redis.ask(&["EXISTS", "endless", "lock:a", "900", "1300"]), Integer(4));
+
+    assert_eq!(redis.pipeline(&["FLUSHDB", "DBSIZE", "SELECT 0"]), [ok(), Integer(0), ok()]);
+    for refused in ["FLUSHDB", "FLUSHALL"] {
+        assert_error(&redis.ask(&[refused]), "");
+    }
+    assert_eq!(redis.ask(&["GET", "other"]), text("1"));
+}
+
+#[test]
+fn consumers_drain_a_queue_on_a_full_server() {
+    let cluster = started(&with_capacity(ClusterSpec { durable: false, ..small_spec(4) }, 8, ""));
+    let sidecar = Sidecar::start(&cluster, &[]);
+    let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
+    let refusal = (0..10_000).find_map(|number| {
+        Some(redis.ask(&["SET", &number.to_string(), &value(number)])).filter(|it| *it != ok())
+    });
+    assert_error(&refusal.expect("the server fills up"), "OOM");
+
+    assert_error(&redis.ask(&["RPUSH", "waiting", "4"]), "OOM");
+    assert_eq!(redis.ask(&["BLMOVE", "waiting", "active", "LEFT", "RIGHT", "1"]), text("1"));
+    let take = "local job = redis.call('rpoplpush', KEYS[1], KEYS[2]) \
+                redis.call('set', KEYS[3], job) return job";
+    assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "active", "lock"]), text("3"));
+    assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "waiting", "waiting:lock"]), text("2"));
+}

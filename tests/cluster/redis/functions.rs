@@ -1,0 +1,62 @@
+//! Goal: a library is stored in the cluster, so that every sidecar and every backup has it (rule
+//! 72).
+//! Method: two sidecars, a backup and an RDB export, each restored into another cluster.
+
+use redis_protocol::resp2::types::OwnedFrame::Integer;
+use tandem_local::ADMIN;
+
+use super::{TIMEOUT, assert_error, small_cluster, text, texts};
+use crate::cluster::harness::sidecar::{Sidecar, ok};
+use crate::cluster::harness::{TestCluster, wait};
+
+fn library(step: i64) -> String {
+    format!(
+        "#!lua name=counters\nredis.register_function('bump', function(keys) \
+         return redis.call('incrby', keys[1], {step}) end)"
+    )
+}
+
+fn run(cluster: &TestCluster, arguments: &[&str]) {
+    let output = cluster.client(ADMIN).args(arguments).output().expect("the binary runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn every_sidecar_calls_the_stored_functions() {
+    let cluster = small_cluster(4);
+    let [near, far] =
+        ["near", "far"].map(|name| Sidecar::start_named(&cluster, name, &["--resp-flush"]));
+    let (mut loader, mut caller) = (near.connect(), far.connect());
+    let call = ["FCALL", "bump", "1", "count"];
+    assert_error(&caller.ask(&call), "ERR Function not found");
+    assert_eq!(loader.ask(&["FUNCTION", "LOAD", &library(1)]), text("counters"));
+    assert_eq!(loader.pipeline(&["KEYS *", "DBSIZE", "FLUSHALL"]), [texts(&[]), Integer(0), ok()]);
+    assert_eq!(caller.ask(&call), Integer(1));
+    assert_error(&caller.ask(&["FCALL_RO", "bump", "1", "count"]), "ERR Can not execute");
+
+    assert_eq!(loader.ask(&["FUNCTION", "LOAD", "REPLACE", &library(-1_000)]), text("counters"));
+    assert_eq!(loader.ask(&call), Integer(-999));
+    wait::until("the new library in the other sidecar", TIMEOUT, || {
+        match caller.pipeline(&["DEL count", "FCALL bump 1 count"]).remove(1) {
+            Integer(-1_000) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+}
+
+#[test]
+fn backups_and_rdb_files_have_the_functions() {
+    let source = small_cluster(2);
+    let sidecar = Sidecar::start(&source, &[]);
+    assert_eq!(sidecar.connect().ask(&["FUNCTION", "LOAD", &library(5)]), text("counters"));
+    let path = |name| source.directory().join(name).display().to_string();
+    let (backup, file) = (path("backup"), path("dump.rdb"));
+    run(&source, &["admin", "backup", &backup]);
+    run(&source, &["export", "--rdb", &file]);
+    for restore in [&["admin", "restore", &backup][..], &["import", &file]] {
+        let target = small_cluster(3);
+        run(&target, restore);
+        let sidecar = Sidecar::start(&target, &[]);
+        assert_eq!(sidecar.connect().ask(&["FCALL", "bump", "1", "count"]), Integer(5));
+    }
+}

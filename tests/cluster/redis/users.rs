@@ -1,0 +1,293 @@
+//! Goal: of two users behind one sidecar, neither can read, change or infer the other's keys.
+//! Method: one user does everything that leaves a trace, with `secret` in each name and value. The
+//! other runs every command on the victim's names, and its view of the sidecar must not change.
+
+use std::fs;
+
+use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Error, Integer};
+use tandem_local::ClusterSpec;
+
+use super::{TIMEOUT, assert_error, small_spec, started, text, texts};
+use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
+use crate::cluster::harness::{TestCluster, wait};
+
+/// The hashes of the passwords `one` and `two`.
+const ONE: &str = "7692c3ad3540bb803c020b3aee66cd8887123234ea0c6e7143c0add73ff431ed";
+const TWO: &str = "3fc4ccfe745870e2c0d99f71f30ff0656c8dedd41cc1d7d3d376b0dbe685e2f3";
+
+const CLIENTS: &str = "[[client]]\nname = \"shop\"\n[[client]]\nname = \"blog\"\n[access]\n\
+                       app = { write = [\"\"] }";
+
+/// The victim's keys, without their prefix, and the commands that create them.
+const KEYS: [(&str, &str); 6] = [
+    ("string", "SET {} secret"),
+    ("list", "RPUSH {} secret"),
+    ("hash", "HSET {} secret secret"),
+    ("set", "SADD {} secret"),
+    ("zset", "ZADD {} 1 secret"),
+    ("stream", "XADD {} 1-1 secret secret"),
+];
+
+/// What these commands return depends only on the user's own actions.
+const VIEW: [&str; 16] = [
+    "KEYS *",
+    "SCAN 0 COUNT 1000",
+    "DBSIZE",
+    "RANDOMKEY",
+    "INFO keyspace",
+    "PUBSUB CHANNELS",
+    "PUBSUB NUMPAT",
+    "PUBSUB NUMSUB blog:secret",
+    "PUBSUB SHARDCHANNELS",
+    "FUNCTION LIST WITHCODE",
+    "FUNCTION DUMP",
+    "FCALL secret 0",
+    // The hash of `return 'secret'`.
+    "SCRIPT EXISTS aeb52935ae3459d8b80fe86ed66636ccee452ed6",
+    "ACL USERS",
+    "ACL LIST",
+    "CLIENT KILL USER blog",
+];
+
+/// These would end the attacker's connection or change its mode. They are tried separately.
+const MODAL: [&str; 10] = [
+    "quit",
+    "reset",
+    "multi",
+    "monitor",
+    "subscribe",
+    "psubscribe",
+    "ssubscribe",
+    "unsubscribe",
+    "punsubscribe",
+    "sunsubscribe",
+];
+
+fn write_users(cluster: &TestCluster, users: &[(&str, &str)]) -> String {
+    let section =
+        |(name, hash)| format!("[[user]]\nname = \"{name}\"\npassword_sha256 = \"{hash}\"\n");
+    let path = cluster.directory().join("users.toml");
+    fs::write(&path, users.iter().copied().map(section).collect::<String>())
+        .expect("it is written");
+    path.display().to_string()
+}
+
+fn start(grants: &str) -> (TestCluster, Sidecar) {
+    let settings = vec![format!("{CLIENTS}\n{grants}")];
+    let cluster = started(&ClusterSpec { settings, ..small_spec(4) });
+    let users = write_users(&cluster, &[("shop", ONE), ("blog", TWO)]);
+    let sidecar = Sidecar::start(&cluster, &["--resp-users", &users, "--resp-flush"]);
+    (cluster, sidecar)
+}
+
+fn log_in(sidecar: &Sidecar, user: &str, database: &str) -> Redis {
+    let (mut redis, password) = (sidecar.connect(), if user == "shop" { "one" } else { "two" });
+    assert_eq!(
+        [redis.ask(&["AUTH", user, password]), redis.ask(&["SELECT", database])],
+        [ok(), ok()]
+    );
+    redis
+}
+
+fn printed(frame: &OwnedFrame) -> String {
+    match frame {
+        Array(items) => items.iter().map(printed).collect::<Vec<_>>().join(" "),
+        BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Runs every command with `key` in each position, and with the arguments of most syntaxes.
+fn run_every_command(attacker: &mut Redis, key: &str) {
+    let names = printed(&attacker.ask(&["COMMAND", "LIST"]));
+    let names = Vec::from_iter(names.split(' ').filter(|name| !MODAL.contains(name)));
+    assert!(names.len() > 200, "{names:?}");
+    let arguments = [
+        "K",
+        "K 1",
+        "K secre",
+        "K 0 -1",
+        "K 1 1",
+        "K - +",
+        "K * a b",
+        "K shop:own",
+        "shop:own K",
+        "1 K",
+        "1 K LEFT",
+        "1 K MIN",
+        "shop:own 1 K",
+        "OR shop:own K",
+        "STREAMS K 0",
+        "USAGE K",
+        "ENCODING K",
+        "STREAM K",
+        "K shop:own LEFT LEFT",
+        "shop:list BY nosort GET K",
+        "shop:own 1 K 0",
+    ];
+    // A blocking command would wait for the attacker's own key.
+    let blocks = |name: &str, words: &str| name.starts_with("br") && words.starts_with("shop:own");
+    for name in names {
+        let blocks =
+            |words: &str| blocks(name, words) || name.starts_with(['b']) && words.ends_with("K 0");
+        let commands = arguments.iter().filter(|words| !blocks(words));
+        let commands =
+            Vec::from_iter(commands.map(|it| format!("{name} {}", it.replace('K', key))));
+        let replies = attacker.pipeline(&Vec::from_iter(commands.iter().map(String::as_str)));
+        for (command, reply) in commands.iter().zip(replies) {
+            assert!(!printed(&reply).contains("secret"), "{command}: {reply:?}");
+        }
+    }
+}
+
+/// The victim `blog` uses `database`, and `shop` uses `own_database`.
+fn users_are_isolated(grants: &str, own_database: &str, database: &str) {
+    let (_cluster, sidecar) = start(grants);
+    let (shop, blog) =
+        (|| log_in(&sidecar, "shop", own_database), || log_in(&sidecar, "blog", database));
+    let (mut attacker, mut victim, mut listener) = (shop(), blog(), blog());
+    assert_eq!(attacker.ask(&["RPUSH", "shop:list", "1"]), Integer(1));
+    let view = attacker.pipeline(&VIEW);
+    assert_eq!(
+        view[..3],
+        [texts(&["shop:list"]), Array(vec![text("0"), texts(&["shop:list"])]), Integer(1)]
+    );
+    let events = format!("__key*@{database}__:*");
+    let mut spies = [
+        "MONITOR",
+        "PSUBSCRIBE *",
+        &format!("PSUBSCRIBE {events}"),
+        "SUBSCRIBE blog:secret",
+        "CLIENT TRACKING ON BCAST",
+    ]
+    .map(|command| {
+        let mut spy = shop();
+        spy.ask_raw(&["HELLO", "3"]);
+        spy.ask_raw(&Vec::from_iter(command.split(' ')));
+        spy
+    });
+    let own_subscriptions = attacker.pipeline(&VIEW);
+    assert_eq!(attacker.ask(&["SLOWLOG", "RESET"]), ok());
+
+    let library = "#!lua name=secret\nredis.register_function('secret', function() return 1 end)";
+    victim.pipeline(&["CONFIG SET slowlog-log-slower-than 0", "CLIENT SETNAME secret"]);
+    listener.ask(&["SUBSCRIBE", "blog:secret"]);
+    assert_eq!(victim.ask(&["FUNCTION", "LOAD", library]), text("secret"));
+    assert_eq!(
+        victim.ask(&["SCRIPT", "LOAD", "return 'secret'"]),
+        text("aeb52935ae3459d8b80fe86ed66636ccee452ed6")
+    );
+    for (name, create) in KEYS.into_iter().chain([("secret", "SET {} secret")]) {
+        let reply = victim.pipeline(&[&create.replace("{}", &format!("blog:{name}"))]).remove(0);
+        assert!(!matches!(reply, Error(_)), "{reply:?}");
+    }
+    assert_eq!(victim.ask(&["PUBLISH", "blog:secret", "secret"]), Integer(1));
+    assert_eq!(listener.receive(), texts(&["message", "blog:secret", "secret"]));
+    let dumps = KEYS.map(|(name, _)| format!("DUMP blog:{name}"));
+    let dumps = dumps.each_ref().map(String::as_str);
+    let stored = victim.pipeline(&dumps);
+
+    let reports =
+        attacker.pipeline(&["CLIENT LIST", "SLOWLOG GET -1", "INFO everything", "MEMORY STATS"]);
+    assert!(
+        reports.iter().all(|it| !printed(it).contains("blog") && !printed(it).contains("secret"))
+    );
+    assert_eq!(attacker.pipeline(&VIEW), own_subscriptions);
+    for spy in &mut spies {
+        // A monitor also gets the lines of the attacker's own commands.
+        spy.send(&["ECHO", "last"]);
+        let mut received = String::new();
+        while !received.ends_with("$4\r\nlast\r\n") {
+            received += &String::from_utf8_lossy(&spy.receive_raw());
+        }
+        let is_own = |line: &&str| {
+            line.contains("NUMSUB") || line.contains("SUBSCRIBE") || line.contains("FCALL")
+        };
+        assert!(
+            received
+                .lines()
+                .filter(|line| !is_own(line))
+                .all(|line| !line.contains("secret") && !line.contains("blog:")),
+            "{received}"
+        );
+    }
+
+    // A key that exists and one that does not get the same refusal.
+    assert_eq!(attacker.ask(&["SELECT", database]), ok());
+    let read = "return redis.call('get', ARGV[1])";
+    let function = "#!lua name=own\nredis.register_function('read', function(_, names) \
+                    return redis.call('get', names[1]) end)";
+    assert_eq!(attacker.ask(&["FUNCTION", "LOAD", function]), text("own"));
+    for key in ["blog:string", "blog:absent"] {
+        for command in [
+            &["GET", key][..],
+            &["EXISTS", key],
+            &["WATCH", key],
+            &["EVAL", read, "0", key],
+            &["EVAL", read, "1", key, key],
+            &["FCALL", "read", "0", key],
+        ] {
+            let reply = attacker.ask(command);
+            assert!(matches!(&reply, Error(it) if it.contains("NOPERM")), "{command:?}: {reply:?}");
+        }
+        let transaction = ["UNWATCH", "MULTI", &format!("DEL {key}"), "EXEC"];
+        assert_error(&attacker.pipeline(&transaction)[3], "NOPERM");
+    }
+    for (name, _) in KEYS {
+        run_every_command(&mut attacker, &format!("blog:{name}"));
+        assert_eq!(attacker.ask(&["SELECT", database]), ok());
+    }
+    attacker.pipeline(&[
+        "FLUSHDB",
+        "FLUSHALL",
+        "FUNCTION FLUSH",
+        "SCRIPT FLUSH",
+        "CLIENT KILL TYPE pubsub",
+        "PUBLISH blog:secret forged",
+    ]);
+
+    assert_eq!(victim.pipeline(&dumps), stored);
+    let kept = [
+        "DBSIZE",
+        "FCALL secret 0",
+        "EVALSHA aeb52935ae3459d8b80fe86ed66636ccee452ed6 0",
+        "PUBLISH blog:secret last",
+    ];
+    assert_eq!(victim.pipeline(&kept), [Integer(7), Integer(1), text("secret"), Integer(1)]);
+    assert_eq!(listener.receive(), texts(&["message", "blog:secret", "last"]));
+}
+
+#[test]
+fn users_with_prefixes_are_isolated() {
+    users_are_isolated("shop = { write = [\"shop:\"] }\nblog = { write = [\"blog:\"] }", "0", "0");
+}
+
+#[test]
+fn users_with_databases_are_isolated() {
+    users_are_isolated("shop = { databases = [1] }\nblog = { databases = [2] }", "1", "2");
+}
+
+#[test]
+fn users_and_passwords_are_reloaded() {
+    let (cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
+    let (mut shop, mut blog) = (log_in(&sidecar, "shop", "1"), log_in(&sidecar, "blog", "2"));
+    let mut other = sidecar.connect();
+    assert_error(&other.ask(&["GET", "a"]), "NOAUTH");
+    for command in ["AUTH shop two", "AUTH nobody one", "AUTH one", "AUTH default one"] {
+        assert_error(&other.pipeline(&[command])[0], "WRONGPASS");
+    }
+    other.ask(&["HELLO", "2", "AUTH", "blog", "two"]);
+    assert_eq!(other.pipeline(&["ACL WHOAMI", "ACL USERS"]), [text("blog"), texts(&["blog"])]);
+
+    write_users(&cluster, &[("shop", TWO)]);
+    sidecar.connect().until_ok("AUTH shop two");
+    assert_error(&sidecar.connect().ask(&["AUTH", "shop", "one"]), "WRONGPASS");
+    assert_eq!(shop.ask(&["SET", "a", "1"]), ok());
+    wait::until("the end of the removed user's connection", TIMEOUT, || match std::io::Read::read(
+        blog.stream(),
+        &mut [0],
+    ) {
+        Ok(0) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
