@@ -52,6 +52,8 @@ impl Default for SpaceThresholds {
 /// Hysteresis: a level ends only when usage falls this many percentage points below its threshold.
 const HYSTERESIS: u8 = 1;
 
+const EXHAUSTED_PER_MILLE: u64 = 980;
+
 /// Caches are evicted from this many percentage points below the soft threshold.
 const EVICTION_MARGIN: u8 = 5;
 
@@ -93,6 +95,13 @@ pub struct SpaceUsage {
 }
 
 impl SpaceUsage {
+    /// Whether even the consumers of queues must not add data (rule 16).
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_exhausted(&self) -> bool {
+        self.level == SpaceLevel::Hard && self.per_mille() >= EXHAUSTED_PER_MILLE
+    }
+
     /// The usage in thousandths of the capacity.
     #[must_use]
     pub fn per_mille(&self) -> u64 {

@@ -45,7 +45,9 @@ impl ClientTask for Args {
         };
         let configured = || {
             let cluster = context.config.cluster()?;
-            let address = cluster.metrics().filter(|it| !it.ip().is_unspecified())?;
+            let address = cluster
+                .metrics_listen()
+                .filter(|it| it.ip().is_none_or(|it| !it.ip().is_unspecified()))?;
             let has_tls = tandem_server::process_config::metrics_tls(cluster).is_some();
             Some(format!("{}://{address}/", if has_tls { "https" } else { "http" }))
         };

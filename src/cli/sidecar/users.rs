@@ -10,6 +10,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use tandem_client::{ClientBuilder, ClientCredentials};
 use tandem_config::{CredentialSource, RedisUser, RequiredRole, ResolvedClientConfig};
 use tandem_net::TlsCredentials;
+use tandem_protocol::identity::check_name;
 use tandem_redis::{SharedSidecar, UserDefinition, UserIdentity};
 use tokio::task::{spawn_blocking, spawn_local};
 
@@ -87,8 +88,10 @@ impl UsersFile {
             (None, CredentialSource::Files(_)) => {
                 bail!("the sidecar has no certificate directory; set `certificate` and `key`")
             }
-            (None, CredentialSource::Directory(_)) => {
-                config.identity.get_or_insert_with(|| entry.name.clone());
+            (None, CredentialSource::Directory(directory)) => {
+                let client = config.identity.get_or_insert_with(|| entry.name.clone());
+                check_name(client).ok().context("set `client` to the name of a [[client]]")?;
+                config.credentials = CredentialSource::Files(directory.of_client(client));
             }
         }
         let credentials = ClientCredentials::select(&config, RequiredRole::ClientOnly)?;

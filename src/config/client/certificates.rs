@@ -71,6 +71,13 @@ impl CertificateDirectory {
         self.users().iter().find(|it| it.id == name).map(|it| self.files(it))
     }
 
+    /// The files of a client, which may be missing, or newer than the configuration.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn of_client(&self, name: &str) -> CredentialFiles {
+        self.files(&CertificateHolder { role: IdentityRole::Client, id: name.to_owned() })
+    }
+
     /// The names of all clients and admins.
     #[must_use]
     pub fn names(&self) -> Vec<String> {

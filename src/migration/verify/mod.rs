@@ -14,7 +14,7 @@ use tandem_backup::remote::RedisServer;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::{BackupContext, BackupError, Progress, Stage};
 use tandem_client::{ScanOptions, Session, block_on};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_rdb::reader::describe_key;
 use tandem_redis::follow::{FollowCheckpoint, FollowScope};
 
@@ -159,7 +159,10 @@ impl Verifier<'_> {
         loop {
             let next = block_on(scan.next_key()).map_err(BackupError::from)?;
             let is_last = next.is_none();
-            keys.extend(next.map(|found| found.key).filter(|key| self.scope.has_key(key)));
+            keys.extend(
+                next.map(|found| found.key)
+                    .filter(|key| self.scope.has_key(key) && !is_functions_key(key)),
+            );
             if is_last || keys.len() == BATCH_KEYS {
                 let mut missing = Vec::new();
                 let foreign =

@@ -175,6 +175,8 @@ pub enum PeerMessage {
     ReleaseOutcomes(OutcomeRelease),
     /// A follower's server needs this much of the space that caches use (rule 71).
     Evict { set: KeySet, bytes: u64 },
+    /// A follower's server has used up the space for consumers, or has some again (rule 16).
+    Exhausted { set: KeySet, is_exhausted: bool },
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -213,6 +215,7 @@ impl PeerMessage {
             | PeerMessage::RunExpiries { set, .. }
             | PeerMessage::Space { set, .. }
             | PeerMessage::Evict { set, .. }
+            | PeerMessage::Exhausted { set, .. }
             | PeerMessage::Behind { set, .. }
             | PeerMessage::RunHolds { set, .. }
             | PeerMessage::History { set, .. }
@@ -254,6 +257,7 @@ impl PeerMessage {
             | PeerMessage::Grant { .. }
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
+            | PeerMessage::Exhausted { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }

@@ -18,6 +18,9 @@ pub struct UserState {
     pub scripts: UserScripts,
     /// `None` if the user may read every key, or that is not known yet.
     restriction: RwLock<Option<Arc<Restriction>>>,
+    /// `None` for the shared functions.
+    own_functions_key: RwLock<Option<Bytes>>,
+    configured_channel_database: Database,
     channel_database: AtomicU8,
 }
 
@@ -36,9 +39,13 @@ impl std::fmt::Debug for UserState {
 }
 
 impl UserState {
-    pub fn new(channel_database: Database) -> Arc<UserState> {
-        let channel_database = AtomicU8::new(channel_database.index());
-        Arc::new(UserState { channel_database, ..UserState::default() })
+    pub fn new(configured_channel_database: Database) -> Arc<UserState> {
+        let channel_database = AtomicU8::new(configured_channel_database.index());
+        Arc::new(UserState {
+            configured_channel_database,
+            channel_database,
+            ..UserState::default()
+        })
     }
 
     /// Channels are stored with the prefix of this database, which places them in its key set.
@@ -52,23 +59,26 @@ impl UserState {
 
     /// A user who can write only to whole databases gets the channels of the first of them.
     pub fn on_grant(&self, client: String, grant: Option<Grant>) {
+        let configured = self.configured_channel_database;
+        let whole = grant.as_ref().and_then(|grant| {
+            let has_channels =
+                grant.written_prefixes().any(|it| Database::split(&it).0 == configured);
+            Database::ALL.into_iter().find(|it| !has_channels && grant.writes(it.prefix()))
+        });
+        self.channel_database.store(whole.unwrap_or(configured).index(), Relaxed);
+        // A client that only reads cannot load functions of its own.
+        let shares =
+            |grant: &Grant| grant.writes(b"") || grant.write.is_empty() && grant.reads(b"");
+        *self.own_functions_key.write() =
+            (!grant.as_ref().is_none_or(shares)).then(|| functions_key(&client));
         let grant = grant.filter(|grant| !grant.reads(b""));
-        if let Some(grant) = &grant {
-            let current = self.channel_database();
-            let has_channels = grant.written_prefixes().any(|it| Database::split(&it).0 == current);
-            let whole = Database::ALL.into_iter().find(|it| grant.writes(it.prefix()));
-            if let Some(database) = whole.filter(|_| !has_channels) {
-                self.channel_database.store(database.index(), Relaxed);
-            }
-        }
         let restriction = grant.map(|grant| Arc::new(Restriction { client, grant }));
         *self.restriction.write() = restriction;
     }
 
     /// The stored key with the user's functions (rule 72).
     pub fn functions_key(&self) -> Bytes {
-        let own = self.restriction().map(|restriction| functions_key(&restriction.client));
-        own.unwrap_or(Bytes::from_static(SHARED_FUNCTIONS_KEY))
+        self.own_functions_key.read().clone().unwrap_or(Bytes::from_static(SHARED_FUNCTIONS_KEY))
     }
 
     /// Like `CommandSpec::parse`, also for the commands that use the user's scripts.

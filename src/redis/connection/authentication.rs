@@ -6,7 +6,6 @@ use bytes::Bytes;
 use tandem_client::Session;
 use tandem_session::pipeline::ConnectionId;
 
-use super::multi::WatchedKeys;
 use super::queue::CommandQueue;
 use super::subscriptions::Subscriptions;
 use super::yielding::AwaitedKeys;
@@ -60,11 +59,13 @@ impl RespConnection {
         }
         let record = self.socket.record.clone();
         self.subscriptions = Subscriptions::default();
-        self.watched = WatchedKeys::default();
+        self.watched.abandon();
         self.awaited_keys = AwaitedKeys::default();
-        self.socket.tracking = None;
         self.server.user.monitors.remove(&record.pushes);
         record.pushes.take();
+        if let Some(tracking) = self.socket.tracking.take() {
+            tracking.invalidate_all();
+        }
 
         let session = take_session(&server);
         let recipients = self.executor.session.recipients().to_vec();

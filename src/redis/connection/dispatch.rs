@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use super::RespConnection;
+use super::tracking;
 use crate::commands::errors::{cancelled, is_unavailable};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
@@ -88,8 +89,15 @@ impl RespConnection {
             let queued = ParsedCommand::Reply(RespReply::Simple("QUEUED"));
             return self.queue.push_steps(&mut self.socket, queued).await;
         }
+        let changes_tracking = self.multi.as_ref().is_some_and(|multi| {
+            call.spec.has(CommandFlag::RunsTransaction)
+                && multi.calls().iter().any(tracking::is_tracking_command)
+        });
         let parsed = self.parse(&call).await;
         self.route(&call, parsed).await;
+        if changes_tracking && let Some(tracking) = &mut self.socket.tracking {
+            tracking.on_changed_by_transaction();
+        }
     }
 
     async fn route(&mut self, call: &CommandCall, mut parsed: ParsedCommand) {

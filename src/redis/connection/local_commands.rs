@@ -92,6 +92,7 @@ impl RespConnection {
 
     /// Restores the state of a new connection.
     fn reset(&mut self) {
+        self.socket.tracking = None;
         self.move_to(self.server.default_server());
         self.subscriptions = Subscriptions::default();
         self.multi = None;

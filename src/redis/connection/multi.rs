@@ -101,6 +101,12 @@ impl WatchedKeys {
     pub fn count(&self) -> usize {
         self.guards.len()
     }
+
+    /// Ends the watches, and makes the next `EXEC` abort if there were any.
+    pub fn abandon(&mut self) {
+        let is_incomplete = self.is_incomplete || self.count() > 0;
+        *self = WatchedKeys { is_incomplete, ..WatchedKeys::default() };
+    }
 }
 
 impl RespConnection {

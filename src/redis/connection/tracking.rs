@@ -8,7 +8,7 @@ use super::socket::ClientSocket;
 use crate::commands::{
     CommandCall, CommandFlag, is_keyword, number, quoted, syntax_error, wrong_arity,
 };
-use crate::pubsub::{KeyTracker, TrackingTarget};
+use crate::pubsub::{KeyTracker, PushMessage, TrackingTarget};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
 
@@ -62,21 +62,37 @@ impl ClientTracking {
             return;
         }
         let tracks_reads = match (self.mode, std::mem::take(&mut self.is_exception)) {
-            (TrackingMode::Broadcast, _) => return,
-            (TrackingMode::AllReads, _) => true,
+            (TrackingMode::AllReads | TrackingMode::Broadcast, _) => true,
             (mode, is_exception) => is_exception == (mode == TrackingMode::OptIn),
         };
+        let (table, is_broadcast) = (&self.tracker.table, self.mode == TrackingMode::Broadcast);
         for (call, name) in calls.iter().flat_map(|call| call.key_names().map(move |it| (call, it)))
         {
-            if call.spec.is_write {
-                self.tracker.table.on_own_write(self.id, name, self.ignores_own_writes);
+            // The write may change nothing, so `NOLOOP` cannot end the tracking of the name.
+            if call.spec.is_write && !self.ignores_own_writes {
+                table.on_own_write(self.id, name);
             }
             // A script may only read its keys.
-            if tracks_reads && (!call.spec.is_write || call.spec.has(CommandFlag::UsesScriptCache))
-            {
-                self.tracker.table.on_read(self.id, name);
+            if !tracks_reads || call.spec.is_write && !call.spec.has(CommandFlag::UsesScriptCache) {
+                continue;
+            }
+            if !table.watches(call.database, name) {
+                self.target.send(PushMessage::Invalidate(vec![Bytes::copy_from_slice(name)]));
+            } else if !is_broadcast {
+                table.on_read(self.id, name);
             }
         }
+    }
+
+    /// Clears the client's cache.
+    pub fn invalidate_all(&self) {
+        self.target.send(PushMessage::InvalidateAll);
+    }
+
+    /// A transaction has changed the tracking after its reads, so some of them are not tracked.
+    pub fn on_changed_by_transaction(&mut self) {
+        self.is_exception = false;
+        self.invalidate_all();
     }
 
     pub fn redirect_id(&self) -> u64 {
@@ -88,6 +104,11 @@ impl Drop for ClientTracking {
     fn drop(&mut self) {
         self.tracker.table.remove_connection(self.id);
     }
+}
+
+pub fn is_tracking_command(call: &CommandCall) -> bool {
+    let is = |subcommand| call.args.get(1).is_some_and(|word| is_keyword(word, subcommand));
+    call.spec.has(CommandFlag::KeepsCachingChoice) && (is("tracking") || is("caching"))
 }
 
 /// Runs a subcommand of `CLIENT`.

@@ -141,6 +141,11 @@ pub async fn random(executor: &Executor, database: Database) -> Result<Option<By
 async fn delete(executor: &Executor, databases: &[Database]) -> Result<RespReply, RespReply> {
     let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
     let may_write = |key: &Key| restriction.as_ref().is_none_or(|it| it.grant.writes(key));
+    if let ([database], Some(restriction)) = (databases, &restriction)
+        && restriction.grant.written_prefixes().all(|it| Database::split(&it).0 != *database)
+    {
+        return Err(RespReply::error("NOPERM this user may write no key of this database"));
+    }
     let mut deleted = 0;
     let failed = |error, deleted| combine(vec![error_reply(&error)], deleted);
     for &database in databases {

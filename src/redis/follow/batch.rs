@@ -15,7 +15,7 @@ use crate::commands::dump::DumpProcedure;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::reply_format::ReplyFormat;
-use crate::commands::{CommandCall, CommandFlag, find, unsupported};
+use crate::commands::{CommandCall, CommandFlag, find, is_keyword, unsupported};
 use crate::execution::cluster::ClusterAccess;
 use crate::resp::reply::RespReply;
 
@@ -86,7 +86,12 @@ impl BatchPlanner<'_> {
             parsed => {
                 let keys = self.keys_of(&call, &parsed);
                 // The keys that its patterns name may have expired, so its result is read instead.
+                // So is that of a geo search for any members, which depends on the order of visits.
+                let is_arbitrary = spec.name.starts_with("geo")
+                    && spec.name != "geoadd"
+                    && call.args[2..].iter().any(|it| is_keyword(it, "any"));
                 match spec.has(CommandFlag::ReadsUndeclaredKeys) {
+                    _ if is_arbitrary => keys.iter().for_each(|key| self.mark_stale(key)),
                     true => keys.iter().skip(1).for_each(|key| self.mark_stale(key)),
                     false => self.add_parsed(parsed, keys),
                 }

@@ -54,6 +54,7 @@ impl KeyTracker {
         let (table, cluster) = (Rc::new(TrackingTable::default()), cluster.clone());
         let mut restriction = cluster.user().restriction();
         let mut watches = start_watches(&cluster, restriction.as_deref(), &table).await?;
+        table.restriction.replace(restriction.clone());
         let tracked = table.clone();
         let task = spawn_local(async move {
             loop {
@@ -80,6 +81,7 @@ impl KeyTracker {
                     tracked.invalidate_all();
                     if let Ok(Ok(started)) = started {
                         watches = started;
+                        tracked.restriction.replace(restriction.clone());
                         break;
                     }
                 }

@@ -10,8 +10,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
 
 use super::pushes::{PushMessage, PushQueue};
+use crate::commands::user::Restriction;
 
 /// The limit on the table. Beyond it, names are invalidated early.
 const TABLE_BYTES_MAX: usize = 128 << 20;
@@ -33,6 +35,8 @@ pub struct TrackingTable {
     connections: RefCell<BTreeMap<u64, Rc<TrackingTarget>>>,
     entries: RefCell<TrackedNames>,
     names_max: Cell<Option<NonZeroUsize>>,
+    /// The permissions with which the watches have started.
+    pub(super) restriction: RefCell<Option<Arc<Restriction>>>,
 }
 
 /// The entries of a connection that has ended remain until their names change or are evicted.
@@ -43,7 +47,7 @@ struct TrackedNames {
 }
 
 impl TrackingTarget {
-    fn send(&self, message: PushMessage) {
+    pub fn send(&self, message: PushMessage) {
         match &self.redirect {
             Some((id, queue)) if queue.is_closed() => {
                 self.own.push(PushMessage::RedirectBroken(*id))
@@ -69,6 +73,11 @@ impl TrackingTable {
 
     pub fn remove_connection(&self, id: u64) {
         self.connections.borrow_mut().remove(&id);
+    }
+
+    /// False for a key that the user may read only since the watches have started.
+    pub fn watches(&self, database: Database, name: &Bytes) -> bool {
+        self.restriction.borrow().as_ref().is_none_or(|it| it.grant.reads(&database.key(name)))
     }
 
     /// 0 means no limit on the number of names.
@@ -98,8 +107,8 @@ impl TrackingTable {
     }
 
     /// A connection must not read its own old value from its cache, so it does not wait for the
-    /// report of its write. With `NOLOOP`, it takes care of that itself.
-    pub fn on_own_write(&self, id: u64, name: &[u8], is_silent: bool) {
+    /// report of its write.
+    pub fn on_own_write(&self, id: u64, name: &[u8]) {
         let mut entries = self.entries.borrow_mut();
         let Some(readers) = entries.readers.get_mut(name) else { return };
         if readers.remove(&id) {
@@ -107,9 +116,7 @@ impl TrackingTable {
                 entries.readers.remove(name);
             }
             entries.bytes -= ENTRY_BYTES + name.len();
-            if !is_silent {
-                self.notify(&[id].into(), &Bytes::copy_from_slice(name));
-            }
+            self.notify(&[id].into(), &Bytes::copy_from_slice(name));
         }
     }
 

@@ -19,6 +19,10 @@ use crate::resp::reply::RespReply;
 const LIMITS: ScriptLimits =
     ScriptLimits { time_max: Duration::from_millis(500), bytes_max: 16 << 20 };
 
+/// Sidecars keep the functions of a library in memory. They may exceed its source by this much.
+const GENERATED_BYTES_MAX: usize = 128 << 10;
+const FUNCTION_BYTES: usize = 32;
+
 /// The top level of a library has no `redis.call`.
 struct NoKeys;
 
@@ -62,8 +66,17 @@ pub fn load_library(code: &Bytes) -> Result<Library, RespReply> {
             ));
         }
     };
-    let functions = functions.into_iter().map(function_of).collect::<Option<_>>();
-    Ok(Library { name, program, functions: functions.ok_or_else(unexpected_result)? })
+    let functions: Option<Vec<_>> = functions.into_iter().map(function_of).collect();
+    let functions = functions.ok_or_else(unexpected_result)?;
+    let bytes = |it: &Function| {
+        FUNCTION_BYTES + it.name.len() + it.description.as_ref().map_or(0, Bytes::len)
+    };
+    if functions.iter().map(bytes).sum::<usize>() > code.len() + GENERATED_BYTES_MAX {
+        return Err(RespReply::error(
+            "ERR the library generates over 128 KiB of function names and descriptions",
+        ));
+    }
+    Ok(Library { name, program, functions })
 }
 
 /// Reads an element of the list that `library.lua` returns.

@@ -15,7 +15,7 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRequest, Profiling, SIDECAR_REPORT_INTERVAL, SUBSCRIBER_POLL_TIME,
     SidecarAnswer, SidecarId, SidecarReport, SidecarRequest, SubscriberCount, SubscribersCursor,
 };
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
@@ -27,6 +27,8 @@ use crate::random::random_number;
 
 /// Also the longest that commands wait for the first report.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+const FIRST_REPORT_INTERVAL: Span = Span::from_millis(500);
 
 /// The pause between two exchanges of counts, in which further changes are batched.
 const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
@@ -46,6 +48,7 @@ struct Reporter {
     id: SidecarId,
     /// Set while the metaserver has all own counts, except the unreported ones.
     registration: Option<u64>,
+    has_grant: bool,
     /// The time of the previous report, and its numbers of commands and errors.
     previous: (Time, u64, u64),
     profiler: Profiler,
@@ -83,8 +86,14 @@ impl SharedSidecar {
 async fn run(server: Rc<RespServer>) {
     let id = SidecarId(random_number());
     let (previous, profiler) = ((clock::now(), 0, 0), Profiler::new(server.clone()));
-    let mut reporter =
-        Reporter { server: server.clone(), id, registration: None, previous, profiler };
+    let mut reporter = Reporter {
+        server: server.clone(),
+        id,
+        registration: None,
+        has_grant: false,
+        previous,
+        profiler,
+    };
     tokio::select! {
         () = server.user.until(UserPhase::Ending) => {}
         _ = join(reporter.run(), follow_subscribers(&server, id)) => {}
@@ -108,8 +117,11 @@ impl Reporter {
         let server = self.server.clone();
         let subscribers = &server.cluster.user().subscribers;
         loop {
-            let next = clock::now() + SIDECAR_REPORT_INTERVAL;
+            let started = clock::now();
             self.report().await;
+            // Until the permissions are known, a report always waits for the metaserver.
+            let next = started
+                + if self.has_grant { SIDECAR_REPORT_INTERVAL } else { FIRST_REPORT_INTERVAL };
             server.user.advance_to(UserPhase::Running);
             while clock::now() < next {
                 if !self.send_counts().await {
@@ -134,8 +146,19 @@ impl Reporter {
         if let Some(ClusterAnswer::Sidecar(answer)) = answer
             && let SidecarAnswer::Reported { registration, client, grant, profiling } = *answer
         {
-            let restriction = user.restriction();
+            let (restriction, channels) = (user.restriction(), user.channel_database());
             user.on_grant(client, grant);
+            self.has_grant = true;
+            if channels != user.channel_database() {
+                // Their subscriptions would get no more messages.
+                self.server
+                    .call_all(|server| {
+                        let all = server.registry.all().into_iter();
+                        all.filter(|client| client.activity.get().is_subscriber())
+                            .for_each(|client| server.registry.kill(&client));
+                    })
+                    .await;
+            }
             // The metaserver has dropped the counts that the earlier permissions did not cover.
             if self.registration.replace(registration) != Some(registration)
                 || restriction != user.restriction()
@@ -208,6 +231,7 @@ impl Reporter {
 async fn follow_subscribers(server: &RespServer, id: SidecarId) {
     let (user, mut after) = (server.cluster.user(), SubscribersCursor::default());
     server.user.until(UserPhase::Running).await;
+    let mut database = user.channel_database();
     loop {
         let request = SidecarRequest::AwaitSubscribers { id, after };
         let answer =
@@ -216,7 +240,9 @@ async fn follow_subscribers(server: &RespServer, id: SidecarId) {
             sleep(SIDECAR_REPORT_INTERVAL.into()).await;
             continue;
         };
-        if let SidecarAnswer::Subscribers { counts, through } = *answer {
+        if std::mem::replace(&mut database, user.channel_database()) != database {
+            after = SubscribersCursor::default();
+        } else if let SidecarAnswer::Subscribers { counts, through } = *answer {
             let own_database = |SubscriberCount { kind, name, count }| {
                 let (database, channel) = Database::split(&name);
                 (database == user.channel_database())

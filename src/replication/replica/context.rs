@@ -39,6 +39,7 @@ pub struct ReplicaContext<'a> {
     pub clock: Option<TtlClockReading>,
     /// How full this server is, or `None` if that is not measured.
     pub level: Option<SpaceLevel>,
+    pub is_exhausted: bool,
     /// The total of all replicas of this worker, before this input.
     pub memory: MemoryUsage,
     /// Whether flow control admits another write (`worker::write_window`).

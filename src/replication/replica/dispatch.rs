@@ -101,6 +101,9 @@ impl Replica {
             (ReplicaRole::Primary(primary), PeerMessage::Space { level, .. }) => {
                 primary.on_follower_space(state, ctx, sender, level);
             }
+            (ReplicaRole::Primary(primary), PeerMessage::Exhausted { is_exhausted, .. }) => {
+                primary.on_follower_exhausted(sender, is_exhausted);
+            }
             (ReplicaRole::Primary(primary), PeerMessage::Evict { bytes, .. }) => {
                 if primary.followers().any(|member| member == sender.member) {
                     primary.evict(state, ctx, None, bytes);
@@ -197,6 +200,7 @@ impl Replica {
                 PeerMessage::Ack { .. }
                 | PeerMessage::Space { .. }
                 | PeerMessage::Evict { .. }
+                | PeerMessage::Exhausted { .. }
                 | PeerMessage::RunHolds { .. }
                 | PeerMessage::ChunkStored { .. }
                 | PeerMessage::OutcomesCopied { .. }

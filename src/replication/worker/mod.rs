@@ -291,6 +291,7 @@ impl Worker {
             meta: &self.meta,
             clock: self.clock.read(now, me),
             level: self.storage.level(),
+            is_exhausted: self.storage.is_exhausted(),
             memory,
             write_window_open: self.write_window.is_open(memory),
             timeouts: &mut self.timeouts,
@@ -395,12 +396,12 @@ impl Worker {
     }
 
     fn on_space(&mut self, now: Time, space: SpaceUsage, effects: &mut Vec<WorkerEffect>) {
-        let previous = self.storage.level();
+        let previous = (self.storage.level(), self.storage.is_exhausted());
         self.storage.set_space(space);
         if self.me.is_some() {
             self.storage.report_space(&self.meta, effects);
         }
-        if previous != Some(space.level) {
+        if previous != (Some(space.level), space.is_exhausted()) {
             self.for_each_replica(now, effects, Replica::on_space_level_changed);
         }
     }

@@ -76,6 +76,10 @@ impl StorageReports {
         self.space.map(|space| space.level)
     }
 
+    pub fn is_exhausted(&self) -> bool {
+        self.space.is_some_and(|space| space.is_exhausted())
+    }
+
     /// Sends all measurements, on a new control link.
     pub fn report_all(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
         self.report_space(meta, effects);

@@ -30,7 +30,7 @@ pub fn decode_request(
 pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result<(), SendError> {
     let (lane, features) = (StreamLane::Control, connection.hello().features);
     if features & FEATURE_FORMAT_3 == 0
-        && let Some(reply) = compat::without_paged_values(reply)
+        && let Some(reply) = compat::reply_before_format_3(reply)
     {
         return send_reply(connection, id, &reply);
     }

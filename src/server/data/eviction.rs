@@ -31,6 +31,21 @@ fn excluded(prefix: &Key, rule: &CacheRule) -> impl Iterator<Item = Key> {
     databases.map(|database| database.prefix().into()).chain(rule.except.iter().cloned())
 }
 
+/// The keys of caches that start with `prefix`: some prefixes, without some longer ones.
+pub fn cached_within(caches: &CacheRules, prefix: &Key) -> (Vec<Key>, Vec<Key>) {
+    let (mut cached, mut exceptions) = (Vec::new(), Vec::new());
+    for (cache, rule) in &caches.0 {
+        let start = match caches.cache_of(prefix) {
+            _ if cache.starts_with(prefix) => cache,
+            Some(own) if own == cache => prefix,
+            _ => continue,
+        };
+        cached.push(start.clone());
+        exceptions.extend(excluded(cache, rule).filter(|it| it.starts_with(start)));
+    }
+    (cached, exceptions)
+}
+
 /// Submits the requests for one measurement.
 pub fn request(driver: &WorkerDriver, caches: &CacheRules, excess: SpaceExcess) {
     let requests = driver.with(|machine, runtime| {

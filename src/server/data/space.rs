@@ -2,9 +2,11 @@
 //!
 //! A durable engine is limited by the file system of its state directory, and by its capacity in
 //! `cluster.toml` if it has one. An in-memory engine is limited only by its capacity. The fullest
-//! resource determines the level. Writes are not measured individually: the reserve above the last
-//! threshold covers the writes between two measurements.
+//! resource determines the level, and at equal levels the one with less room is reported. Writes
+//! are not measured individually: the reserve above the last threshold covers the writes between
+//! two measurements.
 
+use std::cmp::Reverse;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -143,8 +145,14 @@ impl SpaceGauge {
                 [Some(space(Resource::Disk, all)), own.map(|own| space(Resource::Disk, own))]
             }
         };
-        let fullest = spaces.into_iter().flatten().max_by_key(|it| (it.level, it.per_mille()));
-        Ok(fullest.unwrap_or_default())
+        let room = |it: &SpaceUsage| {
+            (it.capacity / 100 * u64::from(self.thresholds.hard)).saturating_sub(it.used)
+        };
+        let scarcest = spaces
+            .into_iter()
+            .flatten()
+            .max_by_key(|it| (it.level, Reverse(room(it)), it.per_mille()));
+        Ok(scarcest.unwrap_or_default())
     }
 }
 
@@ -324,5 +332,8 @@ mod tests {
             "its files are more than a byte"
         );
         assert!(own.used < all.used, "{own:?} compared with {all:?}");
+        let roomy =
+            gauge(Engine::Durable, Some(64 << 20)).measure(SpaceLevel::Ok).expect("a directory");
+        assert_eq!(roomy.capacity, 64 << 20, "it is emptier, but is reached first");
     }
 }

@@ -13,7 +13,7 @@ use super::timestamp;
 pub struct CertificateStatusReport {
     pub report: CredentialsReport,
     pub standbys: Vec<(u16, CertificateValidity)>,
-    /// By identity and host.
+    /// By identity, host and address.
     pub sidecars: Vec<(String, CertificateValidity)>,
     /// Unix time in seconds.
     pub now: i64,
@@ -27,7 +27,10 @@ impl CertificateStatusReport {
         let standbys = overview.standby_certificates.clone();
         let sidecars =
             overview.sidecars.iter().filter_map(|SidecarStatus { identity, report, .. }| {
-                Some((format!("{identity}@{}", report.host), report.certificate?))
+                Some((
+                    format!("{identity}@{}/{}", report.host, report.address),
+                    report.certificate?,
+                ))
             });
         Some(CertificateStatusReport {
             report,

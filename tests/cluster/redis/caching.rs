@@ -53,3 +53,20 @@ fn a_cache_is_cleared_while_the_cluster_does_not_answer() {
         assert_eq!(subscriber.receive(), invalidation(OwnedFrame::Null));
     }
 }
+
+#[test]
+fn noloop_and_transactions_hide_no_change() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
+    let mut writer = sidecar.connect();
+    assert_eq!(writer.ask(&["SET", "key", "0"]), ok());
+    for (options, commands) in [
+        ("NOLOOP", &["GET key", "SET key 1 NX"][..]),
+        ("OPTIN", &["MULTI", "CLIENT CACHING YES", "GET key", "EXEC"]),
+    ] {
+        let (mut reader, mut subscriber) = tracking(&sidecar, options);
+        reader.pipeline(commands);
+        writer.ask(&["INCR", "key"]);
+        assert_invalidated(&mut subscriber, "key");
+    }
+}

@@ -129,19 +129,44 @@ fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
 
 #[test]
 fn consumers_drain_a_queue_on_a_full_server() {
-    let cluster = started(&with_capacity(ClusterSpec { durable: false, ..small_spec(4) }, 8, ""));
+    let cluster = started(&with_capacity(
+        ClusterSpec { durable: false, ..small_spec(4) },
+        8,
+        "space_soft = 30\nspace_high = 40\nspace_hard = 50",
+    ));
     let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
-    let refusal = (0..10_000).find_map(|number| {
-        Some(redis.ask(&["SET", &number.to_string(), &value(number)])).filter(|it| *it != ok())
-    });
-    assert_error(&refusal.expect("the server fills up"), "OOM");
-
+    // Servers measure their space at intervals, so many writes could exceed the consumers' share.
+    assert_eq!(redis.ask(&["SET", "ballast", &"b".repeat(5 << 20)]), ok());
+    let refusal =
+        wait::until("a full server", TIMEOUT, || match redis.ask(&["APPEND", "probe", "1"]) {
+            Integer(length) => Err(format!("{length} writes have passed")),
+            refusal => Ok(refusal),
+        });
+    assert_error(&refusal, "OOM");
     assert_error(&redis.ask(&["RPUSH", "waiting", "4"]), "OOM");
     assert_eq!(redis.ask(&["BLMOVE", "waiting", "active", "LEFT", "RIGHT", "1"]), text("1"));
     let take = "local job = redis.call('rpoplpush', KEYS[1], KEYS[2]) \
                 redis.call('set', KEYS[3], job) return job";
     assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "active", "lock"]), text("3"));
     assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "waiting", "waiting:lock"]), text("2"));
+}
+
+#[test]
+fn a_producer_that_also_pops_cannot_overfill_a_server() {
+    let spec = ClusterSpec { servers: 2, key_sets: 1, ..ClusterSpec::in_memory() };
+    for small in 1..=spec.servers {
+        let server_settings = vec![(small, "memory_capacity = \"8MiB\"".to_owned())];
+        let cluster = started(&ClusterSpec { server_settings, ..spec.clone() });
+        let sidecar = Sidecar::start(&cluster, &[]);
+        let mut redis = sidecar.connect();
+        let produce = "redis.call('lpush', KEYS[1], 1) redis.call('rpop', KEYS[1]) \
+                       return redis.call('set', KEYS[2], ARGV[1])";
+        let refusal = (0..10_000).find_map(|number| {
+            let words = ["EVAL", produce, "2", "capped", &number.to_string(), &value(number)];
+            Some(redis.ask(&words)).filter(|it| *it != ok())
+        });
+        assert_error(&refusal.expect("the server fills up"), "OOM");
+    }
 }

@@ -3,6 +3,7 @@
 //! other runs every command on the victim's names, and its view of the sidecar must not change.
 
 use std::fs;
+use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Error, Integer};
 use tandem_local::ClusterSpec;
@@ -269,7 +270,7 @@ fn users_with_databases_are_isolated() {
 
 #[test]
 fn users_and_passwords_are_reloaded() {
-    let (cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
+    let (mut cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
     let (mut shop, mut blog) = (log_in(&sidecar, "shop", "1"), log_in(&sidecar, "blog", "2"));
     let mut other = sidecar.connect();
     assert_error(&other.ask(&["GET", "a"]), "NOAUTH");
@@ -279,7 +280,11 @@ fn users_and_passwords_are_reloaded() {
     other.ask(&["HELLO", "2", "AUTH", "blog", "two"]);
     assert_eq!(other.pipeline(&["ACL WHOAMI", "ACL USERS"]), [text("blog"), texts(&["blog"])]);
 
-    write_users(&cluster, &[("shop", TWO)]);
+    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    cluster.rewrite(&format!("{config}\n[[client]]\nname = \"later\"\n")).expect("it is valid");
+    cluster.renew_all(Duration::from_secs(86_400)).expect("new certificates");
+    write_users(&cluster, &[("shop", TWO), ("later", ONE)]);
+    sidecar.connect().until_ok("AUTH later one");
     sidecar.connect().until_ok("AUTH shop two");
     assert_error(&sidecar.connect().ask(&["AUTH", "shop", "one"]), "WRONGPASS");
     assert_eq!(shop.ask(&["SET", "a", "1"]), ok());
@@ -290,4 +295,30 @@ fn users_and_passwords_are_reloaded() {
         Ok(0) => Ok(()),
         other => Err(format!("{other:?}")),
     });
+}
+
+#[test]
+fn changes_of_permissions_and_of_the_user_are_not_silent() {
+    let (mut cluster, sidecar) =
+        start("shop = { databases = [2] }\nblog = { read = [\"\"], write = [\"blog:\"] }");
+    let library = "#!lua name=own\nredis.register_function('one', function() return 1 end)";
+    let (mut blog, mut subscriber) = (log_in(&sidecar, "blog", "0"), log_in(&sidecar, "shop", "2"));
+    assert_eq!(blog.ask(&["FUNCTION", "LOAD", library]), text("own"));
+    let generated = library.replace(
+        "('one', function() return 1 end)",
+        "{function_name = 'two', callback = function() end, description = ('x'):rep(1e6)}",
+    );
+    assert_error(
+        &blog.ask(&["FUNCTION", "LOAD", "REPLACE", &generated]),
+        "ERR the library generates",
+    );
+    let replies =
+        blog.pipeline(&["FCALL one 0", "WATCH blog:a", "AUTH shop one", "MULTI", "PING", "EXEC"]);
+    assert_eq!((&replies[0], &replies[5]), (&Integer(1), &OwnedFrame::Null));
+
+    // The user's channels move to database 1.
+    subscriber.ask(&["SUBSCRIBE", "news"]);
+    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    cluster.rewrite(&config.replace("databases = [2]", "databases = [1, 2]")).expect("it is valid");
+    assert_eq!(std::io::Read::read(subscriber.stream(), &mut [0]).ok(), Some(0));
 }

@@ -93,6 +93,10 @@ impl<R: Read> RdbItemReader<R> {
         } else if !self.options.allows_empty_key {
             out.push(ImportItem::Missing("the function libraries: they need format 3".to_owned()));
         } else {
+            out.note_once("functions", || {
+                "the functions replace the shared ones; a restricted client must load its own"
+                    .to_owned()
+            });
             let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
             out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }));
         }

@@ -87,7 +87,7 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
         | PeerMessage::OutcomesCopied { .. }
         | PeerMessage::ReleaseOutcomes(_) => FEATURE_OUTCOMES,
         PeerMessage::Clock { .. } => FEATURE_CLOCK,
-        PeerMessage::Evict { .. } => FEATURE_FORMAT_3,
+        PeerMessage::Evict { .. } | PeerMessage::Exhausted { .. } => FEATURE_FORMAT_3,
         PeerMessage::History { .. } => FEATURE_PRIMARY_ONLY_WRITES,
         PeerMessage::Watched { .. }
         | PeerMessage::Backfill { .. }

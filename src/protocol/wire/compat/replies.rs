@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::released::{self, Answer};
+use crate::database::is_functions_key;
 use crate::message::{
     AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Outcome, Refusal, Reply, StepResult,
 };
@@ -36,9 +37,19 @@ pub fn split_answer_id(id: u64) -> (u64, AckLevel) {
 }
 
 /// The form of `reply` for a client without `FEATURE_FORMAT_3`, if that differs. Such a client
-/// cannot read a paged value, and gets no long message (rule 63).
+/// cannot read a paged value, and gets no long message (rule 63) and no functions.
 #[must_use]
-pub fn without_paged_values(reply: &Reply) -> Option<Reply> {
+pub fn reply_before_format_3(reply: &Reply) -> Option<Reply> {
+    // Its `FLUSHDB` would delete the functions. A page that is not the last needs a key to resume.
+    if let &Reply::Page { position, ref records, more, keys_only } = reply
+        && records.iter().any(|it| is_functions_key(&it.key))
+    {
+        let records =
+            Vec::from_iter(records.iter().filter(|it| !is_functions_key(&it.key)).cloned());
+        if !more || !records.is_empty() {
+            return Some(Reply::Page { position, records, more, keys_only });
+        }
+    }
     let is_paged = match reply {
         Reply::Page { records, .. } => records.iter().any(|it| it.kind.needs_format_3()),
         Reply::Events { position, events }

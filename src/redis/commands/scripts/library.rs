@@ -49,6 +49,11 @@ pub fn library_name(code: &[u8]) -> Result<Bytes, RespReply> {
     if code.len() > SOURCE_BYTES_MAX {
         return Err(refuse(&format!("the library exceeds the limit of {SOURCE_BYTES_MAX} bytes")));
     }
+    if code.contains(&0) {
+        return Err(refuse(
+            "the library has a zero byte, which Redis cannot load; write it as \\0",
+        ));
+    }
     let line = code.strip_prefix(b"#!").ok_or_else(|| refuse("Missing library metadata"))?;
     let words =
         line.iter().position(|byte| *byte == b'\n').and_then(|end| split_inline(&line[..end]));

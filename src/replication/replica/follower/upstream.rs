@@ -34,6 +34,7 @@ pub struct StreamFromPrimary {
     ack_due: Option<LeaseRequest>,
     /// The space level that was last reported on this stream.
     reported_level: Option<SpaceLevel>,
+    has_reported_exhaustion: bool,
 }
 
 impl StreamFromPrimary {
@@ -128,8 +129,12 @@ impl StreamFromPrimary {
         let (Some(link), set) = (self.link, state.set) else { return };
         // The primary refuses writes that would grow a full follower (rule 16).
         if let Some(level) = ctx.level.filter(|&level| self.reported_level != Some(level)) {
-            self.reported_level = Some(level);
+            (self.reported_level, self.has_reported_exhaustion) = (Some(level), false);
             ctx.send(link, set, PeerMessage::Space { set, level });
+        }
+        let is_exhausted = ctx.is_exhausted;
+        if std::mem::replace(&mut self.has_reported_exhaustion, is_exhausted) != is_exhausted {
+            ctx.send(link, set, PeerMessage::Exhausted { set, is_exhausted });
         }
         let (Some(ask), Some(primary)) = (self.ack_due, state.primary()) else { return };
         if !try_promise(state, ctx, primary, ask) {

@@ -131,6 +131,12 @@ impl Primary {
         }
     }
 
+    pub fn on_follower_exhausted(&mut self, sender: PeerMessageSource, is_exhausted: bool) {
+        if let Some(follower) = self.followers.sender_mut(sender) {
+            follower.is_exhausted = is_exhausted;
+        }
+    }
+
     /// Records a follower's space level (rule 16).
     pub fn on_follower_space(
         &mut self,
@@ -141,7 +147,7 @@ impl Primary {
     ) {
         let Some(follower) = self.followers.sender_mut(sender) else { return };
         let was_full = follower.is_full();
-        follower.level = level;
+        (follower.level, follower.is_exhausted) = (level, false);
         if was_full && !follower.is_full() {
             // The time in which the follower was full does not count as a stall.
             follower.last_progress = ctx.now;

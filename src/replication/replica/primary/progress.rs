@@ -46,6 +46,8 @@ pub struct FollowerProgress {
     pub last_progress: Time,
     /// The space level that the follower last reported.
     pub level: SpaceLevel,
+    /// Each report of the level resets it.
+    pub is_exhausted: bool,
     /// Present for a learner.
     pub resync: Option<Resync>,
     pub backfill: WatchBackfillProgress,
@@ -149,6 +151,10 @@ impl Followers {
             .all(|it| it.is_leased(now, lease))
     }
 
+    pub fn is_any_exhausted(&self) -> bool {
+        self.required_members().any(|(_, follower)| follower.is_exhausted)
+    }
+
     /// A required follower's server that has reached a space level, if there is one.
     pub fn server_at(&self, level: SpaceLevel) -> Option<ServerId> {
         self.required_members().find(|(_, it)| it.level >= level).map(|(member, _)| member.server)
@@ -179,6 +185,7 @@ impl FollowerProgress {
             last_heard: now,
             last_progress: now,
             level: SpaceLevel::Ok,
+            is_exhausted: false,
             resync,
             backfill: WatchBackfillProgress::Done,
         }

@@ -1,7 +1,7 @@
 //! Which writes the space of a key set's servers allows (rules 16 and 71).
 //!
 //! ```text
-//!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: nothing can grow
+//!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: only consumers can
 //! ```
 
 use tandem_protocol::message::{Batch, Refusal};
@@ -24,6 +24,8 @@ pub struct SpaceShortage {
     pub full: Option<ServerId>,
     /// Set only if there are caches. The rest of this server's space is kept for other keys.
     pub nearly_full: Option<ServerId>,
+    /// A full server has no space left for consumers either.
+    is_exhausted: bool,
 }
 
 impl SpaceShortage {
@@ -35,12 +37,20 @@ impl SpaceShortage {
             false => followers.server_at(level),
         };
         let nearly_full = if ctx.policy.caches.is_empty() { None } else { at(SpaceLevel::High) };
-        SpaceShortage { full: at(SpaceLevel::Hard), nearly_full }
+        let full = at(SpaceLevel::Hard);
+        let is_exhausted = full.is_some() && (ctx.is_exhausted || followers.is_any_exhausted());
+        SpaceShortage { full, nearly_full, is_exhausted }
     }
 
     /// Consumers can drain a queue on a full server, even if they move its elements elsewhere.
     pub fn for_batch(self, batch: &Batch) -> SpaceShortage {
-        if self.limits_any_key() && batch.is_draining() { SpaceShortage::default() } else { self }
+        let may_grow = self.limits_any_key() && !self.is_exhausted && batch.is_draining();
+        if may_grow { SpaceShortage::default() } else { self }
+    }
+
+    /// A key with a lease belongs to no cache.
+    pub fn for_leases(self) -> SpaceShortage {
+        SpaceShortage { nearly_full: None, ..self }
     }
 
     pub fn limits_any_key(self) -> bool {
@@ -58,15 +68,15 @@ impl SpaceShortage {
 /// Turns the first refusals of a shortage into retries.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct EvictionGrace {
-    shortage: SpaceShortage,
+    is_short: bool,
     since: Time,
 }
 
 impl EvictionGrace {
     /// Is called regularly, so that the end of a shortage is noticed.
     pub fn observe(&mut self, ctx: &ReplicaContext<'_>, shortage: SpaceShortage) {
-        if !ctx.policy.caches.is_empty() && shortage != self.shortage {
-            *self = EvictionGrace { shortage, since: ctx.now };
+        if !ctx.policy.caches.is_empty() && shortage.limits_any_key() != self.is_short {
+            *self = EvictionGrace { is_short: !self.is_short, since: ctx.now };
         }
     }
 

@@ -70,6 +70,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.evicted_keys", overview(Overview { evicted_keys: 3, ..Overview::default() })),
         ("to_meta.evicted_keys", Message::ToMeta(ToMeta::EvictedKeys(3))),
         ("peer.evict", Message::Peer(PeerMessage::Evict { set: SET, bytes: 4 })),
+        ("peer.exhausted", Message::Peer(PeerMessage::Exhausted { set: SET, is_exhausted: true })),
         (
             "meta_request.settings_with_caches",
             Message::ClusterRequest(ClusterRequest::Settings(apply)),

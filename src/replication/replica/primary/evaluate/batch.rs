@@ -284,7 +284,9 @@ impl Evaluator<'_> {
     ) -> Result<StepResult, NoLogEntryReason> {
         match &step.action {
             StepAction::PutWithLease { value, lease } => {
-                self.check_space(&row.key, row.length(), Some(value.len()))?;
+                if row.length() < Some(value.len()) {
+                    self.shortage.for_leases().check_growth(&self.ctx.policy.caches, &row.key)?;
+                }
                 row.put(value.clone(), Expiration::WithLease(*lease));
                 Ok(StepResult::Written(Written::Stored))
             }

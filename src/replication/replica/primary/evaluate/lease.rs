@@ -143,7 +143,7 @@ impl Evaluator<'_> {
         if !is_free && !waits {
             return Ok(None);
         }
-        self.check_space(&row.key, None, Some(record.value.len()))?;
+        self.shortage.for_leases().check_growth(&self.ctx.policy.caches, &row.key)?;
         let bytes_max = self.ctx.limits.leases_bytes_max;
         if self.tables.leases.bytes() >= bytes_max as usize {
             return Err(Refusal::TooManyLeases { bytes_max });

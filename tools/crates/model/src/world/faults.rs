@@ -163,6 +163,7 @@ impl ModelWorld {
             | PeerMessage::Beacon { .. }
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
+            | PeerMessage::Exhausted { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::Clock { .. }

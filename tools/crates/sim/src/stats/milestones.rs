@@ -142,6 +142,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Grant { .. }
         | PeerMessage::Space { .. }
         | PeerMessage::Evict { .. }
+        | PeerMessage::Exhausted { .. }
         | PeerMessage::Behind { .. }
         | PeerMessage::RunHolds { .. }
         | PeerMessage::Clock { .. }
