@@ -44,8 +44,12 @@ pub fn undo(context: &BackupContext, server: &RedisServer) -> Result<(), BackupE
     let reopen = |url| {
         let mut node = SourceNode::open(&source, url, false)?;
         node.reopen(&source)?;
-        // A server that cannot rewrite its file has not saved the fence either.
-        let _ = node.was_fenced.then(|| node.save_settings());
+        if let Some(Err(error)) = node.was_fenced.then(|| node.save_settings()) {
+            context.frontend.warn(&format!(
+                "if the cutover could save its settings, a restart will make this server refuse \
+                 writes again: {error}"
+            ));
+        }
         io::Result::Ok(())
     };
     let errors = Vec::from_iter(urls.iter().filter_map(|url| Some(reopen(url).err()?.to_string())));

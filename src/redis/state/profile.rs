@@ -86,7 +86,8 @@ impl Profiler {
         let now = clock::now();
         let elapsed = now.since(std::mem::replace(&mut self.counted_since, now));
         let mut rates = HashMap::<Bytes, u64>::new();
-        for (key, count) in counters.into_iter().flatten() {
+        // A single command gives no rate.
+        for (key, count) in counters.into_iter().flatten().filter(|(_, count)| *count > 1) {
             *rates.entry(key).or_default() += count * 60_000 / elapsed.as_millis().max(1);
         }
         let restriction = self.server.cluster.user().restriction();

@@ -138,7 +138,9 @@ fn consumers_drain_a_queue_on_a_full_server() {
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
     // Servers measure their space at intervals, so many writes could exceed the consumers' share.
-    assert_eq!(redis.ask(&["SET", "ballast", &"b".repeat(5 << 20)]), ok());
+    let ballast = "b".repeat(1 << 20);
+    let pairs = ["1", "2", "3", "4", "5"].into_iter().flat_map(|key| [key, &ballast]);
+    assert_eq!(redis.ask(&Vec::from_iter(["MSET"].into_iter().chain(pairs))), ok());
     let refusal =
         wait::until("a full server", TIMEOUT, || match redis.ask(&["APPEND", "probe", "1"]) {
             Integer(length) => Err(format!("{length} writes have passed")),

@@ -78,7 +78,7 @@ export class Cluster {
   }
 
   // Sends up to 200 requests per second to the sidecar, one at a time. A fifth of them read `hotKey`.
-  // A large key and a slow command, which both name it, come first.
+  // A large key and a recurring slow command name it too.
   async startLoad(hotKey) {
     const dial = async () => {
       const socket = connect(SIDECAR_PORT, "127.0.0.1");
@@ -90,12 +90,12 @@ export class Cluster {
     let [round, isAnswered] = [0, true];
     socket.on("data", () => (isAnswered = true));
     socket.write(command("SET", hotKey, "hot") + command("SET", `large ${hotKey}`, "v".repeat(200_000)));
-    socket.write(command("EVAL", "for _ = 1, 2e7 do end", "1", hotKey));
     this.#load = setInterval(() => {
       if (!isAnswered || Date.now() > deadline) return;
       isAnswered = false;
       const key = `key-${++round % 5003}`;
       const commands = [["SET", key, "v".repeat(4000)], ["GET", hotKey]];
+      if (round % 200 === 2) commands.push(["EVAL", "for _ = 1, 2e6 do end", "1", hotKey]);
       socket.write(command(...(commands[round % 5] ?? ["GET", key])));
     }, 5);
   }

@@ -22,7 +22,7 @@ function state(tick) {
     recovery: 20 - index, server: 7, primaries: 41, secondaries: 82, step: "done", finished_ms: [40, 900, 61e3, 62e3], started: null,
   });
   const sidecar = (index) => ({
-    host: `${HTML}-${index}`, address: HTML, user: HTML, identity: "client-shop", state: index === 2 ? "silent" : "up", version: "1",
+    host: `${HTML}-${index}`, address: HTML, user: HTML, identity: "client/shop", state: index === 2 ? "silent" : "up", version: "1",
     uptime_seconds: tick, connections: 12_000, commands_per_second: 90_000 + tick, errors_per_minute: index,
     certificate: { days_left: index, warning: index < 30 ? "expires soon" : null },
   });

@@ -35,7 +35,7 @@ async function underLoad(window, zone) {
   await window.shows("#servers td:last-child", /^[1-9]/);
   await window.shows("#storage li", /^Server 1 \d+% of 64 MiB memory/);
   await window.shows("#hottest li", /^Key set \d+ [1-9]/);
-  await window.shows("#sidecars tbody tr", /up 127\.0\.0\.1:14782 default as client-\S+ 0\.\S+ .* 1 [1-9]\d* 0 [\d,]+ days$/);
+  await window.shows("#sidecars tbody tr", /up 127\.0\.0\.1:14782 default as client\/app 0\.\S+ .* 1 [1-9]\d* 0 [\d,]+ days$/);
   await window.shows("#profile-note", /^To see slow commands/);
   assert.doesNotMatch((await window.texts("#events li")).join(), /settings changed/);
   await window.shows("#identity", "Format 3");

@@ -40,7 +40,7 @@ limits: {}
 clients: [app]
 admins: [ops]  # the admin pod, the jobs and the archiver use the first
 access: {}  # the [access] section, such as {app: {write: [shop/]}}
-extraConfig: ""  # TOML text with an [elastic] section or [[keys]] sections
+extraConfig: ""  # TOML text with [elastic], [[keys]] or [[cache]] sections
 
 certificates:
   # A Secret with the files of tandem-certs, except ca.key. Default: <fullname>-certs.

@@ -87,8 +87,8 @@ enum Command {
     ///
     /// A rotation has three steps and needs no restart, because processes reload changed files.
     ///
-    /// 1. Run `add-ca` and copy ca.pem, which now contains both CAs, to every machine. Wait until
-    ///    `tandem status` shows that every process trusts two CAs.
+    /// 1. Run `add-ca` and copy ca.pem, which now contains both CAs, to every machine. After each
+    ///    step, `tandem wait --certificates` waits until all processes and sidecars have the files.
     ///
     /// 2. Run `init --force` and distribute the new certificates and keys.
     ///
