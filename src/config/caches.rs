@@ -8,7 +8,7 @@ use toml::Spanned;
 use super::error::ConfigError;
 use super::section::TomlSection;
 
-pub(super) const CACHE: &[&str] = &["database", "prefix", "size", "except"];
+pub(super) const CACHE: &[&str] = &["database", "prefix", "except", "size"];
 
 /// The limit on the prefixes of one cache together.
 const PREFIX_BYTES_MAX: usize = 1 << 10;

@@ -12,7 +12,7 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 
-/// Print a link to the console that also shows slow commands, hot keys and large keys.
+/// Print a console link that also shows keys and slow commands.
 ///
 /// Anybody who has the link sees what this identity may read, for 8 hours or until the metaserver
 /// restarts.

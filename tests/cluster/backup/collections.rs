@@ -177,7 +177,8 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     );
     assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
-    assert_eq!(counts, json!({ "done": 5, "not_done": 0, "unknown": 0, "skipped": 3 }));
+    assert_eq!(counts, json!({ "done": 6, "not_done": 0, "unknown": 0, "skipped": 2 }));
+    assert!(matches!(redis.ask(&["FUNCTION", "LIST"]), OwnedFrame::Array(all) if all.len() == 1));
     assert_eq!(
         redis.pipeline(&["PFADD visitors b", "PFCOUNT visitors"])[1],
         OwnedFrame::Integer(2)
