@@ -20,7 +20,7 @@ use tandem_protocol::merged::without_marks;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
     FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, Hello, HelloAck,
-    Refusal, Reply, Request,
+    Refusal, Reply, Request, SidecarRequest,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
@@ -296,7 +296,11 @@ impl Transport for QuicTransport {
             return refused(ClusterRefusal::Older);
         };
         // A long poll is not expected to be answered soon.
-        let is_awaited = id != FAILOVER_POLL_ID;
+        let is_awaited = id != FAILOVER_POLL_ID
+            && !matches!(
+                *request,
+                ClusterRequest::Sidecar(SidecarRequest::AwaitSubscribers { .. })
+            );
         if is_awaited {
             self.unanswered.borrow_mut().entry(link).or_insert_with(clock::now);
         }
