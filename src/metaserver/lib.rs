@@ -35,7 +35,8 @@
 //!
 //! `announce` and `status` have no state: they turn the components' state into updates and replies.
 //! `replication` has the overrides of `admin set`, whose state is in the ledger. `majority/` is a
-//! separate state machine, which replicates the rows among several metaservers.
+//! separate state machine, which replicates the rows among several metaservers. `sidecars/` is
+//! another, which keeps the reports of the Redis sidecars.
 
 mod announce;
 mod catch_up;
@@ -58,6 +59,7 @@ mod replication;
 mod retry;
 mod scheduler;
 mod settings;
+pub mod sidecars;
 mod spawner;
 mod state;
 mod status;

@@ -304,6 +304,14 @@ mutants! {
         "a script or MULTI commits its other writes if one exceeds a size limit";
     TrackingUnchecked "tracking-unchecked"
         "client-side caching relies on its long polls, and does not notice that they stall";
+    AuthKeepsIdentity "auth-keeps-identity"
+        "after AUTH, a connection's commands still run as its previous user";
+    FunctionCopyKept "function-copy-kept"
+        "a sidecar calls its copy of a function that it has just replaced";
+    SubscribersNotResent "subscribers-not-resent"
+        "a sidecar does not send its subscriber counts to a metaserver that has lost them";
+    DrainsWithoutLimit "drains-without-limit"
+        "the consumers of queues may add data to a server that has no space left";
     EvictsProtectedKey "evicts-protected-key"
         "eviction takes every key of the TTL index, also outside the caches";
     EvictsLeasedKey "evicts-leased-key"

@@ -100,7 +100,9 @@ pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {
     Some(TlsIdentity { certificate, key, client_ca: None })
 }
 
-fn location(overrides: &ConfigOverrides) -> ProcessLocation {
+/// The host and zone that a process reports.
+#[must_use]
+pub fn location(overrides: &ConfigOverrides) -> ProcessLocation {
     let ProcessLocation { host, zone } = overrides.location.normalized();
     let host = host.or_else(|| std::fs::read_to_string("/proc/sys/kernel/hostname").ok());
     ProcessLocation { host, zone }.normalized()

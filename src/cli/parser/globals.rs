@@ -94,8 +94,8 @@ pub struct Args {
     #[arg(long, value_name = "NAME", env = "TANDEM_ZONE", help_heading = DAEMON)]
     zone: Option<String>,
 
-    /// Name of the machine of this server or metaserver, by which `status` counts the host failures
-    /// that the cluster tolerates [default: the host name]
+    /// Name of the machine of this server, metaserver or sidecar, by which `status` counts the host
+    /// failures that the cluster tolerates [default: the host name]
     #[arg(long, value_name = "NAME", env = "TANDEM_HOST", help_heading = DAEMON)]
     host_name: Option<String>,
 

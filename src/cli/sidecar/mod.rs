@@ -22,7 +22,7 @@ use tandem_redis::{
 };
 use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
-use tandem_server::{Exit, metrics, start_logs};
+use tandem_server::{Exit, metrics, process_config, start_logs};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::command::LocalTask;
@@ -332,6 +332,7 @@ impl RunSidecarTask {
         let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
         let default_identity = users::identity(config, &credentials, timeout);
+        let host = process_config::location(&globals.overrides).host.unwrap_or_default();
         let latencies = CommandLatencies::default();
         if metrics_address.is_some() {
             let latencies = latencies.clone();
@@ -369,8 +370,6 @@ impl RunSidecarTask {
                     .with_context(|| format!("cannot serve metrics on {address}"))
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
-            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-            let host = host.trim().to_owned();
             sidecar.register(SidecarLocation { host, address: at }, default_identity).await;
             let mut users = users;
             if let Some((_, _, definitions)) = &mut users {
@@ -392,13 +391,14 @@ impl RunSidecarTask {
             notify::stopping();
             if !has_failed {
                 tracing::info!("draining the Redis connections; a second signal exits at once");
+                let leave = async {
+                    sidecar.drain().await;
+                    sidecar.deregister().await;
+                };
                 tokio::select! {
-                                   () = async {
-                sidecar.drain().await;
-                sidecar.deregister().await;
-                } => {}
-                                   () = next_signal(&mut signals) => {}
-                               }
+                    () = leave => {}
+                    () = next_signal(&mut signals) => {}
+                }
             }
             Ok(())
         });

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use tandem_os::clock;
-use tandem_protocol::message::{Batch, Command, Refusal, ScriptCall};
+use tandem_protocol::message::{
+    Batch, ClusterAnswer, ClusterRequest, Command, Refusal, ScriptCall, SidecarRequest,
+};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::View;
@@ -19,7 +21,7 @@ use tokio::sync::oneshot;
 use super::alarms::Alarms;
 use super::mailbox::{EventLoopMessage, MailboxCloseGuard};
 use crate::api::pipeline::{ActivePipelines, PipelineIndex, TaggedCommand};
-use crate::{Client, ClientOptions, Endpoint, TIMEOUT};
+use crate::{AskError, Client, ClientOptions, Endpoint, TIMEOUT};
 
 /// Runs the operations of a client. It names each with a number that is never used again.
 pub trait SimulatedSession {
@@ -32,6 +34,13 @@ pub trait SimulatedSession {
         limits: TransactionLimits,
         timeout: Span,
     ) -> u64;
+
+    /// Sends a request to the metaserver. It fails if `reply` is dropped.
+    fn ask(
+        &mut self,
+        request: SidecarRequest,
+        reply: oneshot::Sender<Result<ClusterAnswer, AskError>>,
+    );
 
     /// The application no longer waits for the operation.
     fn abandon(&mut self, operation: u64);
@@ -90,6 +99,11 @@ impl SimulatedEventLoop {
         self.waiters.keys().copied()
     }
 
+    #[must_use]
+    pub fn awaits(&self, operation: u64) -> bool {
+        self.waiters.contains_key(&operation)
+    }
+
     /// Passes the client's new and dropped operations to `session`, and rings the alarms.
     pub fn run(&mut self, session: &mut impl SimulatedSession) {
         let now = clock::now();
@@ -114,6 +128,11 @@ impl SimulatedEventLoop {
                         session.transact(batch, script.map(|it| *it), limits, by.since(now));
                     self.waiters.insert(operation, Waiter::Transaction(reply));
                 }
+                EventLoopMessage::ClusterRequest {
+                    request: ClusterRequest::Sidecar(request),
+                    reply,
+                    ..
+                } => session.ask(request, reply),
                 EventLoopMessage::View { reply, .. } => drop(reply.send(Ok(self.view.clone()))),
                 EventLoopMessage::Alarm { at, ring } => self.alarms.add(at, ring),
                 EventLoopMessage::Spawn { task } => session.spawn(task),

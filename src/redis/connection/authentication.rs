@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tandem_client::Session;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
 
 use super::queue::CommandQueue;
@@ -69,7 +70,9 @@ impl RespConnection {
 
         let session = take_session(&server);
         let recipients = self.executor.session.recipients().to_vec();
-        self.executor = executor_on(&server, session.with_recipients(recipients));
+        if !planted(Mutant::AuthKeepsIdentity) {
+            self.executor = executor_on(&server, session.with_recipients(recipients));
+        }
         self.queue = CommandQueue::new(ConnectionId(record.id), self.executor.clone());
         self.server.sessions.borrow_mut().push(std::mem::replace(&mut self.session, session));
         self.server.registry.move_to(&server.registry, &record);

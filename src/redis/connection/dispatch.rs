@@ -224,10 +224,10 @@ impl RespConnection {
                 self.socket.while_connected(run).await
             }
         };
-        if call.spec.has(CommandFlag::ManagesFunctions) {
+        let has_failed = result.as_ref().is_err_and(is_unavailable);
+        if call.spec.has(CommandFlag::ManagesFunctions) && !has_failed {
             self.server.cluster.user().scripts.functions.invalidate();
         }
-        let has_failed = result.as_ref().is_err_and(is_unavailable);
         if has_failed && !self.queue.is_cancelled(&self.socket, None) {
             self.queue.on_failure(&mut self.socket);
         }

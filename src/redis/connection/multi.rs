@@ -150,7 +150,7 @@ impl RespConnection {
         let exec = async || multi::exec(&self.executor, &calls, &guards).await;
         let mut replies = Vec::with_capacity(calls.len());
         let outcome = self.socket.while_connected(exec).await;
-        if calls.iter().any(|call| call.spec.has(CommandFlag::ManagesFunctions)) {
+        if outcome.is_ok() && calls.iter().any(|it| it.spec.has(CommandFlag::ManagesFunctions)) {
             self.server.cluster.user().scripts.functions.invalidate();
         }
         match outcome? {

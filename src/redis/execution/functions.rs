@@ -11,7 +11,7 @@ use crate::resp::reply::RespReply;
 use crate::script::load_library;
 
 /// Is called before an `FCALL` of `name` is parsed. While the key set of the functions is
-/// unavailable, a known function keeps running in its known version.
+/// unavailable, a known function keeps running, unless this sidecar may have replaced it.
 pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), RespReply> {
     let (cache, since) = (&cluster.user().scripts.functions, clock::now());
     if cache.is_current_for(name, since) {
@@ -21,9 +21,9 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
     if cache.is_current_for(name, since) {
         return Ok(());
     }
-    let is_known = cache.find(name).is_some();
-    let timeout = if is_known { cluster.stall_timeout() } else { cluster.options.timeout };
     let read = cache.start_read(clock::now());
+    let has_fallback = cache.is_fallback_for(name);
+    let timeout = if has_fallback { cluster.stall_timeout() } else { cluster.options.timeout };
     let key = cluster.user().functions_key();
     // A value in pages takes several reads, which a concurrent change makes repeat.
     let session = cluster.session.with_timeout(timeout);
@@ -31,19 +31,18 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
     match value.map(Option::unwrap_or_default) {
         Ok(value) if cache.has_value(&value) => {}
         Ok(value) => cache.replace(value.clone(), load_all(value).await?),
-        Err(_) if is_known => {}
+        Err(_) if has_fallback => {}
         Err(error) => return Err(error_reply(&error)),
     }
     cache.finish_read(read);
     Ok(())
 }
 
-async fn load_all(value: Bytes) -> Result<Vec<Library>, RespReply> {
+async fn load_all(value: Bytes) -> Result<Vec<Result<Library, RespReply>>, RespReply> {
     let (outbox, inbox) = thread_pool::channel();
     thread_pool::spawn(move || {
         let codes = tandem_rdb::functions::decode(&value).unwrap_or_default();
-        // An invalid library can only come from an import, and `FUNCTION LIST` reports its error.
-        outbox.send(codes.iter().filter_map(|code| load_library(code).ok()).collect());
+        outbox.send(codes.iter().map(load_library).collect());
     })
     .map_err(|error| {
         RespReply::no_effect(format!("not applied: cannot start a thread: {error}"))

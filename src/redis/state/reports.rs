@@ -15,6 +15,7 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRequest, Profiling, SIDECAR_REPORT_INTERVAL, SUBSCRIBER_POLL_TIME,
     SidecarAnswer, SidecarId, SidecarReport, SidecarRequest, SubscriberCount, SubscribersCursor,
 };
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -95,6 +96,7 @@ async fn run(server: Rc<RespServer>) {
         profiler,
     };
     tokio::select! {
+        biased;
         () = server.user.until(UserPhase::Ending) => {}
         _ = join(reporter.run(), follow_subscribers(&server, id)) => {}
     }
@@ -160,9 +162,11 @@ impl Reporter {
                     .await;
             }
             // The metaserver has dropped the counts that the earlier permissions did not cover.
-            if self.registration.replace(registration) != Some(registration)
-                || restriction != user.restriction()
-            {
+            let is_forgotten = match self.registration.replace(registration) {
+                Some(_) if planted(Mutant::SubscribersNotResent) => false,
+                previous => previous != Some(registration),
+            };
+            if is_forgotten || restriction != user.restriction() {
                 user.subscribers.start_reporting();
             }
             wanted = profiling;

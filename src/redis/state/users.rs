@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tandem_client::Client;
 use tandem_protocol::message::CertificateValidity;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
 use super::RespServer;
@@ -58,7 +58,7 @@ pub struct UserDefinition {
 /// The state of one user that all threads share.
 pub struct SharedUser {
     pub name: String,
-    /// A simulated sidecar has none.
+    /// The default user has none until the sidecar has registered.
     pub identity: OnceLock<UserIdentity>,
     pub execution: Arc<SharedExecution>,
     pub pubsub: Arc<SharedPubSub>,
@@ -70,7 +70,9 @@ pub struct SharedUser {
     pub is_starting: AtomicBool,
     /// The console is open, so the keys of commands are counted.
     pub is_profiled: AtomicBool,
-    pub phase: watch::Sender<UserPhase>,
+    phase: Mutex<UserPhase>,
+    /// A `watch` channel would wake its tasks in a random order, which the simulator cannot replay.
+    phase_changed: Notify,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -99,18 +101,26 @@ impl SharedUser {
             command_rate: Mutex::default(),
             is_starting: AtomicBool::new(false),
             is_profiled: AtomicBool::new(false),
-            phase: watch::Sender::new(UserPhase::Starting),
+            phase: Mutex::new(UserPhase::Starting),
+            phase_changed: Notify::new(),
         })
     }
 
     pub fn advance_to(&self, phase: UserPhase) {
-        self.phase.send_modify(|current| *current = phase.max(*current));
+        let mut current = self.phase.lock();
+        *current = phase.max(*current);
         self.is_starting.store(false, Relaxed);
+        self.phase_changed.notify_waiters();
     }
 
     pub async fn until(&self, phase: UserPhase) {
-        // This user holds the sender.
-        drop(self.phase.subscribe().wait_for(|current| *current >= phase).await);
+        loop {
+            let changed = self.phase_changed.notified();
+            if *self.phase.lock() >= phase {
+                return;
+            }
+            changed.await;
+        }
     }
 }
 
@@ -181,7 +191,7 @@ impl RespServer {
         if let Some(server) = self.find_user(user) {
             return Ok(server);
         }
-        let identity = user.identity.get().filter(|_| *user.phase.borrow() < UserPhase::Ending);
+        let identity = user.identity.get().filter(|_| *user.phase.lock() < UserPhase::Ending);
         let client = (identity.ok_or("the user was removed")?.connect)()?;
         let default = self.default_server();
         let server = RespServer::of_user(self.shared.clone(), user.clone(), client, Some(&default));

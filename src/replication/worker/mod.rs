@@ -212,6 +212,12 @@ impl Worker {
         self.storage.level()
     }
 
+    /// Whether even the consumers of queues must not add data to this server.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.storage.is_exhausted()
+    }
+
     #[must_use]
     pub fn view(&self) -> &View {
         self.view.current()

@@ -322,3 +322,25 @@ fn changes_of_permissions_and_of_the_user_are_not_silent() {
     cluster.rewrite(&config.replace("databases = [2]", "databases = [1, 2]")).expect("it is valid");
     assert_eq!(std::io::Read::read(subscriber.stream(), &mut [0]).ok(), Some(0));
 }
+
+#[test]
+fn tracking_covers_the_keys_of_a_widened_grant() {
+    let (mut cluster, sidecar) =
+        start("shop = { write = [\"shop:\"] }\nblog = { write = [\"blog:\"] }");
+    let [mut reader, mut subscriber, mut writer] =
+        ["shop", "shop", "blog"].map(|user| log_in(&sidecar, user, "0"));
+    let Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    subscriber.ask(&["SUBSCRIBE", "__redis__:invalidate"]);
+    assert_eq!(reader.pipeline(&[&format!("CLIENT TRACKING ON REDIRECT {id}")]), [ok()]);
+
+    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let widened = config.replace("shop = { write", "shop = { read = [\"blog:\"], write");
+    cluster.rewrite(&widened).expect("it is valid");
+    wait::until("the new permission", TIMEOUT, || match reader.ask(&["GET", "blog:a"]) {
+        Error(message) => Err(message),
+        _ => Ok(()),
+    });
+    assert_eq!(writer.ask(&["SET", "blog:a", "1"]), ok());
+    let Array(message) = subscriber.receive() else { panic!("no message") };
+    assert!([texts(&["blog:a"]), OwnedFrame::Null].contains(&message[2]), "{message:?}");
+}

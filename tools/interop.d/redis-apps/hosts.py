@@ -83,16 +83,17 @@ class Host(ExitStack):
             self.start()
 
 
-def use_all_keys(cluster: Cluster, value: bytes) -> list[str]:
-    """Starts a new sidecar, writes and reads a key of each key set, and returns the errors."""
+def use_all_keys(cluster: Cluster, value: bytes) -> tuple[float, list[str]]:
+    """Writes and reads a key of each key set through a new sidecar. Returns the time of the replies, and the errors."""
     with Cluster(Path(cluster.binary), cluster.folder) as client:
         client.start_sidecar(PORT + 1, name="new-sidecar")
         with closing(Connection(PORT + 1)) as connection:
             writes = [word for key in PROBE_KEYS for word in (key, value)]
             connection.send([[b"MSET", *writes], [b"MGET", *PROBE_KEYS]])
             replies = [connection.read(), connection.read()]
+            replied_at = time.monotonic()
     expected = [("+", b"OK"), ("*", [("$", value)] * len(PROBE_KEYS))]
-    return [] if replies == expected else [f"a new client got {replies}"]
+    return replied_at, [] if replies == expected else [f"a new client got {replies}"]
 
 
 @contextmanager
@@ -123,8 +124,9 @@ def three_hosts(build: Path) -> Iterator[Store]:
             number = next(it["metaserver"] for it in metaservers if (it["state"] == "active") == is_active)
             started = time.monotonic()
             with hosts[number].failed(fault):
-                errors.extend(use_all_keys(cluster, b"%d" % turn))
-                seconds = time.monotonic() - started
+                replied_at, wrong = use_all_keys(cluster, b"%d" % turn)
+                errors.extend(wrong)
+                seconds = replied_at - started
                 role = "the active" if is_active else "a standby"
                 report = f"the host of {role} metaserver was {fault}: all keys work after {seconds:.1f} s"
                 print(f"    {report}", flush=True)

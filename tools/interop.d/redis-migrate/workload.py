@@ -27,6 +27,8 @@ BROKEN_IN_REDIS_6 = {b"ZRANGESTORE", b"DECRBY", b"HINCRBYFLOAT"}
 # Redis 6.2 rounds a timeout of 1 ms to none. A BITFIELD that fails still extends its string, which
 # no version sends to its replicas.
 REPLACED_WORDS = {b"0.001": b"0.002", b".001": b"0.002", b"1E-3": b"0.002", b"FAIL": b"WRAP"}
+# It stays until the end, and `verify` must not take it for a key.
+LIBRARY = b"#!lua name=kept\nredis.register_function('kept', function() return 1 end)"
 BLOCKED = ["BLMOVE jobs taken LEFT RIGHT 0", "BZPOPMIN ranked 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS events >"]
 UNBLOCKING = ["RPUSH jobs a b", "ZADD ranked 1 a 2 b", "XADD events MAXLEN ~ 150 * a b"]
 
@@ -39,6 +41,11 @@ def short_lived(rng: random.Random) -> list[Command]:
     key, other = (f"short:{rng.randrange(SHORT_LIVED_KEYS)}" for _ in range(2))
     then = [f"PERSIST {key}", f"RENAME {key} {other}", f"SUNIONSTORE {other} {other} {key}", f"SPOP {key}"]
     then += [f"COPY {key} kept:{rng.random()}\nPERSIST {key}", f"PEXPIRE {key} {rng.choice([2, 30, 300, 1500])}"]
+    if rng.random() < 0.05:
+        # Which members this finds depends on the order in which a server visits them.
+        places = " ".join(f"{rng.uniform(-5, 5)} {rng.uniform(-5, 5)} {name}" for name in range(20))
+        search = "FROMLONLAT 0 0 BYRADIUS 900 km COUNT 3 ANY"
+        return words([f"GEOADD places {places}", f"GEOSEARCHSTORE near:{key} places {search}"])
     return words([f"SADD {key} {rng.randrange(30)}", *rng.choices(then, [1, 1, 1, 1, 1, 10])[0].split("\n")])
 
 
@@ -70,6 +77,9 @@ def random_commands(migration: Migration) -> None:
     ask(SOURCE_PORT, "XGROUP CREATE events g $ MKSTREAM")
     importer, sent, faults, seed = None, 0, 0, migration.options.seed
     with closing(Connection(SOURCE_PORT)) as client, closing(Connection(SOURCE_PORT)) as blocked:
+        if not migration.is_redis_6:
+            client.send([[b"FUNCTION", b"LOAD", LIBRARY]])
+            client.read()
         while sent < total:
             commands = [*batch_of(seed), [b"RESET"], *short_lived(rng)]
             if migration.is_redis_6:

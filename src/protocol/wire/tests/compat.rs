@@ -5,12 +5,13 @@
 use super::round_trips::damaged;
 use super::samples::commands;
 use super::*;
+use crate::database::SHARED_FUNCTIONS_KEY;
 use crate::message::{
     AckLevel, Action, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
     FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits,
     TRANSACTION_KEYS_MAX, Update,
 };
-use crate::row::ValueKind;
+use crate::row::{ScannedKey, ValueKind};
 use crate::time::Span;
 use crate::types::{Epoch, KeySet, Op, Record};
 use crate::wire::compat::released::{Answer, Operation};
@@ -241,4 +242,20 @@ fn control_messages_survive_the_old_encoding() {
         assert_eq!(request_for(0, &request), None);
         assert_eq!(upgrade_cluster_request(old), request);
     }
+}
+
+#[test]
+fn an_old_sidecar_cannot_find_the_functions_that_its_flush_would_delete() {
+    let page = |keys: &[&'static [u8]]| {
+        let record = |&key| ScannedKey {
+            key: Bytes::from_static(key),
+            value: Bytes::new(),
+            revision: Default::default(),
+            kind: Default::default(),
+        };
+        let records = keys.iter().map(record).collect();
+        Reply::Page { position: Default::default(), records, more: false, keys_only: true }
+    };
+    let scanned = page(&[SHARED_FUNCTIONS_KEY, b"a"]);
+    assert_eq!(reply_before_format_3(&scanned), Some(page(&[b"a"])));
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 
 use super::SOURCE_BYTES_MAX;
@@ -90,7 +91,7 @@ pub fn library_name(code: &[u8]) -> Result<Bytes, RespReply> {
 #[derive(Default)]
 pub struct FunctionCache {
     copy: RwLock<StoredFunctions>,
-    /// Counts the `FUNCTION` commands of this sidecar. An earlier read may have missed them.
+    /// Counts this sidecar's successful `FUNCTION` commands. An earlier read may have missed them.
     changes: AtomicU64,
     /// Held while the functions are read.
     pub reading: tokio::sync::Mutex<()>,
@@ -102,6 +103,8 @@ struct StoredFunctions {
     value: Bytes,
     /// By the name in lowercase.
     by_name: HashMap<Vec<u8>, (Arc<CompiledScript>, Function)>,
+    /// Only an import can store one.
+    has_invalid_library: bool,
     read: Option<FunctionsRead>,
 }
 
@@ -113,8 +116,21 @@ pub struct FunctionsRead {
 }
 
 impl FunctionCache {
-    pub fn find(&self, name: &[u8]) -> Option<(Arc<CompiledScript>, Function)> {
-        self.copy.read().by_name.get(&name.to_ascii_lowercase()).cloned()
+    pub fn find(&self, name: &[u8]) -> Result<(Arc<CompiledScript>, Function), RespReply> {
+        let copy = self.copy.read();
+        copy.by_name.get(&name.to_ascii_lowercase()).cloned().ok_or_else(|| {
+            RespReply::error(match copy.has_invalid_library {
+                true => "ERR Function not found; FUNCTION LIST reports an invalid stored library",
+                false => "ERR Function not found",
+            })
+        })
+    }
+
+    /// Whether this copy has `name`, and no change through this sidecar is newer.
+    pub fn is_fallback_for(&self, name: &[u8]) -> bool {
+        let copy = self.copy.read();
+        copy.by_name.contains_key(&name.to_ascii_lowercase())
+            && copy.read.is_some_and(|read| read.changes == self.changes.load(Relaxed))
     }
 
     /// Whether a call of `name` that has arrived at `since` can use this copy. A function that it
@@ -129,7 +145,9 @@ impl FunctionCache {
     }
 
     pub fn invalidate(&self) {
-        self.changes.fetch_add(1, Relaxed);
+        if !planted(Mutant::FunctionCopyKept) {
+            self.changes.fetch_add(1, Relaxed);
+        }
     }
 
     pub fn start_read(&self, now: Time) -> FunctionsRead {
@@ -140,11 +158,12 @@ impl FunctionCache {
         self.copy.read().value == value
     }
 
-    pub fn replace(&self, value: Bytes, libraries: Vec<Library>) {
+    pub fn replace(&self, value: Bytes, libraries: Vec<Result<Library, RespReply>>) {
         let mut copy = self.copy.write();
         copy.value = value;
         copy.by_name.clear();
-        for Library { program, functions, .. } in libraries {
+        copy.has_invalid_library = libraries.iter().any(Result::is_err);
+        for Library { program, functions, .. } in libraries.into_iter().flatten() {
             let entry = |it: Function| (it.name.to_ascii_lowercase(), (program.clone(), it));
             copy.by_name.extend(functions.into_iter().map(entry));
         }

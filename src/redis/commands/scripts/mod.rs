@@ -106,9 +106,7 @@ impl UserScripts {
             "evalsha" if args[1].len() != DIGEST_BYTES => Err(no_script()),
             "evalsha" => invocation(args, is_read_only, || self.cached(&args[1]).map(script)),
             "fcall" => {
-                let found = self.functions.find(&args[1]);
-                let (program, function) =
-                    found.ok_or_else(|| RespReply::error("ERR Function not found"))?;
+                let (program, function) = self.functions.find(&args[1])?;
                 if integer(&args[2]).is_none() {
                     return Err(RespReply::error("ERR Bad number of keys provided"));
                 }

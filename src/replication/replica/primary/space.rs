@@ -44,7 +44,8 @@ impl SpaceShortage {
 
     /// Consumers can drain a queue on a full server, even if they move its elements elsewhere.
     pub fn for_batch(self, batch: &Batch) -> SpaceShortage {
-        let may_grow = self.limits_any_key() && !self.is_exhausted && batch.is_draining();
+        let has_reserve = !self.is_exhausted || planted(Mutant::DrainsWithoutLimit);
+        let may_grow = self.limits_any_key() && has_reserve && batch.is_draining();
         if may_grow { SpaceShortage::default() } else { self }
     }
 

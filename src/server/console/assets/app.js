@@ -30,9 +30,10 @@ let latest = null;
 let silence = null;
 
 // Null if the metaserver does not answer.
-async function get(path, headers) {
+async function get(path, headers, onForbidden) {
   try {
     const response = await fetch(path, { headers, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    if (response.status === 403 && onForbidden) onForbidden();
     return response.ok ? await response.json() : null;
   } catch {
     return null;
@@ -98,7 +99,9 @@ function takeToken() {
 async function refreshProfile() {
   const token = takeToken();
   if (document.body.dataset.connection !== "live") return;
-  showProfile(token && await get("console/keys.json", { "tandem-token": token }), Boolean(token));
+  if (!token) return showProfile(null, false);
+  const profile = await get("console/keys.json", { "tandem-token": token }, () => showProfile(null, true));
+  if (profile) showProfile(profile, true);
 }
 
 // Calls `refresh` after each interval, and at once when the user returns to the tab.

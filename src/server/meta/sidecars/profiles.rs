@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::{Value, json};
+use tandem_metaserver::sidecars::{ReportedSidecar, SidecarCaller, SidecarTable};
 use tandem_protocol::database::Database;
-use tandem_protocol::message::{Grant, PROFILE_TEXT_BYTES_MAX, SidecarAnswer, SidecarProfile};
+use tandem_protocol::message::{Grant, SidecarAnswer};
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 
-use super::{Caller, Sidecar};
 use crate::meta::random_bytes;
 
 const TOKEN_LIFETIME: Span = Span::from_millis(8 * 3_600_000);
@@ -23,21 +23,17 @@ const TOKEN_LIFETIME: Span = Span::from_millis(8 * 3_600_000);
 const TOKENS_PER_HOLDER_MAX: usize = 32;
 const TOKENS_MAX: usize = 4_096;
 
-/// Sidecars profile for this long after a viewer's last request.
-const WATCH_TIME: Span = Span::from_millis(30_000);
-
 const SHOWN_COMMANDS_MAX: usize = 50;
 const SHOWN_KEYS_MAX: usize = 10;
 
 #[derive(Default)]
 pub struct ConsoleViewers {
     /// Oldest first. A hash is compared, so that the time of a lookup reveals no token.
-    tokens: VecDeque<(Vec<u8>, Caller, Time)>,
-    watched_until: Time,
+    tokens: VecDeque<(Vec<u8>, SidecarCaller, Time)>,
 }
 
 impl ConsoleViewers {
-    pub(super) fn issue(&mut self, now: Time, caller: Caller) -> Option<SidecarAnswer> {
+    pub(super) fn issue(&mut self, now: Time, caller: SidecarCaller) -> Option<SidecarAnswer> {
         let token = format!("{:032x}", u128::from_le_bytes(random_bytes().ok()?));
         let own = || self.tokens.iter().enumerate().filter(|(_, it)| it.1.holder == caller.holder);
         let oldest_own = own().next().filter(|_| own().count() >= TOKENS_PER_HOLDER_MAX);
@@ -49,30 +45,15 @@ impl ConsoleViewers {
         Some(SidecarAnswer::ConsoleToken { token, lifetime: TOKEN_LIFETIME })
     }
 
-    pub(super) fn admit(&mut self, now: Time, token: &str) -> Option<Caller> {
+    pub(super) fn holder_of(&self, now: Time, token: &str) -> Option<&SidecarCaller> {
         let hash = hash_of(token);
-        let (_, caller, _) =
-            self.tokens.iter().find(|(known, _, end)| *known == hash && now < *end)?;
-        self.watched_until = now + WATCH_TIME;
-        Some(caller.clone())
-    }
-
-    pub fn are_watching(&self, now: Time) -> bool {
-        now < self.watched_until
+        let found = self.tokens.iter().find(|(known, _, end)| *known == hash && now < *end);
+        found.map(|(_, caller, _)| caller)
     }
 }
 
 fn hash_of(token: &str) -> Vec<u8> {
     digest(&SHA256, token.as_bytes()).as_ref().to_vec()
-}
-
-/// Drops what is too long, and the keys that the sidecar's client may not read.
-pub fn checked(mut profile: SidecarProfile, grant: Option<&Grant>) -> SidecarProfile {
-    profile.slow_commands.retain(|command| command.text.len() <= PROFILE_TEXT_BYTES_MAX);
-    for keys in [&mut profile.hottest, &mut profile.largest] {
-        keys.retain(|(key, _)| key.len() <= PROFILE_TEXT_BYTES_MAX && may_read(grant, key));
-    }
-    profile
 }
 
 fn may_read(grant: Option<&Grant>, key: &[u8]) -> bool {
@@ -81,10 +62,10 @@ fn may_read(grant: Option<&Grant>, key: &[u8]) -> bool {
 
 /// A command can name any key of its client, so it is shown only to that client and to those who
 /// may read everything.
-pub(super) fn json(viewer: &str, grant: Option<&Grant>, sidecars: Vec<(&str, &Sidecar)>) -> Value {
+pub(super) fn json(viewer: &str, grant: Option<&Grant>, table: &SidecarTable) -> Value {
     let mut commands = Vec::new();
     let (mut hottest, mut largest) = (BTreeMap::<&Key, u64>::new(), BTreeMap::<&Key, u64>::new());
-    for (holder, Sidecar { report, profile, .. }) in sidecars {
+    for (holder, ReportedSidecar { report, profile, .. }) in table.sidecars() {
         if holder == viewer || may_read(grant, b"") {
             commands.extend(profile.slow_commands.iter().map(|command| (report, command)));
         }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_local::wait;
+use tandem_protocol::database::is_functions_key;
 
 use crate::nemesis::HEALTH_TIMEOUT;
 
@@ -25,8 +26,8 @@ async fn count_around_scan(session: &Session) -> tandem_client::Result<[u64; 3]>
     let before = session.count_keys().await?;
     let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
     let (mut scan, mut scanned) = (session.scan_keys("", options), 0);
-    while scan.next_key().await?.is_some() {
-        scanned += 1;
+    while let Some(found) = scan.next_key().await? {
+        scanned += u64::from(!is_functions_key(&found.key));
     }
     Ok([before, scanned, session.count_keys().await?])
 }

@@ -312,6 +312,8 @@ fn start_clients(arguments: &Arguments, cluster: &ChaosCluster, load: &mut Load)
 fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<ChaosCluster> {
     let nodes = Node::all(arguments.servers, arguments.clients);
     let topology = Topology::new(&nodes)?;
+    let checkpoints = arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned());
+    let access = crate::apps::has_users(arguments).then(crate::apps::access_sections);
     let plan = ClusterSpec {
         name: "chaos".to_owned(),
         servers: arguments.servers.into(),
@@ -320,7 +322,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         key_sets: arguments.key_sets,
         workers: arguments.workers(seed),
         durable: arguments.engine == Engine::Durable,
-        settings: arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned()).into_iter().collect(),
+        settings: checkpoints.into_iter().chain(access).collect(),
         ..ClusterSpec::default()
     };
     // An older version stores no value in pages.

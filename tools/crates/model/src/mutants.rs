@@ -231,6 +231,10 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::ScriptIgnoresUncommitted
         | Mutant::ScriptRetryUnlogged
         | Mutant::TrackingUnchecked
+        | Mutant::AuthKeepsIdentity
+        | Mutant::FunctionCopyKept
+        | Mutant::SubscribersNotResent
+        | Mutant::DrainsWithoutLimit
         | Mutant::ImportUnfenced
         | Mutant::ImportIgnoresExpiry
         | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),

@@ -23,6 +23,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tandem_os::clock;
+use tandem_protocol::database::is_functions_key;
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::rng::Rng;
 
@@ -32,7 +33,7 @@ use crate::failures::FailureLog;
 use crate::nodes::{Edge, Node};
 use crate::relay::NetworkFaults;
 use crate::summary::seconds;
-pub use redis::sequence_position;
+pub use redis::{access_sections, sequence_position};
 
 /// The prefix of all keys of the applications.
 const PREFIX: &str = "~app/";
@@ -47,7 +48,12 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Whether an application writes `key`.
 pub fn owns(key: &[u8]) -> bool {
-    key.starts_with(PREFIX.as_bytes()) || transactions::is_leased(key)
+    key.starts_with(PREFIX.as_bytes()) || transactions::is_leased(key) || is_functions_key(key)
+}
+
+/// An older version has no users, and the program of `--sidecar-client` does not log in.
+pub fn has_users(arguments: &Arguments) -> bool {
+    arguments.from.is_none() && arguments.sidecar_client.is_none()
 }
 
 /// The TTL with which an application stores `key`.
@@ -85,6 +91,8 @@ struct AppContext {
     seed: u64,
     /// Whether the cluster has format 3 throughout, so that the settings can define a cache.
     has_cache: bool,
+    /// Whether the sidecars have restricted users, so that access control is always on.
+    has_users: bool,
     /// The start of the times in the logs.
     origin: Time,
     /// When the nemesis healed its last fault.
@@ -110,6 +118,7 @@ impl Apps {
             directory: cluster.root(),
             seed,
             has_cache: !cluster.has_old_server(),
+            has_users: has_users(arguments),
             origin: clock::now(),
             healed: Arc::default(),
         };

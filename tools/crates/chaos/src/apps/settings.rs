@@ -63,9 +63,12 @@ fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppRe
             report.failures.push("the settings cannot be read after healing".to_owned());
             break;
         }
-        // Every other generation switches access control on, with a rule that allows everything.
-        let access =
-            if generation % 2 == 0 { "[access]\n\"*\" = { write = [\"\"] }\n" } else { "" };
+        // Every other generation adds a rule. Without users, that switches access control on.
+        let access = match (generation % 2, context.has_users) {
+            (0, true) => format!("[access.{PREFIX}{generation}]\nread = [\"\"]\n"),
+            (0, false) => "[access]\n\"*\" = { write = [\"\"] }\n".to_owned(),
+            _ => String::new(),
+        };
         let text = format!("{base}\n[[client]]\nname = \"{PREFIX}{generation}\"\n{access}");
         std::fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
         if config(context, &["apply", &file.to_string_lossy()])?.is_some() {

@@ -216,6 +216,8 @@ pub struct FaultState {
     pub leaving: BTreeSet<Process>,
     /// The disk usage level of each server; empty if the world does not measure space.
     pub levels: BTreeMap<ServerId, SpaceLevel>,
+    /// A disk that stays full also fills the space that is kept for draining (rule 16).
+    pub exhausts_disks: bool,
     /// Empty if the stores of this world do not limit resyncs.
     pub resync_capacities: BTreeMap<ServerId, ResyncCapacity>,
     /// The size of other files on a disk at level `Ok`, where it differs from the default.

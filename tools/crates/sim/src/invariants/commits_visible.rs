@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::{BatchRole, Command, Outcome, Reply, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
@@ -94,7 +94,7 @@ impl CommitsVisible {
                 key.starts_with(prefix) && after.as_ref().is_none_or(|after| after < key)
             }
             Command::Count { database, .. } => {
-                database.is_none_or(|it| it == Database::split(key).0)
+                !is_functions_key(key) && database.is_none_or(|it| it == Database::split(key).0)
             }
             // Its reply describes the lease, and not the name key.
             Command::Lease(_) => false,

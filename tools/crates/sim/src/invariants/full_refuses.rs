@@ -1,5 +1,5 @@
 //! A full primary admits no write that increases its data, and refuses no read, delete or pop for
-//! lack of space.
+//! lack of space. The consumers of queues may add data until the server is exhausted.
 
 use tandem_protocol::message::{BatchRole, Command, Refusal, Reply};
 use tandem_protocol::row::length_of;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{KeySet, Revision};
+use tandem_protocol::types::{Key, KeySet, Revision};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
@@ -19,8 +19,8 @@ use crate::oracle::{Fact, GroundTruth, OperationEnd, OperationId};
 
 #[derive(Clone, Debug, Default)]
 pub struct MessagesOnce {
-    /// The polls in flight, and the revisions after which they start.
-    polls: BTreeMap<OperationId, (KeySet, Revision)>,
+    /// The polls in flight, the revisions after which they start, and their prefixes.
+    polls: BTreeMap<OperationId, (KeySet, Revision, Key)>,
 }
 
 impl Invariant for MessagesOnce {
@@ -34,15 +34,16 @@ impl Invariant for MessagesOnce {
                 command: &Command::Watch { set, after: Some(after), ref prefix, .. },
                 ..
             } if !prefix.is_empty() => {
-                self.polls.insert(operation, (set, after.revision()));
+                self.polls.insert(operation, (set, after.revision(), prefix.clone()));
             }
             Fact::Ended { operation, ending, .. } => {
-                if let Some((set, after)) = self.polls.remove(&operation)
+                if let Some((set, after, prefix)) = self.polls.remove(&operation)
                     && let OperationEnd::Done(Reply::Events { position, events }) = ending
                 {
                     let entries =
                         truth.writes_after(set, after).take_while(|it| it.0 <= position.revision());
-                    let due = Vec::from_iter(entries.flat_map(|(_, it)| &it.messages));
+                    let messages = entries.flat_map(|(_, it)| &it.messages);
+                    let due = Vec::from_iter(messages.filter(|it| it.key.starts_with(&prefix)));
                     let delivered = events.iter().map(|it| (&it.key, &it.value));
                     if !delivered.eq(due.iter().map(|it| (&it.key, &it.value))) {
                         return Err(format!(

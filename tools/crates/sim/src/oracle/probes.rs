@@ -19,6 +19,7 @@ use tandem_replication::replica::log::ReplicaLog;
 
 use crate::invariants::Violation;
 use crate::oracle::Fact;
+use crate::stats::counts::Count;
 use crate::trace::stable_hash;
 use crate::world::World;
 use crate::world::node::ServerProcess;
@@ -133,7 +134,7 @@ impl World {
 
     /// Inspects the writes that a full server has admitted since `before`.
     pub(crate) fn probe_admitted_writes(&mut self, server: ServerId, before: Vec<Window>) {
-        let mut found = Vec::new();
+        let (mut found, mut draining) = (Vec::new(), 0);
         for (set, prepared, mut window) in before {
             let Some(running) = self.running(server) else { return };
             let Some(replica) = running.worker.replica(set).filter(|it| it.is_primary()) else {
@@ -154,7 +155,9 @@ impl World {
                     let kind = entry.change_of(key).map(|it| it.kind).unwrap_or_default();
                     let length = old.map(|it| length_of(kind, &it) as usize);
                     let command = command_of(running, entry);
-                    if !command.is_some_and(|command| {
+                    if command.is_some_and(is_draining) && !running.worker.is_exhausted() {
+                        draining += 1;
+                    } else if !command.is_some_and(|command| {
                         length.is_some() && increments(command, key) || moves_to(command, key)
                     }) {
                         found.push((running.number, set, entry.clone(), key.clone(), length));
@@ -163,6 +166,7 @@ impl World {
                 window.push(entry.clone());
             }
         }
+        self.counts.add(Count::DrainingWrites, draining);
         for (process, set, entry, key, before) in found {
             self.record(Fact::Admitted { process, set, entry: &entry, key: &key, before });
         }
@@ -207,6 +211,10 @@ impl World {
 fn command_of<'a>(running: &'a ServerProcess, entry: &ReplicationLogEntry) -> Option<&'a Command> {
     let mut requests = running.unanswered.values().chain(running.abandoned.values());
     requests.find(|it| it.origin == entry.origin).map(|it| &it.command)
+}
+
+fn is_draining(command: &Command) -> bool {
+    matches!(command, Command::Batch(command) if command.batch.is_draining())
 }
 
 /// A move adds no data, although its target grows.

@@ -34,6 +34,9 @@ pub const FIRST_MAJORITY_SEED: u64 = 660;
 /// Lower seeds never draw `Feature::Caches`, for the same reason.
 pub const FIRST_CACHE_SEED: u64 = 700;
 
+/// Lower seeds never draw `Feature::Users` or `Feature::Draining`, for the same reason.
+pub const FIRST_USER_SEED: u64 = 740;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -95,10 +98,14 @@ pub enum Feature {
     Majority,
     /// Some keys are in caches, and servers ask for evictions. Only format 3 has caches.
     Caches,
+    /// The sidecars report to the metaserver, and have users that call functions and subscribe.
+    Users,
+    /// Redis clients move jobs on full servers, whose disks then fill up completely.
+    Draining,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 28] = [
+    pub const ALL: [Feature; 30] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -127,6 +134,8 @@ impl Feature {
         Feature::Format3,
         Feature::Majority,
         Feature::Caches,
+        Feature::Users,
+        Feature::Draining,
     ];
 
     /// The name on the command line and in trace files.
@@ -161,6 +170,8 @@ impl Feature {
             Feature::Format3 => "format-3",
             Feature::Majority => "majority",
             Feature::Caches => "caches",
+            Feature::Users => "users",
+            Feature::Draining => "draining",
         }
     }
 }
@@ -220,13 +231,18 @@ impl Features {
             Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
             Feature::Redis => seed >= FIRST_REDIS_SEED,
             Feature::Format3 => seed >= FIRST_FORMAT_3_SEED,
-            Feature::Majority | Feature::Caches => false,
+            Feature::Majority | Feature::Caches | Feature::Users | Feature::Draining => false,
             _ => true,
         };
         // These draws leave `rng` unchanged, and therefore the worlds that lack the features.
         let mut apart = Rng::new(rng.clone().next_u64());
-        let later = [(Feature::Majority, FIRST_MAJORITY_SEED), (Feature::Caches, FIRST_CACHE_SEED)]
-            .map(|(feature, first)| (apart.chance(share) && seed >= first).then_some(feature));
+        let later = [
+            (Feature::Majority, FIRST_MAJORITY_SEED),
+            (Feature::Caches, FIRST_CACHE_SEED),
+            (Feature::Users, FIRST_USER_SEED),
+            (Feature::Draining, FIRST_USER_SEED),
+        ]
+        .map(|(feature, first)| (apart.chance(share) && seed >= first).then_some(feature));
         let others = Feature::ALL.into_iter().filter(may_draw);
         others.filter(|it| rng.chance(share_of(*it))).chain(later.into_iter().flatten()).collect()
     }
@@ -291,7 +307,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_CACHE_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_USER_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

@@ -13,6 +13,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
 use super::driver::RandomDriver;
+use super::features::Feature;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::storage::space::PERCENT;
@@ -51,6 +52,9 @@ impl RandomDriver<'_> {
         }
         space_faults.next = now + space_faults.rng.span(Span::ZERO, space_faults.gap_max);
         if !std::mem::replace(&mut space_faults.begun, true) {
+            if let Some(fault_state) = &mut self.world.fault_state {
+                fault_state.exhausts_disks = self.features.has(Feature::Draining);
+            }
             for server in servers {
                 self.world.inject(Fault::Space(server, SpaceLevel::Ok));
             }

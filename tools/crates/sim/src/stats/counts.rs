@@ -173,6 +173,14 @@ counts! {
     RedisImportRepairs "redis_import_repairs";
     /// Writes after which a caching client got an invalidation.
     RedisInvalidations "redis_invalidations";
+    /// Commands that a user was refused on another user's key.
+    RedisDenials "redis_denials";
+    /// Calls that returned the version of a function that was just loaded.
+    RedisFunctionCalls "redis_function_calls";
+    /// Subscribers that another sidecar counted.
+    RedisSubscribersCounted "redis_subscribers_counted";
+    /// Keys that a full primary let the consumer of a queue write.
+    DrainingWrites "draining_writes";
     /// Writes of paged strings.
     PagedStrings "paged_strings";
     /// Acknowledged pushes of elements that need extents.

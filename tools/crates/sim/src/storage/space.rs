@@ -51,6 +51,7 @@ impl World {
         let replicas = running.worker.replicas().iter();
         let held = replicas.filter(|it| it.is_primary() || it.is_secondary() || it.is_learner());
         let data: DataSize = held.filter_map(|it| self.size_at(server, it.set())).sum();
+        let was_full = running.space.is_some_and(|space| space.level == SpaceLevel::Hard);
         let percent = match level {
             SpaceLevel::Ok => {
                 (fault_state.other_files.get(&server).unwrap_or(&OTHER_FILES) + data.footprint())
@@ -58,6 +59,7 @@ impl World {
             }
             SpaceLevel::Soft => 86,
             SpaceLevel::High => 92,
+            SpaceLevel::Hard if fault_state.exhausts_disks && was_full => 99,
             SpaceLevel::Hard => 97,
         };
         let space = SpaceUsage {

@@ -316,7 +316,8 @@ impl World {
             steps_max: u64::MAX,
             events: EventQueue::default(),
             rng,
-            cluster: ClusterId(cluster),
+            // The oracle and the workloads place keys without hash tags.
+            cluster: without_tags(ClusterId(cluster)),
             process_last: 0,
             operation_last: 0,
             asked_last: 0,
@@ -677,4 +678,8 @@ impl World {
 
 fn has_workload(client: &ClientNode) -> bool {
     client.running.workload.is_some()
+}
+
+fn without_tags(cluster: ClusterId) -> ClusterId {
+    if cluster.has_tags() { ClusterId::from_random(cluster.0, false) } else { cluster }
 }

@@ -8,7 +8,7 @@ use tandem_protocol::time::Span;
 use tandem_sim::SimulationOptions;
 use tandem_sim::random::features::{
     FIRST_BACKPRESSURE_SEED, FIRST_CACHE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED,
-    FIRST_FORMAT_3_SEED, FIRST_REDIS_SEED, FIRST_REPLICATION_SEED,
+    FIRST_FORMAT_3_SEED, FIRST_REDIS_SEED, FIRST_REPLICATION_SEED, FIRST_USER_SEED,
 };
 use tandem_simulate::simulate;
 
@@ -143,6 +143,10 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => FIRST_BACKPRESSURE_SEED,
         Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => FIRST_CACHE_SEED,
+        Mutant::AuthKeepsIdentity
+        | Mutant::FunctionCopyKept
+        | Mutant::SubscribersNotResent
+        | Mutant::DrainsWithoutLimit => FIRST_USER_SEED,
         _ if NEED_FORMAT_3.contains(&mutant) => FIRST_FORMAT_3_SEED,
         _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,

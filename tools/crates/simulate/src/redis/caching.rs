@@ -11,7 +11,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::clients::Round;
-use super::connection::Connection;
 
 /// The share of the rounds with this client.
 const CACHING_PPM: u64 = 250_000;
@@ -37,19 +36,19 @@ async fn cache(round: &Round, key: &str, rng: &mut Rng) -> Option<()> {
     // Equal random numbers choose the same sidecar.
     let (mut subscriber, mut reader) = (connect(&mut rng.clone()), connect(rng));
     let Frame::Integer(id) = subscriber.ask("CLIENT ID").await? else { return None };
-    succeed(&mut subscriber, SUBSCRIBE).await?;
-    succeed(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {id}")).await?;
+    subscriber.succeed(SUBSCRIBE).await?;
+    reader.succeed(&format!("CLIENT TRACKING ON REDIRECT {id}")).await?;
     for value in 0..rng.between(1, WRITES_MAX) {
         while let Ok(earlier) = timeout(Duration::ZERO, subscriber.receive(SUBSCRIBE)).await {
             earlier?;
         }
-        succeed(&mut reader, &format!("GET {key}")).await?;
+        reader.succeed(&format!("GET {key}")).await?;
         let (mut writer, write) = (connect(rng), format!("SET {key} {value}"));
         // In a stall, the write can take effect at any time, and the sidecars cannot tell.
         let has_stall = rng.chance(STALL_PPM);
         match has_stall {
             true => writer.send(&write).await,
-            false => succeed(&mut writer, &write).await?,
+            false => drop(writer.succeed(&write).await?),
         }
         round.stalls.update(|stalls| stalls + u32::from(has_stall));
         let invalidation = timeout(STALE_MAX, subscriber.receive(SUBSCRIBE)).await;
@@ -66,8 +65,4 @@ async fn cache(round: &Round, key: &str, rng: &mut Rng) -> Option<()> {
         }
     }
     Some(())
-}
-
-async fn succeed(connection: &mut Connection, command: &str) -> Option<()> {
-    connection.ask(command).await.filter(|reply| !matches!(reply, Frame::Error(_))).map(drop)
 }

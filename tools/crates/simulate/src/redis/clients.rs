@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -26,7 +26,9 @@ use super::caching;
 use super::connection::Connection;
 use super::import::{self, SharedSource};
 use super::ledger::{Broken, Ledger, Push, WriteOutcome};
+use super::reports::Reports;
 use super::sidecar::Listener;
+use super::users;
 
 const CLIENTS: usize = 6;
 
@@ -46,6 +48,9 @@ const PAGED_PPM: u64 = 150_000;
 
 /// The share of its rounds with an import.
 const IMPORT_PPM: u64 = 500_000;
+
+/// The share of `Client::draining_command`, with `Feature::Draining`.
+const DRAINING_PPM: u64 = 400_000;
 
 /// With pages of four elements, a push of this many makes a tree of three levels.
 const ELEMENTS_MAX: u64 = 24;
@@ -88,6 +93,9 @@ pub struct Round {
     pub number: u64,
     pub key_sets: u16,
     pub has_format_3: bool,
+    pub has_users: bool,
+    pub has_draining: bool,
+    pub reports: Rc<RefCell<Reports>>,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
     /// The sidecars get no replies from the cluster while this is above zero.
@@ -139,6 +147,8 @@ impl Round {
         let queue = self.key(&mut rng, "queue");
         let (is_serving, mut all_served) = mpsc::channel(1);
         let mut lists = vec![queue.clone()];
+        let active = self.has_draining.then(|| self.key_near(&queue, "active"));
+        lists.extend(active.clone());
         let mut hot = Vec::new();
         if self.has_format_3 {
             let left = self.key(&mut rng, "left");
@@ -174,6 +184,7 @@ impl Round {
                 id,
                 rng,
                 queue,
+                active: active.as_deref(),
                 hot: &hot,
                 first,
                 second,
@@ -189,7 +200,8 @@ impl Round {
         drop(is_serving);
         let import = self.import(Rng::new(!common_seed));
         let caching = caching::run(&self, Rng::new(common_seed.rotate_left(32)));
-        let (_, imported, ()) = join3(join_all(clients), import, caching).await;
+        let users = users::run(&self, Rng::new(common_seed.rotate_left(16)));
+        let (_, imported, (), users) = join4(join_all(clients), import, caching, users).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -200,7 +212,7 @@ impl Round {
         let snapshot = self.insist(&mut rng, &format!("MULTI\n{}\nEXEC", reads.join("\n"))).await;
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
-        let result = self.ledger.borrow().check(&snapshot).and(imported);
+        let result = self.ledger.borrow().check(&snapshot).and(imported).and(users);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
     }
@@ -232,6 +244,13 @@ impl Round {
         self.key_in(KeySet(rng.below(self.key_sets.into()) as u16), name)
     }
 
+    /// A restricted user's key of this round, in a random key set.
+    pub fn key_of(&self, rng: &mut Rng, user: &str) -> String {
+        let set = KeySet(rng.below(self.key_sets.into()) as u16);
+        let key = key_in(set, self.key_sets, &format!("{user}/{}", self.number));
+        String::from_utf8(key.into()).expect("the names are text")
+    }
+
     /// A key in the key set of `other`, so that a rename between them is a move.
     fn key_near(&self, other: &str, name: &str) -> String {
         self.key_in(key_set(other.as_bytes(), self.key_sets), name)
@@ -246,6 +265,12 @@ impl Round {
         let (stream, peer) = tokio::io::duplex(PIPE_BYTES);
         let listeners = self.listeners.borrow();
         drop(rng.pick(&listeners).expect("a sidecar runs").send((peer, is_serving)));
+        Connection::new(stream)
+    }
+
+    pub fn connect_to(&self, sidecar: usize) -> Connection {
+        let (stream, peer) = tokio::io::duplex(PIPE_BYTES);
+        drop(self.listeners.borrow()[sidecar].send((peer, mpsc::channel(1).0)));
         Connection::new(stream)
     }
 
@@ -265,6 +290,8 @@ struct Client<'a> {
     id: usize,
     rng: Rng,
     queue: String,
+    /// A list for taken jobs in the queue's key set, with `Feature::Draining`.
+    active: Option<&'a str>,
     /// Lists that all clients push to, in a world that gets format 3. Two share a key set.
     hot: &'a [String],
     /// Nobody pops from the client's own lists. Moves go to `second`.
@@ -311,6 +338,9 @@ impl Client<'_> {
     fn command(&mut self, shares: &[u64]) -> Command {
         use Target::{OwnList, Queue};
 
+        if let Some(active) = self.active.filter(|_| self.rng.chance(DRAINING_PPM)) {
+            return self.draining_command(active);
+        }
         if self.round.has_format_3 && self.rng.chance(LARGE_PPM) {
             return self.large_command();
         }
@@ -349,6 +379,20 @@ impl Client<'_> {
             _ => (format!("EVAL {OVERSIZED} 2 {first} {text} {a}"), Effect::Oversized(a.into())),
         };
         Command { text, effect }
+    }
+
+    /// Adds a job, or takes one by a move that a full server allows (rule 16).
+    fn draining_command(&mut self, active: &str) -> Command {
+        if self.rng.chance(700_000) {
+            let text = format!("LMOVE {} {active} LEFT RIGHT", self.queue);
+            return Command { text, effect: Effect::Write };
+        }
+        let element = self.element();
+        let text = format!("RPUSH {} {element}", self.queue);
+        Command {
+            text,
+            effect: Effect::Push { elements: vec![element.into()], target: Target::Queue },
+        }
     }
 
     /// A script on two hot lists. It names only the first, so that it reserves or latches them one

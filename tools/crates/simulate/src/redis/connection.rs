@@ -22,10 +22,25 @@ impl Connection {
         self.receive(text).await
     }
 
+    /// Like `ask`, but also `None` for an error reply.
+    pub async fn succeed(&mut self, text: &str) -> Option<Frame> {
+        self.ask(text).await.filter(|reply| !matches!(reply, Frame::Error(_)))
+    }
+
+    /// Asks one command whose words may contain spaces and line breaks.
+    pub async fn ask_words(&mut self, words: &[&str]) -> Option<Frame> {
+        self.send_commands([words.to_vec()]).await;
+        self.receive(words[0]).await
+    }
+
     pub async fn send(&mut self, text: &str) {
+        self.send_commands(text.lines().map(|line| line.split(' ').collect())).await;
+    }
+
+    async fn send_commands(&mut self, commands: impl IntoIterator<Item = Vec<&str>>) {
         let mut bytes = BytesMut::new();
-        for line in text.lines() {
-            let words = line.split(' ').map(|word| Frame::BulkString(word.to_owned().into()));
+        for words in commands {
+            let words = words.into_iter().map(|word| Frame::BulkString(word.to_owned().into()));
             extend_encode(&mut bytes, &Frame::Array(words.collect()), false).expect("it is valid");
         }
         // `receive` reports a sidecar that has crashed.

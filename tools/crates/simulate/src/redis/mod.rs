@@ -15,8 +15,11 @@ mod connection;
 mod executors;
 mod import;
 mod ledger;
+mod reports;
+mod session;
 mod sidecar;
 mod tasks;
+mod users;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -36,6 +39,7 @@ use clients::Round;
 use executors::Executors;
 use import::SharedSource;
 use ledger::Ledger;
+use reports::Reports;
 use sidecar::{Listener, Sidecar};
 use tasks::Tasks;
 
@@ -59,10 +63,16 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
     let clock = runtime.block_on(async { VirtualClockGuard::begin() });
     tandem_redis::seed_thread(seed);
     let (mut rng, has_format_3) = (Rng::new(!seed), features.has(Feature::Format3));
-    tandem_client::force_staging(has_format_3.then(|| *rng.pick(&STAGED_ABOVE)?).flatten());
+    let staged_above = has_format_3.then(|| *rng.pick(&STAGED_ABOVE)?).flatten();
+    // `full-refuses` examines only the moves that commit in one entry.
+    let keeps_moves_whole = features.has(Feature::Draining) && seed.is_multiple_of(2);
+    tandem_client::force_staging(staged_above.filter(|_| !keeps_moves_whole));
     let hosts = Hosts {
         rng,
         has_format_3,
+        has_users: features.has(Feature::Users),
+        has_draining: features.has(Feature::Draining),
+        reports: Rc::default(),
         sidecars: Vec::new(),
         executors: Executors::default(),
         listeners: Rc::default(),
@@ -88,6 +98,9 @@ struct RedisApplication {
 struct Hosts {
     rng: Rng,
     has_format_3: bool,
+    has_users: bool,
+    has_draining: bool,
+    reports: Rc<RefCell<Reports>>,
     sidecars: Vec<Sidecar>,
     executors: Executors,
     listeners: Rc<RefCell<Vec<Listener>>>,
@@ -112,6 +125,7 @@ impl Application for RedisApplication {
             self.ran_at = world.now();
             self.runtime.block_on(async {
                 tokio::time::advance(elapsed.into()).await;
+                hosts.reports.borrow_mut().follow_metaserver(world);
                 hosts.restart_sidecars(world, elapsed >= TICK);
                 hosts.start_round(world);
                 hosts.run(world).await;
@@ -155,7 +169,13 @@ impl Hosts {
         }
         while self.sidecars.len() < SIDECARS {
             let session = session.take().unwrap_or_else(|| world.add_client(None, None));
-            self.sidecars.push(Sidecar::start(world, session, self.source.clone(), &mut self.rng));
+            self.sidecars.push(Sidecar::start(
+                world,
+                session,
+                self.source.clone(),
+                self.has_users,
+                &mut self.rng,
+            ));
             *self.listeners.borrow_mut() = self.sidecars.iter().map(Sidecar::listener).collect();
         }
     }
@@ -175,6 +195,9 @@ impl Hosts {
             number: self.rounds,
             key_sets,
             has_format_3: self.has_format_3,
+            has_users: self.has_users,
+            has_draining: self.has_draining,
+            reports: self.reports.clone(),
             listeners,
             ledger: self.ledger.clone(),
             stalls: self.stalls.clone(),
@@ -200,8 +223,9 @@ impl Hosts {
         loop {
             self.clients.poll();
             for sidecar in &mut self.sidecars {
-                sidecar.run(world, &self.ledger);
+                sidecar.run(world, &self.ledger, &self.reports);
             }
+            self.reports.borrow_mut().answer();
             self.deliver_outcomes(world);
             // This wakes the tasks that have yielded, and those whose timers are due.
             tokio::task::yield_now().await;
@@ -233,7 +257,7 @@ impl Hosts {
 #[cfg(test)]
 mod tests {
     //! Goal: runs with sidecars are deterministic, pass, and reach each kind of situation.
-    //! Method: a few seeds with only this feature, at formats 2 and 3, each run twice.
+    //! Method: a few seeds with few other features, at formats 2 and 3, each run twice.
 
     use tandem_sim::SimulationOptions;
     use tandem_sim::stats::counts::Counts;
@@ -250,9 +274,14 @@ mod tests {
             ..SimulationOptions::default()
         };
         let mut counts = Counts::default();
-        for seed in 1..=8 {
-            let format = if seed > 4 { Feature::Format3.into() } else { Features::NONE };
-            let options = SimulationOptions { with: options.with | format, ..options };
+        for seed in 1..=10 {
+            let more: &[Feature] = match seed {
+                1..=4 => &[],
+                5..=8 => &[Feature::Format3],
+                _ => &[Feature::Format3, Feature::Users, Feature::Space, Feature::Draining],
+            };
+            let with = options.with | more.iter().copied().collect();
+            let options = SimulationOptions { with, ..options };
             let report = simulate(seed, options);
             assert!(report.violation.is_none(), "{report}");
             assert_eq!(report.hash, simulate(seed, options).hash, "seed {seed}");

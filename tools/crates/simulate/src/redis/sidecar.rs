@@ -3,19 +3,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join};
-use tandem_client::{Limits, SimulatedEventLoop, SimulatedSession};
-use tandem_protocol::message::{Batch, BatchRole, Command, ScriptCall};
-use tandem_protocol::time::Span;
+use futures_util::future::join3;
+use tandem_client::{Client, Limits, SimulatedEventLoop};
+use tandem_protocol::message::Grant;
 use tandem_redis::{
-    ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, RespServer, SharedSidecar,
-    SidecarOptions,
+    ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, DEFAULT_USER, RespServer,
+    SharedSidecar, SidecarLocation, SidecarOptions, UserDefinition, UserIdentity,
 };
-use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
+use tandem_session::coordinator::TransactionOutcome;
 use tandem_session::session::{SessionCallOutcome, UnknownOutcomeReason};
-use tandem_sim::clients::transactions::HostFaults;
 use tandem_sim::oracle::OperationId;
 use tandem_sim::rng::Rng;
 use tandem_sim::{ClientId, World};
@@ -25,7 +24,10 @@ use tokio::task::spawn_local;
 
 use super::import::{self, SharedSource};
 use super::ledger::Ledger;
+use super::reports::Reports;
+use super::session::{DeniedOperations, WorldSession};
 use super::tasks::Tasks;
+use super::users::{self, USERS};
 
 /// The choices for `--timeout`: shorter than a failover, and longer than most outages.
 const TIMEOUTS_MS: [u64; 3] = [100, 400, 3_000];
@@ -36,23 +38,46 @@ pub type Listener = mpsc::UnboundedSender<(DuplexStream, mpsc::Sender<()>)>;
 pub struct Sidecar {
     pub session: ClientId,
     tasks: Tasks,
-    event_loop: SimulatedEventLoop,
+    /// The default user's is the first. All share the session.
+    clients: Vec<UserClient>,
     listener: Listener,
     /// The operations in flight that commit staged transactions.
     staged_commits: BTreeSet<u64>,
 }
 
+struct UserClient {
+    user: &'static str,
+    /// `None` for the default user.
+    grant: Option<Grant>,
+    event_loop: SimulatedEventLoop,
+}
+
 impl Sidecar {
     /// # Panics
     /// If the metaserver does not run.
-    pub fn start(world: &World, session: ClientId, source: SharedSource, rng: &mut Rng) -> Sidecar {
+    pub fn start(
+        world: &World,
+        session: ClientId,
+        source: SharedSource,
+        has_users: bool,
+        rng: &mut Rng,
+    ) -> Sidecar {
         let view = world.meta.running.as_ref().expect("the metaserver runs").view.clone();
         let sizes = &world.settings.limits;
         let limits =
             Limits { key_bytes_max: sizes.key_bytes_max, value_bytes_max: sizes.value_bytes_max };
-        let (client, event_loop) =
-            SimulatedEventLoop::new(view, limits, u128::from(rng.next_u64()) << 64);
-        client.set_paged_bytes_max(sizes.paged_bytes_max);
+        let mut clients = Vec::new();
+        let mut connect = |user, grant| {
+            let (client, event_loop) =
+                SimulatedEventLoop::new(view.clone(), limits, u128::from(rng.next_u64()) << 64);
+            client.set_paged_bytes_max(sizes.paged_bytes_max);
+            clients.push(UserClient { user, grant, event_loop });
+            client
+        };
+        let client = connect(DEFAULT_USER, None);
+        let users = has_users.then(|| {
+            USERS.map(|user| user_of(user, connect(user, users::access().enforced_for(user))))
+        });
         let options = SidecarOptions {
             password: None,
             database: Default::default(),
@@ -77,7 +102,13 @@ impl Sidecar {
         tasks.spawn(import::follow(source, client.clone(), options.timeout, own_rng));
         tasks.spawn(async move {
             let (shared, mut inboxes) = SharedSidecar::new(options, None);
-            let server = RespServer::new(shared, client);
+            let server = RespServer::new(shared.clone(), client.clone());
+            let register = async {
+                let Some(users) = users else { return };
+                let location = SidecarLocation { host: String::new(), address: String::new() };
+                shared.register(location, identity_of(client)).await;
+                shared.set_users(users.into()).await;
+            };
             let accept = async {
                 while let Some((stream, is_serving)) = accepted.recv().await {
                     let (reader, writer) = tokio::io::split(stream);
@@ -89,9 +120,9 @@ impl Sidecar {
                     });
                 }
             };
-            join(server.run(inboxes.remove(0)), accept).await;
+            join3(server.run(inboxes.remove(0)), register, accept).await;
         });
-        Sidecar { session, tasks, event_loop, listener, staged_commits: BTreeSet::new() }
+        Sidecar { session, tasks, clients, listener, staged_commits: BTreeSet::new() }
     }
 
     pub fn listener(&self) -> Listener {
@@ -113,7 +144,8 @@ impl Sidecar {
             {
                 ledger.borrow_mut().excuse_lost_pops();
             }
-            has_input |= self.event_loop.on_outcome(operation.0, outcome);
+            let event_loop = self.event_loop_of(operation);
+            has_input |= event_loop.is_some_and(|it| it.on_outcome(operation.0, outcome));
         }
         while let Some((operation, outcome)) = node.running.transaction_outcomes.pop_first() {
             // The servers have lost the outcome, which `outcomes-kept` checks.
@@ -122,66 +154,61 @@ impl Sidecar {
             {
                 ledger.borrow_mut().excuse_lost_pops();
             }
-            self.event_loop.on_transaction_outcome(operation.0, outcome);
+            if let Some(event_loop) = self.event_loop_of(operation) {
+                event_loop.on_transaction_outcome(operation.0, outcome);
+            }
             has_input = true;
         }
         has_input
     }
 
+    fn event_loop_of(&mut self, operation: OperationId) -> Option<&mut SimulatedEventLoop> {
+        self.clients.iter_mut().map(|it| &mut it.event_loop).find(|it| it.awaits(operation.0))
+    }
+
     /// Runs some tasks, and starts their operations.
-    pub fn run(&mut self, world: &mut World, ledger: &RefCell<Ledger>) {
+    pub fn run(&mut self, world: &mut World, ledger: &RefCell<Ledger>, reports: &RefCell<Reports>) {
         self.tasks.poll();
-        let Sidecar { session: client, ref tasks, ref mut staged_commits, .. } = *self;
-        self.event_loop.run(&mut WorldSession { world, client, ledger, tasks, staged_commits });
+        for UserClient { user, grant, event_loop } in &mut self.clients {
+            let mut session = WorldSession {
+                world,
+                client: self.session,
+                user,
+                grant: grant.as_ref(),
+                ledger,
+                reports,
+                tasks: &self.tasks,
+                staged_commits: &mut self.staged_commits,
+                denied: DeniedOperations::default(),
+            };
+            event_loop.run(&mut session);
+            session.denied.report_to(event_loop);
+        }
     }
 
     /// Ends all tasks and coordinators. Requests that were sent may still be applied.
     pub fn crash(self, world: &mut World) {
-        for operation in self.event_loop.operations().map(OperationId) {
+        for operation in
+            self.clients.iter().flat_map(|it| it.event_loop.operations()).map(OperationId)
+        {
             world.abandon(self.session, operation);
             world.crash_coordinator(operation);
         }
     }
 }
 
-struct WorldSession<'a> {
-    world: &'a mut World,
-    client: ClientId,
-    ledger: &'a RefCell<Ledger>,
-    tasks: &'a Tasks,
-    staged_commits: &'a mut BTreeSet<u64>,
+/// The identity of a user whose client already exists.
+fn identity_of(client: Client) -> UserIdentity {
+    UserIdentity {
+        description: String::new(),
+        connect: Arc::new(move || Ok(client.clone())),
+        snapshots: Arc::new(|| Err("the simulator has no files".to_owned())),
+        certificate: Arc::new(|| None),
+    }
 }
 
-impl SimulatedSession for WorldSession<'_> {
-    fn submit(&mut self, command: Command, timeout: Span) -> u64 {
-        if let Command::Batch(command) = &command {
-            self.ledger.borrow_mut().on_request(command);
-            if matches!(command.role, BatchRole::Commit { .. }) {
-                self.staged_commits.insert(self.world.next_operation());
-            }
-        }
-        self.world.submit(self.client, command, timeout).0
-    }
-
-    fn transact(
-        &mut self,
-        batch: Batch,
-        script: Option<ScriptCall>,
-        limits: TransactionLimits,
-        timeout: Span,
-    ) -> u64 {
-        if !batch.is_read_only() || script.is_some() {
-            self.ledger.borrow_mut().on_transaction(&batch);
-        }
-        let faults = HostFaults::default();
-        self.world.transact_within(self.client, batch, script, limits, timeout, faults).0
-    }
-
-    fn abandon(&mut self, operation: u64) {
-        self.world.abandon(self.client, OperationId(operation));
-    }
-
-    fn spawn(&mut self, task: BoxFuture<'static, ()>) {
-        self.tasks.spawn(task);
-    }
+/// A user's password is its name.
+fn user_of(name: &'static str, client: Client) -> (String, UserDefinition) {
+    let accepts = Arc::new(move |password: &[u8]| password == name.as_bytes());
+    (name.to_owned(), UserDefinition { identity: identity_of(client), accepts })
 }

@@ -15,10 +15,12 @@ mod queues;
 mod sequence;
 mod sidecars;
 mod transfers;
+mod users;
 mod workload;
 
 pub use counters::sequence_position;
 pub use eviction::cache_section;
+pub use users::access_sections;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -91,6 +93,9 @@ impl RedisApp {
         ];
         if context.has_cache {
             all.push(Arc::new(eviction::Eviction::default()));
+        }
+        if context.has_users {
+            all.push(Arc::new(users::Users::new(context)));
         }
         let (count, mut workloads) = (all.len() as u64, Vec::new());
         for (index, workload) in (0..).zip(all) {

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
-use tandem_local::wait;
+use tandem_local::{CLIENT, wait};
 use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
 use super::connection::RedisConnection;
+use super::users::{log_in, users_file};
 use crate::apps::{AppContext, ShuffleBag};
 use crate::nodes::{Edge, Node, SIDECARS};
 use crate::relay::Impairment;
@@ -62,10 +63,15 @@ impl Sidecars {
     /// # Errors
     /// A process cannot start.
     pub fn start(context: &AppContext) -> Result<Sidecars> {
+        let users = context.directory.join("users.toml");
+        std::fs::write(&users, users_file()).context("writing the file of users")?;
         let start = |number| {
             let mut command = context.cluster.client_command();
             command.args(["--timeout", &format!("{}ms", TIMEOUT.as_millis())]);
             command.args(["--resp", &PORT.to_string(), "--resp-threads", "2"]).process_group(0);
+            if context.has_users {
+                command.arg("--resp-users").arg(&users);
+            }
             context.spawn(Node::Sidecar(number), &mut command)
         };
         Ok(Sidecars((1..=SIDECARS).map(start).collect::<Result<_>>()?))
@@ -135,7 +141,10 @@ pub fn connect(context: &AppContext, number: u8) -> Result<RedisConnection> {
     let node = Node::Sidecar(number);
     let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).map_err(|it| it.to_string());
     let what = format!("a connection to {node}");
-    RedisConnection::tcp(
-        context.cluster.topology.on(node, || wait::until(&what, STARTUP, connect))??,
-    )
+    let stream = context.cluster.topology.on(node, || wait::until(&what, STARTUP, connect))??;
+    let mut connection = RedisConnection::tcp(stream)?;
+    if context.has_users {
+        log_in(&mut connection, CLIENT)?;
+    }
+    Ok(connection)
 }

@@ -7,7 +7,7 @@ mod lease;
 pub mod script;
 mod step;
 
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, is_functions_key};
 use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
@@ -88,7 +88,9 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
             are_first_rows(state, rows, *more)
         }
         (Command::Count { database, .. }, Reply::Count { keys, .. }) => {
-            let is_counted = |key: &&Key| database.is_none_or(|it| it == Database::split(key).0);
+            let is_counted = |key: &&Key| {
+                !is_functions_key(key) && database.is_none_or(|it| it == Database::split(key).0)
+            };
             state.keys.keys().filter(is_counted).count() as u64 == *keys
         }
         // The index may have stale keys, but it lacks none.

@@ -53,12 +53,17 @@ pub fn is_readable(count: &SubscriberCount, grant: Option<&Grant>) -> bool {
 }
 
 impl SubscriberTable {
+    pub fn new(generation: u64) -> SubscriberTable {
+        let cursor = SubscribersCursor { generation, version: 0 };
+        SubscriberTable { cursor, ..SubscriberTable::default() }
+    }
+
     pub fn cursor(&self) -> SubscribersCursor {
         self.cursor
     }
 
     pub fn start_generation(&mut self) {
-        self.cursor.generation = super::random_number();
+        self.cursor.generation = self.cursor.generation.wrapping_add(1);
         for (name, (_, version)) in self.totals.extract_if(.., |_, (total, _)| *total == 0) {
             self.by_version.remove(&version);
             self.bytes -= bytes_of(&name);

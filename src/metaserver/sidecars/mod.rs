@@ -1,0 +1,231 @@
+//! The Redis sidecars of the cluster, as they report themselves (rule 73).
+//!
+//! This state is only in memory, and no decision depends on it. After a failover, the sidecars
+//! report again. Whatever names a key or a channel is filtered by `[access]`.
+
+mod subscribers;
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{
+    Access, ClusterAnswer, ClusterRefusal, Grant, PROFILE_TEXT_BYTES_MAX, Profiling, SidecarAnswer,
+    SidecarId, SidecarProfile, SidecarReport, SidecarRequest, SubscribersCursor,
+};
+use tandem_protocol::time::{Span, Time};
+
+use self::subscribers::{OwnSubscribers, SubscriberTable};
+
+/// After this silence, a sidecar's subscribers no longer count. After the second, it is forgotten.
+const SILENCE_MAX: Span = Span::from_millis(7_000);
+const FORGET_AFTER: Span = Span::from_millis(60_000);
+const SWEEP_INTERVAL: Span = Span::from_millis(500);
+
+pub const SIDECARS_MAX: usize = 10_000;
+const LABEL_CHARS_MAX: usize = 128;
+
+const BUSY: ClusterAnswer = ClusterAnswer::Refused(ClusterRefusal::Busy);
+
+pub struct SidecarTable {
+    /// `None` until the cluster settings are known.
+    access: Option<Access>,
+    /// By the holder of the certificate, so that no client can report for another.
+    sidecars: BTreeMap<(String, SidecarId), ReportedSidecar>,
+    subscribers: SubscriberTable,
+    last_registration: u64,
+    swept_at: Time,
+    profiled_until: Time,
+}
+
+pub struct ReportedSidecar {
+    pub report: SidecarReport,
+    pub profile: SidecarProfile,
+    reported_at: Time,
+    /// `None` once the sidecar is silent.
+    registration: Option<u64>,
+    subscribers: OwnSubscribers,
+}
+
+impl ReportedSidecar {
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.registration.is_none()
+    }
+}
+
+/// A client or an administrator.
+#[derive(Clone)]
+pub struct SidecarCaller {
+    pub holder: String,
+    /// `None` for an administrator.
+    pub client: Option<String>,
+}
+
+impl SidecarTable {
+    /// Registrations and cursors count from `random`, so that no other process has used them.
+    #[must_use]
+    pub fn new(random: u64) -> SidecarTable {
+        SidecarTable {
+            access: None,
+            sidecars: BTreeMap::new(),
+            subscribers: SubscriberTable::new(random),
+            last_registration: random,
+            swept_at: Time::default(),
+            profiled_until: Time::default(),
+        }
+    }
+
+    pub fn on_access(&mut self, access: &Access) {
+        if self.access.as_ref() != Some(access) {
+            self.access = Some(access.clone());
+            self.subscribers.start_generation();
+        }
+    }
+
+    /// Makes the sidecars report their keys and slow commands until `end`.
+    pub fn profile_until(&mut self, end: Time) {
+        self.profiled_until = end;
+    }
+
+    /// A long poll for the subscribers waits while it has this cursor.
+    #[must_use]
+    pub fn cursor(&self) -> SubscribersCursor {
+        self.subscribers.cursor()
+    }
+
+    /// Each sidecar with the holder of its certificate.
+    pub fn sidecars(&self) -> impl Iterator<Item = (&str, &ReportedSidecar)> {
+        self.sidecars.iter().map(|((holder, _), sidecar)| (holder.as_str(), sidecar))
+    }
+
+    /// `None` until the settings are known, and `Some(None)` for an unrestricted caller.
+    #[must_use]
+    pub fn grant_of(&self, caller: &SidecarCaller) -> Option<Option<Grant>> {
+        let access = self.access.as_ref()?;
+        Some(caller.client.as_ref().and_then(|client| access.of(client)))
+    }
+
+    /// Answers at once. The driver delays long polls, and issues the console's tokens itself.
+    pub fn answer(
+        &mut self,
+        now: Time,
+        caller: &SidecarCaller,
+        request: SidecarRequest,
+    ) -> ClusterAnswer {
+        let Some(grant) = self.grant_of(caller) else { return BUSY };
+        let holder = caller.holder.clone();
+        let answer = match request {
+            SidecarRequest::Report { id, report, profile } => {
+                let profile = readable_part(*profile, grant.as_ref());
+                let Some(registration) = self.on_report(now, &holder, id, *report, profile) else {
+                    return BUSY;
+                };
+                let client = caller.client.clone().unwrap_or_default();
+                let profiling = self.profiling_of(now, &holder, id);
+                SidecarAnswer::Reported { registration, client, grant, profiling }
+            }
+            SidecarRequest::Subscribers { id, mut counts } => {
+                counts.retain(|count| subscribers::is_readable(count, grant.as_ref()));
+                if let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) {
+                    self.subscribers.update(&mut sidecar.subscribers, counts);
+                }
+                return ClusterAnswer::Noted;
+            }
+            SidecarRequest::AwaitSubscribers { id, after } => {
+                let own = self.sidecars.get(&(holder, id)).map(|sidecar| &sidecar.subscribers);
+                self.subscribers.changes(after, own, grant.as_ref())
+            }
+            SidecarRequest::Leave { id } => {
+                if let Some(mut sidecar) = self.sidecars.remove(&(holder, id)) {
+                    self.subscribers.remove_all(&mut sidecar.subscribers);
+                }
+                return ClusterAnswer::Noted;
+            }
+            SidecarRequest::ConsoleToken => return BUSY,
+        };
+        ClusterAnswer::Sidecar(Box::new(answer))
+    }
+
+    /// Returns the sidecar's registration, or `None` if there are too many sidecars.
+    fn on_report(
+        &mut self,
+        now: Time,
+        holder: &str,
+        id: SidecarId,
+        mut report: SidecarReport,
+        profile: SidecarProfile,
+    ) -> Option<u64> {
+        let key = (holder.to_owned(), id);
+        let known = self.sidecars.remove(&key);
+        if self.sidecars.len() >= SIDECARS_MAX {
+            return None;
+        }
+        let SidecarReport { host, address, user, version, .. } = &mut report;
+        for label in [host, address, user, version] {
+            *label = label.chars().take(LABEL_CHARS_MAX).collect();
+        }
+        let is_same = |other: &SidecarReport| {
+            (&other.host, &other.address, &other.user)
+                == (&report.host, &report.address, &report.user)
+        };
+        // A restarted sidecar replaces its previous process, once that is silent.
+        let is_replaced = |_: &_, it: &mut ReportedSidecar| it.is_silent() && is_same(&it.report);
+        self.sidecars.extract_if(keys_of(holder), is_replaced).for_each(drop);
+
+        let registration = known.as_ref().and_then(|it| it.registration).unwrap_or_else(|| {
+            self.last_registration = self.last_registration.wrapping_add(1);
+            self.last_registration
+        });
+        let sidecar = ReportedSidecar {
+            report,
+            profile,
+            reported_at: now,
+            registration: Some(registration),
+            subscribers: known.map(|sidecar| sidecar.subscribers).unwrap_or_default(),
+        };
+        self.sidecars.insert(key, sidecar);
+        Some(registration)
+    }
+
+    /// One sidecar of each holder searches for large keys.
+    fn profiling_of(&self, now: Time, holder: &str, id: SidecarId) -> Profiling {
+        if now >= self.profiled_until {
+            return Profiling::Off;
+        }
+        match self.sidecars.range(keys_of(holder)).find(|(_, sidecar)| !sidecar.is_silent()) {
+            Some(((_, first), _)) if *first == id => Profiling::CommandsAndKeys,
+            _ => Profiling::Commands,
+        }
+    }
+
+    /// Expires the sidecars that no longer report. Call it before any other method.
+    pub fn on_time(&mut self, now: Time) {
+        if now.since(self.swept_at) < SWEEP_INTERVAL {
+            return;
+        }
+        self.swept_at = now;
+        self.sidecars.retain(|_, sidecar| {
+            let silence = now.since(sidecar.reported_at);
+            if silence >= SILENCE_MAX {
+                sidecar.registration = None;
+                sidecar.profile = SidecarProfile::default();
+                self.subscribers.remove_all(&mut sidecar.subscribers);
+            }
+            silence < FORGET_AFTER
+        });
+    }
+}
+
+fn keys_of(holder: &str) -> std::ops::RangeInclusive<(String, SidecarId)> {
+    (holder.to_owned(), SidecarId(0))..=(holder.to_owned(), SidecarId(u64::MAX))
+}
+
+/// Drops what is too long, and the keys that the sidecar's client may not read.
+fn readable_part(mut profile: SidecarProfile, grant: Option<&Grant>) -> SidecarProfile {
+    profile.slow_commands.retain(|command| command.text.len() <= PROFILE_TEXT_BYTES_MAX);
+    for keys in [&mut profile.hottest, &mut profile.largest] {
+        keys.retain(|(key, _)| {
+            key.len() <= PROFILE_TEXT_BYTES_MAX && grant.is_none_or(|grant| grant.reads(key))
+        });
+    }
+    profile
+}
