@@ -110,20 +110,27 @@ key_events! {
     Evicted: "evicted", Evicted;
 }
 
-impl KeyEvent {
-    /// Whether this is how a consumer takes a job from a queue (rule 16).
-    #[must_use]
-    pub fn takes_elements(self) -> bool {
-        use KeyEvent::{
-            ListPopLeft, ListPopRight, ListRemove, SetPop, SortedSetPopMax, SortedSetPopMin,
-            SortedSetRemove,
-        };
-        matches!(self, ListPopLeft | ListPopRight | ListRemove | SetPop)
-            || matches!(self, SortedSetPopMax | SortedSetPopMin | SortedSetRemove)
-    }
-}
-
 impl Operation {
+    /// Whether this is how a consumer takes a job from a queue, or completes it (rule 16).
+    #[must_use]
+    pub fn takes_elements(&self) -> bool {
+        use KeyEvent::{
+            ListPopLeft, ListPopRight, ListRemove, SetPop, SetRemove, SortedSetPopMax,
+            SortedSetPopMin, SortedSetRemove,
+        };
+        use StreamOperation::{Acknowledge, AutoClaim, Claim, Delete, ReadGroup};
+        if let Operation::Stream(operation) = self {
+            return matches!(
+                operation,
+                ReadGroup(_) | Claim(_) | AutoClaim(_) | Acknowledge { .. } | Delete(_)
+            );
+        }
+        self.events().any(|event| {
+            matches!(event, ListPopLeft | ListPopRight | ListRemove | SetPop | SetRemove)
+                || matches!(event, SortedSetPopMax | SortedSetPopMin | SortedSetRemove)
+        })
+    }
+
     /// The events of the operation, provided that it has changed its collection. Redis reports no
     /// events for deliveries and acknowledgements.
     pub fn events(&self) -> impl Iterator<Item = KeyEvent> {

@@ -239,6 +239,8 @@ impl Snapshot {
             if is_functions_key(&key) {
                 if let (RdbValue::String(value), SHARED_FUNCTIONS_KEY) = (value, &key[..]) {
                     self.functions.get_or_init(|| Bytes::copy_from_slice(value));
+                } else {
+                    self.frontend.warn("the functions of a restricted client are omitted");
                 }
                 continue;
             }

@@ -20,6 +20,9 @@ const SILENCE_MAX: Span = Span::from_millis(7_000);
 const FORGET_AFTER: Span = Span::from_millis(60_000);
 const SWEEP_INTERVAL: Span = Span::from_millis(500);
 
+/// The time in which all running sidecars report to a new metaserver, and send their counts.
+const WARM_UP: Span = Span::from_millis(3_000);
+
 pub const SIDECARS_MAX: usize = 10_000;
 const LABEL_CHARS_MAX: usize = 128;
 
@@ -32,6 +35,7 @@ pub struct SidecarTable {
     sidecars: BTreeMap<(String, SidecarId), ReportedSidecar>,
     subscribers: SubscriberTable,
     last_registration: u64,
+    first_request_at: Option<Time>,
     swept_at: Time,
     profiled_until: Time,
 }
@@ -69,6 +73,7 @@ impl SidecarTable {
             sidecars: BTreeMap::new(),
             subscribers: SubscriberTable::new(random),
             last_registration: random,
+            first_request_at: None,
             swept_at: Time::default(),
             profiled_until: Time::default(),
         }
@@ -113,6 +118,7 @@ impl SidecarTable {
     ) -> ClusterAnswer {
         let Some(grant) = self.grant_of(caller) else { return BUSY };
         let holder = caller.holder.clone();
+        let is_warming_up = now < *self.first_request_at.get_or_insert(now) + WARM_UP;
         let answer = match request {
             SidecarRequest::Report { id, report, profile } => {
                 let profile = readable_part(*profile, grant.as_ref());
@@ -129,6 +135,12 @@ impl SidecarTable {
                     self.subscribers.update(&mut sidecar.subscribers, counts);
                 }
                 return ClusterAnswer::Noted;
+            }
+            // The counts that the caller has from another metaserver are better than partial sums.
+            SidecarRequest::AwaitSubscribers { after, .. }
+                if is_warming_up && self.subscribers.is_foreign(after) =>
+            {
+                return BUSY;
             }
             SidecarRequest::AwaitSubscribers { id, after } => {
                 let own = self.sidecars.get(&(holder, id)).map(|sidecar| &sidecar.subscribers);
@@ -228,4 +240,28 @@ fn readable_part(mut profile: SidecarProfile, grant: Option<&Grant>) -> SidecarP
         });
     }
     profile
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a new metaserver does not replace a sidecar's counts before it has those of the
+    //! others. Method: polls with no cursor, with its own cursor and with that of another table.
+
+    use super::*;
+
+    #[test]
+    fn a_new_table_delays_only_the_polls_of_its_predecessor() {
+        let mut table = SidecarTable::new(u64::MAX);
+        table.on_access(&Access::default());
+        let caller = SidecarCaller { holder: "app".to_owned(), client: None };
+        let cursors = [SubscribersCursor::default(), table.cursor(), SidecarTable::new(7).cursor()];
+        let mut refusals_at = |now| {
+            cursors.map(|after| {
+                let request = SidecarRequest::AwaitSubscribers { id: SidecarId(1), after };
+                table.answer(now, &caller, request) == BUSY
+            })
+        };
+        assert_eq!(refusals_at(Time(0)), [false, false, true]);
+        assert_eq!(refusals_at(Time(0) + WARM_UP), [false; 3]);
+    }
 }

@@ -36,6 +36,7 @@ pub struct SubscriberTable {
     totals: BTreeMap<Name, (u64, u64)>,
     by_version: BTreeMap<u64, Name>,
     cursor: SubscribersCursor,
+    first_generation: u64,
     unused_names: usize,
     bytes: usize,
 }
@@ -55,7 +56,13 @@ pub fn is_readable(count: &SubscriberCount, grant: Option<&Grant>) -> bool {
 impl SubscriberTable {
     pub fn new(generation: u64) -> SubscriberTable {
         let cursor = SubscribersCursor { generation, version: 0 };
-        SubscriberTable { cursor, ..SubscriberTable::default() }
+        SubscriberTable { cursor, first_generation: generation, ..SubscriberTable::default() }
+    }
+
+    /// Whether another table has issued this cursor.
+    pub fn is_foreign(&self, cursor: SubscribersCursor) -> bool {
+        let number = |it: SubscribersCursor| it.generation.wrapping_sub(self.first_generation);
+        cursor != SubscribersCursor::default() && number(cursor) > number(self.cursor)
     }
 
     pub fn cursor(&self) -> SubscribersCursor {

@@ -10,7 +10,8 @@ use std::borrow::Cow;
 
 use crate::collections::string::StringOperation;
 use crate::collections::{
-    CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, OperationReply, Stop,
+    CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, Operation, OperationReply,
+    Stop,
 };
 use crate::message::{
     Action, CurrentValue, KeyMetadata, Only, Refusal, Rejection, StepAction, StepResult, Ttl,
@@ -52,6 +53,7 @@ pub trait WorkingKey {
     fn change_collection(
         &mut self,
         operation: &EncodedOperation,
+        decoded: &Operation,
         change: CollectionChange,
         events: impl Iterator<Item = KeyEvent>,
     ) -> Result<(), Refusal>;
@@ -277,7 +279,7 @@ fn finish_operation(
     if let Some(change) = executed.change {
         let deleted = change.header.is_none().then_some(KeyEvent::Delete);
         let events = execution.operation().events().chain(change.further_event).chain(deleted);
-        key.change_collection(operation, change, events)?;
+        key.change_collection(operation, execution.operation(), change, events)?;
     }
     Ok(Ok(executed.reply))
 }

@@ -16,15 +16,15 @@ use super::{CommandFlag, CommandSpec, ParseResult};
 pub struct UserState {
     pub subscribers: SubscriberCounts,
     pub scripts: UserScripts,
-    /// `None` if the user may read every key, or that is not known yet.
-    restriction: RwLock<Option<Arc<Restriction>>>,
+    /// `None` without access control, or until the metaserver has answered.
+    permissions: RwLock<Option<Arc<Restriction>>>,
     /// `None` for the shared functions.
     own_functions_key: RwLock<Option<Bytes>>,
     configured_channel_database: Database,
     channel_database: AtomicU8,
 }
 
-/// The permissions of a user who may not read every key. Servers enforce them; the sidecar only
+/// The permissions of a user. Servers enforce them; the sidecar only
 /// uses them to ask for no more than it gets.
 #[derive(Debug, PartialEq)]
 pub struct Restriction {
@@ -53,17 +53,27 @@ impl UserState {
         Database::new(self.channel_database.load(Relaxed)).unwrap_or_default()
     }
 
-    pub fn restriction(&self) -> Option<Arc<Restriction>> {
-        self.restriction.read().clone()
+    pub fn permissions(&self) -> Option<Arc<Restriction>> {
+        self.permissions.read().clone()
     }
 
-    /// A user who can write only to whole databases gets the channels of the first of them.
+    /// The permissions, unless the user may read every key.
+    pub fn restriction(&self) -> Option<Arc<Restriction>> {
+        self.permissions().filter(|permissions| !permissions.grant.reads(b""))
+    }
+
+    /// A user who has only whole databases gets the channels of the first of them. Databases that
+    /// it may only read count if it writes nothing.
     pub fn on_grant(&self, client: String, grant: Option<Grant>) {
         let configured = self.configured_channel_database;
         let whole = grant.as_ref().and_then(|grant| {
-            let has_channels =
-                grant.written_prefixes().any(|it| Database::split(&it).0 == configured);
-            Database::ALL.into_iter().find(|it| !has_channels && grant.writes(it.prefix()))
+            let prefixes = match grant.write.is_empty() {
+                true => Vec::from_iter(grant.readable_prefixes()),
+                false => Vec::from_iter(grant.written_prefixes()),
+            };
+            let has_channels = prefixes.iter().any(|it| Database::split(it).0 == configured);
+            let is_whole = |database: &Database| prefixes.iter().any(|it| it == database.prefix());
+            Database::ALL.into_iter().find(|it| !has_channels && is_whole(it))
         });
         self.channel_database.store(whole.unwrap_or(configured).index(), Relaxed);
         // A client that only reads cannot load functions of its own.
@@ -71,9 +81,7 @@ impl UserState {
             |grant: &Grant| grant.writes(b"") || grant.write.is_empty() && grant.reads(b"");
         *self.own_functions_key.write() =
             (!grant.as_ref().is_none_or(shares)).then(|| functions_key(&client));
-        let grant = grant.filter(|grant| !grant.reads(b""));
-        let restriction = grant.map(|grant| Arc::new(Restriction { client, grant }));
-        *self.restriction.write() = restriction;
+        *self.permissions.write() = grant.map(|grant| Arc::new(Restriction { client, grant }));
     }
 
     /// The stored key with the user's functions (rule 72).

@@ -10,6 +10,7 @@ use super::RespConnection;
 use super::tracking;
 use crate::commands::errors::{cancelled, is_unavailable};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
+use crate::commands::scripts::functions::changes_libraries;
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
 use crate::execution::functions::prepare_call;
 use crate::plan::{Route, StepsStrategy, plan};
@@ -224,10 +225,10 @@ impl RespConnection {
                 self.socket.while_connected(run).await
             }
         };
-        let has_failed = result.as_ref().is_err_and(is_unavailable);
-        if call.spec.has(CommandFlag::ManagesFunctions) && !has_failed {
+        if changes_libraries(call) && !matches!(result, Err(_) | Ok(RespReply::Error(_))) {
             self.server.cluster.user().scripts.functions.invalidate();
         }
+        let has_failed = result.as_ref().is_err_and(is_unavailable);
         if has_failed && !self.queue.is_cancelled(&self.socket, None) {
             self.queue.on_failure(&mut self.socket);
         }

@@ -135,11 +135,11 @@ impl RespConnection {
                 }
             };
         }
-        let mut name = None;
+        let (mut login, mut name) = (None, None);
         while let Some(arg) = rest.next() {
             match rest.as_slice() {
                 [user, password, ..] if is_keyword(arg, "auth") => {
-                    self.auth(&[user.clone(), password.clone()])?;
+                    login = Some([user.clone(), password.clone()]);
                     rest.nth(1);
                 }
                 [given, ..] if is_keyword(arg, "setname") => {
@@ -153,6 +153,9 @@ impl RespConnection {
                     )));
                 }
             }
+        }
+        if let Some(login) = login {
+            self.auth(&login)?;
         }
         if self.socket.needs_auth {
             return Err(RespReply::error(

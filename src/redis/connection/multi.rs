@@ -10,7 +10,8 @@ use super::RespConnection;
 use crate::commands::databases::database;
 use crate::commands::errors::cancelled;
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
-use crate::commands::{CommandCall, CommandFlag};
+use crate::commands::scripts::functions::changes_libraries;
+use crate::commands::{CommandCall, CommandFlag, is_keyword};
 use crate::execution::executor::CommandResult;
 use crate::execution::multi::{self, ExecOutcome, WatchGuards, parse_steps};
 use crate::memory::BufferReservation;
@@ -50,6 +51,15 @@ impl MultiState {
         if spec.has(CommandFlag::RefusedInMulti) {
             let message = format!("ERR Command '{}' not allowed inside a transaction", spec.name);
             return Err(RespReply::error(message));
+        }
+        // A transaction commits under one identity, so its later commands would keep the old
+        // rights.
+        let logs_in = spec.name == "auth"
+            || spec.name == "hello" && args.iter().any(|arg| is_keyword(arg, "auth"));
+        if logs_in && server.shared.options.has_users {
+            return Err(RespReply::error(
+                "ERR a transaction cannot change its user; send AUTH before MULTI",
+            ));
         }
         args.get(1).map_or(Ok(()), |subcommand| spec.check_queued_subcommand(subcommand))?;
         // Each argument counts with its overhead, because empty ones take memory too.
@@ -150,7 +160,7 @@ impl RespConnection {
         let exec = async || multi::exec(&self.executor, &calls, &guards).await;
         let mut replies = Vec::with_capacity(calls.len());
         let outcome = self.socket.while_connected(exec).await;
-        if outcome.is_ok() && calls.iter().any(|it| it.spec.has(CommandFlag::ManagesFunctions)) {
+        if outcome.is_ok() && calls.iter().any(changes_libraries) {
             self.server.cluster.user().scripts.functions.invalidate();
         }
         match outcome? {

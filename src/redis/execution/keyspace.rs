@@ -140,9 +140,10 @@ pub async fn random(executor: &Executor, database: Database) -> Result<Option<By
 /// Deletes the keys that the user may write.
 async fn delete(executor: &Executor, databases: &[Database]) -> Result<RespReply, RespReply> {
     let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
-    let may_write = |key: &Key| restriction.as_ref().is_none_or(|it| it.grant.writes(key));
-    if let ([database], Some(restriction)) = (databases, &restriction)
-        && restriction.grant.written_prefixes().all(|it| Database::split(&it).0 != *database)
+    let permissions = executor.cluster.user().permissions();
+    let may_write = |key: &Key| permissions.as_ref().is_none_or(|it| it.grant.writes(key));
+    if let ([database], Some(permissions)) = (databases, &permissions)
+        && permissions.grant.written_prefixes().all(|it| Database::split(&it).0 != *database)
     {
         return Err(RespReply::error("NOPERM this user may write no key of this database"));
     }

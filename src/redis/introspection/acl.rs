@@ -46,7 +46,7 @@ fn describe(server: &RespServer, user: &SharedUser) -> String {
     if !server.shared.options.needs_auth() {
         line += " nopass";
     }
-    let Some(restriction) = user.execution.user.restriction() else {
+    let Some(restriction) = user.execution.user.permissions() else {
         return line + " ~* &* +@all";
     };
     for (permission, rules) in [("", &restriction.grant.write), ("%R", &restriction.grant.read)] {

@@ -29,7 +29,8 @@ use crate::random::random_number;
 /// Also the longest that commands wait for the first report.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-const FIRST_REPORT_INTERVAL: Span = Span::from_millis(500);
+/// The pause after a failed poll, and between reports until the first one succeeds.
+const RETRY_INTERVAL: Span = Span::from_millis(500);
 
 /// The pause between two exchanges of counts, in which further changes are batched.
 const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
@@ -122,8 +123,8 @@ impl Reporter {
             let started = clock::now();
             self.report().await;
             // Until the permissions are known, a report always waits for the metaserver.
-            let next = started
-                + if self.has_grant { SIDECAR_REPORT_INTERVAL } else { FIRST_REPORT_INTERVAL };
+            let next =
+                started + if self.has_grant { SIDECAR_REPORT_INTERVAL } else { RETRY_INTERVAL };
             server.user.advance_to(UserPhase::Running);
             while clock::now() < next {
                 if !self.send_counts().await {
@@ -241,7 +242,7 @@ async fn follow_subscribers(server: &RespServer, id: SidecarId) {
         let answer =
             ask(server, request, Duration::from(SUBSCRIBER_POLL_TIME) + REQUEST_TIMEOUT).await;
         let Some(ClusterAnswer::Sidecar(answer)) = answer else {
-            sleep(SIDECAR_REPORT_INTERVAL.into()).await;
+            sleep(RETRY_INTERVAL.into()).await;
             continue;
         };
         if std::mem::replace(&mut database, user.channel_database()) != database {

@@ -16,6 +16,7 @@ use tandem_protocol::types::Key;
 
 use super::access::AccessControl;
 use super::eviction;
+use super::storage::usage::CountedBytes;
 use super::thread::WorkerDriver;
 
 /// The interval between reports.
@@ -25,8 +26,31 @@ const INTERVAL: Span = Span::from_millis(500);
 const TIME_SLICE: Span = Span::from_micros(500);
 const PAUSE: Duration = Duration::from_millis(4);
 
-/// For each entry with a quota: the prefixes whose bytes are added, and those that are subtracted.
-type QuotaPrefixes = BTreeMap<String, [Vec<Key>; 2]>;
+/// The terms of one quota. A cache must not stop its client's other writes, so it does not count.
+struct QuotaPrefixes {
+    written: Vec<Key>,
+    /// The evictable keys under these prefixes are subtracted, except those under `exceptions`.
+    cached: Vec<Key>,
+    exceptions: Vec<Key>,
+}
+
+impl QuotaPrefixes {
+    fn new(written: Vec<Key>, caches: &CacheRules) -> QuotaPrefixes {
+        let (cached, exceptions): (Vec<_>, Vec<_>) =
+            written.iter().map(|prefix| eviction::cached_within(caches, prefix)).unzip();
+        QuotaPrefixes { written, cached: cached.concat(), exceptions: exceptions.concat() }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Key> {
+        self.written.iter().chain(&self.cached).chain(&self.exceptions)
+    }
+
+    fn usage(&self, under: impl Fn(&Key) -> CountedBytes) -> u64 {
+        let evictable = |prefixes: &[Key]| prefixes.iter().map(|it| under(it).evictable).sum();
+        let written: u64 = self.written.iter().map(|prefix| under(prefix).all).sum();
+        written.saturating_add(evictable(&self.exceptions)).saturating_sub(evictable(&self.cached))
+    }
+}
 
 /// Counts and reports whenever quotas or sized caches exist, for the life of the worker.
 pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
@@ -34,14 +58,14 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
     loop {
         let known = rules.borrow_and_update().clone();
         let entries = known.access.quotas();
-        let quotas: QuotaPrefixes = entries
+        let quotas: BTreeMap<String, QuotaPrefixes> = entries
             .map(|(name, it)| {
                 let written = outermost(it.written_prefixes().chain([functions_key(name)]));
-                (name.clone(), without_caches(written, &known.caches))
+                (name.clone(), QuotaPrefixes::new(written, &known.caches))
             })
             .collect();
         let mut prefixes = BTreeSet::from_iter(eviction::counted_prefixes(&known.caches));
-        prefixes.extend(quotas.values().flatten().flatten().cloned());
+        prefixes.extend(quotas.values().flat_map(QuotaPrefixes::all).cloned());
         let is_counting = !prefixes.is_empty() || !quotas.is_empty();
         driver.with(|_, runtime| runtime.usage.count(prefixes));
         tokio::select! {
@@ -61,17 +85,7 @@ fn outermost(prefixes: impl Iterator<Item = Key>) -> Vec<Key> {
     sorted
 }
 
-/// A cache must not stop its client's other writes, so it does not count.
-fn without_caches(written: Vec<Key>, caches: &CacheRules) -> [Vec<Key>; 2] {
-    let (mut added, mut subtracted) = (written.clone(), Vec::new());
-    for (cached, exceptions) in written.iter().map(|it| eviction::cached_within(caches, it)) {
-        subtracted.extend(cached);
-        added.extend(exceptions);
-    }
-    [added, subtracted]
-}
-
-async fn follow(driver: &WorkerDriver, quotas: &QuotaPrefixes) {
+async fn follow(driver: &WorkerDriver, quotas: &BTreeMap<String, QuotaPrefixes>) {
     loop {
         let next = clock::now() + INTERVAL;
         while scan(driver) && clock::now() < next {
@@ -80,10 +94,8 @@ async fn follow(driver: &WorkerDriver, quotas: &QuotaPrefixes) {
         driver.with(|machine, runtime| {
             let led = machine.replicas().iter().filter(|it| it.is_primary());
             let sums = runtime.usage.sums(led.map(|it| it.set()));
-            let sum = |prefixes: &[Key]| prefixes.iter().filter_map(|it| sums.get(it)).sum::<u64>();
-            let stored = quotas.iter().map(|(name, [added, subtracted])| {
-                (name.clone(), sum(added).saturating_sub(sum(subtracted)))
-            });
+            let under = |prefix: &Key| sums.get(prefix).copied().unwrap_or_default();
+            let stored = quotas.iter().map(|(name, quota)| (name.clone(), quota.usage(under)));
             let stored = stored.filter(|(_, bytes)| *bytes > 0).collect();
             runtime.send_meta(&ToMeta::QuotaUsage(stored), false);
         });
@@ -108,7 +120,7 @@ fn scan(driver: &WorkerDriver) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a key counts against a quota once, unless it is in a cache.
+    //! Goal: a key counts against a quota once, unless it is in a cache and has no lease.
     //! Method: the sum of the terms that cover a key, for grants inside and around caches.
 
     use tandem_protocol::database::Database;
@@ -134,10 +146,16 @@ mod tests {
             for (prefix, key) in
                 keys.iter().flat_map(|prefix| keys.iter().map(move |key| (prefix, key)))
             {
-                let [added, subtracted] = without_caches(vec![prefix.clone()], &caches)
-                    .map(|terms| terms.iter().filter(|it| key.starts_with(it)).count());
-                let counts = key.starts_with(prefix) && caches.cache_of(key).is_none();
-                assert_eq!(added - subtracted, usize::from(counts), "{key:?} under {prefix:?}");
+                let quota = QuotaPrefixes::new(vec![prefix.clone()], &caches);
+                let usage = |evictable| {
+                    let bytes = CountedBytes { all: 1, evictable };
+                    quota.usage(
+                        |it| if key.starts_with(it) { bytes } else { CountedBytes::default() },
+                    )
+                };
+                let (is_own, is_cached) = (key.starts_with(prefix), caches.cache_of(key).is_some());
+                assert_eq!(usage(1), u64::from(is_own && !is_cached), "{key:?} under {prefix:?}");
+                assert_eq!(usage(0), u64::from(is_own), "leased {key:?} under {prefix:?}");
             }
         }
     }

@@ -137,6 +137,7 @@ fn consumers_drain_a_queue_on_a_full_server() {
     let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
+    redis.pipeline(&["SADD idle a", "XADD events 1 a b", "XGROUP CREATE events workers 0"]);
     // Servers measure their space at intervals, so many writes could exceed the consumers' share.
     let ballast = "b".repeat(1 << 20);
     let pairs = ["1", "2", "3", "4", "5"].into_iter().flat_map(|key| [key, &ballast]);
@@ -153,6 +154,14 @@ fn consumers_drain_a_queue_on_a_full_server() {
                 redis.call('set', KEYS[3], job) return job";
     assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "active", "lock"]), text("3"));
     assert_eq!(redis.ask(&["EVAL", take, "3", "waiting", "waiting", "waiting:lock"]), text("2"));
+    assert_eq!(redis.ask(&["SMOVE", "idle", "busy", "a"]), Integer(1));
+    for consume in [
+        "'xreadgroup', 'group', 'workers', 'w', 'streams', KEYS[1], '>'",
+        "'xack', KEYS[1], 'workers', 1",
+    ] {
+        let script = format!("redis.call({consume}) return redis.call('sadd', KEYS[2], ARGV[1])");
+        assert_eq!(redis.ask(&["EVAL", &script, "2", "events", "busy", consume]), Integer(1));
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Method: two sidecars, a backup and an RDB export, each restored into another cluster.
 
 use redis_protocol::resp2::types::OwnedFrame::Integer;
-use tandem_local::ADMIN;
+use tandem_local::{ADMIN, Role};
 
 use super::{TIMEOUT, assert_error, small_cluster, text, texts};
 use crate::cluster::harness::sidecar::{Sidecar, ok};
@@ -42,6 +42,25 @@ fn every_sidecar_calls_the_stored_functions() {
             other => Err(format!("{other:?}")),
         }
     });
+}
+
+#[test]
+fn a_function_runs_in_an_outage_unless_its_sidecar_has_replaced_it() {
+    let mut cluster = small_cluster(1);
+    let [near, far] = ["near", "far"].map(|name| Sidecar::start_named(&cluster, name, &[]));
+    let (mut loader, mut caller) = (near.connect(), far.connect());
+    let code = "#!lua name=pure\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(loader.ask(&["FUNCTION", "LOAD", code]), text("pure"));
+    for redis in [&mut loader, &mut caller] {
+        assert_eq!(redis.ask(&["FCALL", "one", "0"]), Integer(1));
+    }
+    assert_error(&caller.ask(&["FUNCTION", "LOAD", code]), "ERR Library 'pure' already exists");
+    caller.ask(&["FUNCTION", "LIST"]);
+    assert_eq!(loader.ask(&["FUNCTION", "LOAD", "REPLACE", &code.replace('1', "2")]), text("pure"));
+
+    cluster.kill_matching(|role| role != Role::Client).expect("running processes");
+    assert_eq!(caller.ask(&["FCALL", "one", "0"]), Integer(1));
+    assert_error(&loader.ask(&["FCALL", "one", "0"]), "TRYAGAIN");
 }
 
 #[test]

@@ -344,3 +344,37 @@ fn tracking_covers_the_keys_of_a_widened_grant() {
     let Array(message) = subscriber.receive() else { panic!("no message") };
     assert!([texts(&["blog:a"]), OwnedFrame::Null].contains(&message[2]), "{message:?}");
 }
+
+#[test]
+fn users_that_read_more_than_they_write() {
+    let (_cluster, sidecar) = start(
+        "shop = { read = [\"\"], write = [\"shop:\"] }\nblog = { read = [\"\"], databases = [1] }",
+    );
+    let mut shop = log_in(&sidecar, "shop", "0");
+    assert_eq!(
+        shop.pipeline(&["ACL LIST"]),
+        [texts(&["user shop on ~shop:* &shop:* %R~* &* +@all"])]
+    );
+    let subscribed = log_in(&sidecar, "blog", "1").ask(&["SUBSCRIBE", "news"]);
+    assert_eq!(subscribed, Array(vec![text("subscribe"), text("news"), Integer(1)]));
+}
+
+#[test]
+fn a_flush_skips_the_keys_that_a_user_may_only_read() {
+    let (_cluster, sidecar) =
+        start("shop = { read = [\"\"], write = [\"shop:\"] }\nblog = { write = [\"blog:\"] }");
+    assert_eq!(log_in(&sidecar, "blog", "0").ask(&["SET", "blog:a", "1"]), ok());
+    let replies = log_in(&sidecar, "shop", "0").pipeline(&["SET shop:a 1", "FLUSHDB", "KEYS *"]);
+    assert_eq!(replies, [ok(), ok(), texts(&["blog:a"])]);
+}
+
+#[test]
+fn a_failed_hello_and_a_transaction_keep_the_user() {
+    let (_cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
+    let mut redis = log_in(&sidecar, "shop", "1");
+    assert_error(&redis.ask(&["HELLO", "2", "AUTH", "blog", "two", "SETNAME", "a b"]), "ERR");
+    for login in ["AUTH blog two", "HELLO 2 AUTH blog two"] {
+        assert_error(&redis.pipeline(&["MULTI", login, "SET a 1", "EXEC"])[3], "EXECABORT");
+    }
+    assert_eq!(redis.pipeline(&["ACL WHOAMI", "EXISTS a"]), [text("shop"), Integer(0)]);
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tandem_os::clock;
 use tandem_protocol::collections::{
     CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext, KeyEvent,
-    PageNumber, PageSource, Stop, WorkSlice,
+    Operation, PageNumber, PageSource, Stop, WorkSlice,
 };
 use tandem_protocol::evaluate::{
     FinishedOperation, KeyView, StepError, StepEvaluator, WorkingKey, start_operation,
@@ -596,6 +596,7 @@ impl WorkingKey for BufferedKey {
     fn change_collection(
         &mut self,
         operation: &EncodedOperation,
+        decoded: &Operation,
         change: CollectionChange,
         events: impl Iterator<Item = KeyEvent>,
     ) -> Result<(), Refusal> {
@@ -625,6 +626,7 @@ impl WorkingKey for BufferedKey {
         replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
         self.write = Some(write);
         self.events.note(events);
+        self.events.has_taken_elements |= decoded.takes_elements();
         if is_split {
             // Each piece would add an event of its own.
             let events = StepAction::Describe(self.events.as_slice().to_vec());

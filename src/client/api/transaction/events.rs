@@ -12,6 +12,8 @@ pub(super) struct BufferedEvents {
     /// The events of the current command start at this index.
     command_start: usize,
     command: u64,
+    /// One of the writes has `Operation::takes_elements`, which not every event shows.
+    pub(super) has_taken_elements: bool,
 }
 
 impl BufferedEvents {

@@ -528,8 +528,7 @@ impl Transaction {
     /// The form of `batch` that a full server accepts, if the transaction takes elements from a
     /// queue (rule 16). A producer must not pass with the consumers whose commit it shares.
     async fn as_draining(&self, batch: &Batch) -> Option<Batch> {
-        let mut events = self.keys.values().flat_map(|buffered| buffered.events.as_slice());
-        if self.merged > 0 || !events.any(|event| event.takes_elements()) {
+        if self.merged > 0 || !self.keys.values().any(|key| key.events.has_taken_elements) {
             return None;
         }
         self.session.supports_format_3(&batch.steps.first()?.key).await.ok()?.then_some(())?;

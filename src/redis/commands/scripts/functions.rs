@@ -11,7 +11,7 @@ use super::kill::RunningScripts;
 use super::library::{Function, Library, LibraryLoader, library_name};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::procedure::{ProcedureResult, StepExecutor};
-use crate::commands::{ParseResult, is_keyword, quoted, wrong_arity};
+use crate::commands::{CommandCall, CommandFlag, ParseResult, is_keyword, quoted, wrong_arity};
 use crate::resp::reply::RespReply;
 
 /// Each command runs the top level of all libraries.
@@ -108,6 +108,12 @@ pub(super) fn parse(args: &[Bytes], running: &RunningScripts) -> ParseResult {
     };
     let procedure = FunctionProcedure { key: Bytes::new(), action, is_replicated: false };
     Ok(ParsedCommand::Atomic(AtomicCommand::Function(procedure)))
+}
+
+/// Whether this is a `FUNCTION` command that changes the libraries if it succeeds.
+pub fn changes_libraries(call: &CommandCall) -> bool {
+    call.spec.has(CommandFlag::ManagesFunctions)
+        && ["load", "restore", "delete", "flush"].iter().any(|it| is_keyword(&call.args[1], it))
 }
 
 fn restore_policy(word: &[u8]) -> Result<RestorePolicy, RespReply> {

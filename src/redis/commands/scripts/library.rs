@@ -91,7 +91,7 @@ pub fn library_name(code: &[u8]) -> Result<Bytes, RespReply> {
 #[derive(Default)]
 pub struct FunctionCache {
     copy: RwLock<StoredFunctions>,
-    /// Counts this sidecar's successful `FUNCTION` commands. An earlier read may have missed them.
+    /// Counts this sidecar's changes of the libraries. An earlier read may have missed them.
     changes: AtomicU64,
     /// Held while the functions are read.
     pub reading: tokio::sync::Mutex<()>,

@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 
 use anyhow::Result;
 use tandem_disk::durable::DurableEngine;
-use tandem_protocol::row::stored_bytes;
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::worker::Worker;
 use tandem_store::{MemoryEngine, RangeReadPage};
 
+use super::usage::CountedBytes;
 use super::writer::{DiskEvent, DiskThreads};
 
 /// The storage engine of one worker.
@@ -55,12 +56,13 @@ impl WorkerStorage {
     ///
     /// # Errors
     /// As `perform`.
-    pub fn bytes_of(&self, set: KeySet, key: &[u8]) -> Result<u64> {
+    pub fn bytes_of(&self, set: KeySet, key: &[u8]) -> Result<CountedBytes> {
         let found = match self {
             WorkerStorage::Memory(engine) => engine.get(set, key),
             WorkerStorage::Durable(engine, _) => engine.layers().get(set, key)?,
         };
-        Ok(found.map_or(0, |it| key.len() as u64 + stored_bytes(it.kind, &it.value)))
+        let count = |it: StoredValue| CountedBytes::of(key, it.kind, &it.value, it.expiration);
+        Ok(found.map(count).unwrap_or_default())
     }
 
     /// A page of the records with a prefix. This waits for the disk.

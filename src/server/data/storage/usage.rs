@@ -9,14 +9,39 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
-use tandem_protocol::row::stored_bytes;
+use tandem_protocol::row::{Expiration, ValueKind, stored_bytes};
 use tandem_protocol::system::{SYSTEM_END, is_system};
-use tandem_protocol::types::{Key, KeySet};
+use tandem_protocol::types::{Key, KeySet, Value};
 use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
 
 use super::engine::WorkerStorage;
 
 const PAGE: PageLimits = PageLimits::new(256, 64 << 10);
+
+/// The bytes of some keys and their values.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CountedBytes {
+    pub all: u64,
+    /// Without the keys that have a lease, which belong to no cache.
+    pub evictable: u64,
+}
+
+impl CountedBytes {
+    pub fn of(key: &[u8], kind: ValueKind, value: &Value, expiration: Expiration) -> CountedBytes {
+        let all = key.len() as u64 + stored_bytes(kind, value);
+        CountedBytes { all, evictable: if expiration.lease().is_some() { 0 } else { all } }
+    }
+
+    fn add(&mut self, other: CountedBytes) {
+        self.all += other.all;
+        self.evictable += other.evictable;
+    }
+
+    fn subtract(&mut self, other: CountedBytes) {
+        self.all = self.all.saturating_sub(other.all);
+        self.evictable = self.evictable.saturating_sub(other.evictable);
+    }
+}
 
 /// The quota usage of one worker's key sets.
 #[derive(Default)]
@@ -35,7 +60,7 @@ struct KeySetQuotaUsage {
     scanning: usize,
     through: Option<Key>,
     /// The bytes under each prefix, by the index of the prefix.
-    bytes: BTreeMap<usize, u64>,
+    bytes: BTreeMap<usize, CountedBytes>,
 }
 
 impl KeySetQuotaUsage {
@@ -66,8 +91,9 @@ impl WorkerQuotaUsage {
         let Some(prefix) = self.prefixes.get(count.scanning) else { return Ok(false) };
         let page = engine.page(set, prefix, count.through.as_deref(), PAGE)?;
         for record in page.records.iter().filter(|it| !is_system(&it.key)) {
-            let bytes = record.key.len() as u64 + stored_bytes(record.kind, &record.value);
-            *count.bytes.entry(count.scanning).or_default() += bytes;
+            let bytes =
+                CountedBytes::of(&record.key, record.kind, &record.value, record.expiration);
+            count.bytes.entry(count.scanning).or_default().add(bytes);
         }
         count.scanning += usize::from(page.through.is_none());
         count.through =
@@ -112,7 +138,8 @@ impl WorkerQuotaUsage {
         engine.perform(effect, inputs)?;
         for ((set, prefix, key), before) in before {
             let bytes = self.sets.entry(set).or_default().bytes.entry(prefix).or_default();
-            *bytes = (*bytes + engine.bytes_of(set, &key)?).saturating_sub(before);
+            bytes.add(engine.bytes_of(set, &key)?);
+            bytes.subtract(before);
         }
         Ok(())
     }
@@ -126,19 +153,19 @@ impl WorkerQuotaUsage {
         found.filter(move |&prefix| count.is_some_and(|it| it.has_passed(prefix, key)))
     }
 
-    /// The bytes under one prefix in one key set, once its scan has ended.
+    /// The evictable bytes under one prefix in one key set, once its scan has ended.
     pub fn complete_count(&self, set: KeySet, prefix: &Key) -> Option<u64> {
         let index = self.prefixes.binary_search(prefix).ok()?;
         let count = self.sets.get(&set).filter(|count| count.scanning > index)?;
-        Some(count.bytes.get(&index).copied().unwrap_or(0))
+        Some(count.bytes.get(&index).map_or(0, |bytes| bytes.evictable))
     }
 
     /// The bytes under each prefix in these key sets, as counted so far.
-    pub fn sums(&self, sets: impl Iterator<Item = KeySet>) -> BTreeMap<&Key, u64> {
-        let mut sums = BTreeMap::new();
+    pub fn sums(&self, sets: impl Iterator<Item = KeySet>) -> BTreeMap<&Key, CountedBytes> {
+        let mut sums = BTreeMap::<_, CountedBytes>::new();
         for (&prefix, bytes) in sets.filter_map(|set| self.sets.get(&set)).flat_map(|it| &it.bytes)
         {
-            *sums.entry(&self.prefixes[prefix]).or_default() += bytes;
+            sums.entry(&self.prefixes[prefix]).or_default().add(*bytes);
         }
         sums
     }
@@ -199,7 +226,7 @@ mod tests {
         let sums = usage.sums([set].into_iter());
         for prefix in &prefixes {
             let under = stored.iter().filter(|(key, _)| key.starts_with(prefix) && !is_system(key));
-            assert_eq!(sums[prefix], under.map(|it| it.1).sum::<u64>(), "{prefix:?}");
+            assert_eq!(sums[prefix].all, under.map(|it| it.1).sum::<u64>(), "{prefix:?}");
         }
     }
 }

@@ -1,6 +1,8 @@
 //! A task's row as the key of the `StepEvaluator`, with the limits of a primary.
 
-use tandem_protocol::collections::{CollectionChange, EncodedOperation, KeyEvent, OperationAccess};
+use tandem_protocol::collections::{
+    CollectionChange, EncodedOperation, KeyEvent, Operation, OperationAccess,
+};
 use tandem_protocol::evaluate::{KeyView, WorkingKey};
 use tandem_protocol::message::{Action, KeyMetadata, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -75,6 +77,7 @@ impl WorkingKey for WorkingRow<'_> {
     fn change_collection(
         &mut self,
         operation: &EncodedOperation,
+        _: &Operation,
         change: CollectionChange,
         events: impl Iterator<Item = KeyEvent>,
     ) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@
 //! | Invariant | Rule | Requires |
 //! |---|---|---|
 //! | `redis-users` | 25 | No user reads or changes another's key, function or subscriber count. |
-//! | `redis-functions` | 72 | A new function is found everywhere, and its sidecar calls no old one. |
+//! | `redis-functions` | 72 | A new function is found; its sidecar calls no older version. |
 //! | `redis-subscribers` | 73 | Another sidecar counts a subscriber, also after a failover. |
 
 use std::time::Duration;
@@ -29,7 +29,7 @@ const SECRET: &str = "secret";
 /// The share of the subscribers whose counts the metaserver loses.
 const RESTART_PPM: u64 = 300_000;
 
-/// After a failure, a sidecar reports within 3 s, and polls within 2 s.
+/// A new metaserver answers the polls of running sidecars within 4 s.
 const COUNT_DELAY_MAX: Span = Span::from_millis(6_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -101,9 +101,12 @@ impl Visit<'_> {
             "KEYS *".to_owned(),
         ] {
             let reply = connection.ask(&command).await?;
+            let is_own = |item: &Frame| match item {
+                Frame::BulkString(name) => name.starts_with(other.as_bytes()),
+                item => matches!(item, Frame::Error(_)),
+            };
             let is_hidden = match &reply {
-                Frame::Array(items) => items.iter().all(|item| matches!(item, Frame::Error(_))
-                    || matches!(item, Frame::BulkString(name) if name.starts_with(other.as_bytes()))),
+                Frame::Array(items) => items.iter().all(is_own),
                 reply => matches!(reply, Frame::Error(_)),
             };
             self.require(is_hidden, "redis-users", format!("{other}: {command:?}: {reply:?}"))?;
@@ -121,7 +124,8 @@ impl Visit<'_> {
         let mut far = self.log_in(self.far, self.owner).await?;
         for version in 1..=2 {
             let code = format!(
-                "#!lua name=own\nredis.register_function('{function}', function() return {version} end)"
+                "#!lua name=own\n\
+                 redis.register_function('{function}', function() return {version} end)"
             );
             let loaded = near.ask_words(&["FUNCTION", "LOAD", "REPLACE", &code]).await?;
             matches!(loaded, Frame::BulkString(_)).then_some(())?;
