@@ -109,10 +109,12 @@ impl PreparedSubscription {
         pubsub.cluster.fetch_format_2().await?;
         let mut starts = Vec::new();
         let channels = pubsub.cluster.user().channel_database();
+        // Every user may receive its invalidations, which do not come from the cluster.
+        let is_local = topic.name == pushes::INVALIDATION_CHANNEL;
         for source in topic.sources(pubsub.cluster.partitioner().await?, channels) {
             match start_of(pubsub, session, &source).await {
                 Ok(start) => starts.push(start),
-                Err(error) if source.is_optional && is_denied(&error) => {}
+                Err(error) if (source.is_optional || is_local) && is_denied(&error) => {}
                 Err(error) if is_denied(&error) => {
                     return Err(RespReply::Error(Failure::Denied(format!(
                         "[access] does not allow this client to read the channel '{}'",

@@ -13,7 +13,7 @@ use crate::resp::reply::{RespReply, RespVersion};
 /// The limit on the waiting messages. It is Redis's default for subscribers.
 const BYTES_MAX: usize = 32 << 20;
 
-const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
+pub(super) const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum PushMessage {

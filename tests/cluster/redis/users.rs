@@ -330,7 +330,7 @@ fn tracking_covers_the_keys_of_a_widened_grant() {
     let [mut reader, mut subscriber, mut writer] =
         ["shop", "shop", "blog"].map(|user| log_in(&sidecar, user, "0"));
     let Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
-    subscriber.ask(&["SUBSCRIBE", "__redis__:invalidate"]);
+    assert!(matches!(subscriber.ask(&["SUBSCRIBE", "__redis__:invalidate"]), Array(_)));
     assert_eq!(reader.pipeline(&[&format!("CLIENT TRACKING ON REDIRECT {id}")]), [ok()]);
 
     let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
