@@ -12,6 +12,7 @@
 
 pub use tandem_collections as collections;
 
+pub mod damage;
 pub mod database;
 pub mod evaluate;
 pub mod identity;

@@ -36,6 +36,16 @@ macro_rules! mutants {
 mutants! {
     AckBeforeSecondary "ack-before-secondary"
         "a primary acknowledges what its secondaries do not have";
+    DamagedRowsServed "damaged-rows-served"
+        "a store answers reads from what is left of a damaged range";
+    DamageNotCopied "damage-not-copied"
+        "a resync passes a range that no member has as an empty range";
+    RepairUndoesWrites "repair-undoes-writes"
+        "a repair restores keys that were deleted after the source had read them";
+    RepairFromOlderState "repair-from-older-state"
+        "a repair uses a page from a member whose commit point is behind";
+    DivergenceIgnored "divergence-ignored"
+        "a scrub accepts a secondary whose rows differ from the primary's";
     WatchSkipsEvicted "watch-skips-evicted"
         "a watch is answered from a history that has lost some of its changes";
     RevisionReused "revision-reused"

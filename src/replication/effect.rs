@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
@@ -191,6 +192,24 @@ pub enum WorkerInput {
         token: ReadToken,
         counts: Box<KeyCounts>,
     },
+    /// The result of a read depends on rows that the store has lost (rule 76).
+    ReadDamaged(Box<DamagedRead>),
+    /// The store has lost rows of `set`, and these are all of its damaged ranges. This input
+    /// precedes any `ReadDamaged` for them, also after a restart.
+    Damaged {
+        set: KeySet,
+        ranges: DamagedRanges,
+    },
+    /// A secondary should compare its next page after this key with its primary's (rule 77).
+    /// `Replica::comparison` has the result.
+    Compare {
+        set: KeySet,
+        after: Option<Key>,
+    },
+    /// An administrator gives up the rows of `set` that are damaged on every member.
+    DiscardDamaged {
+        set: KeySet,
+    },
     /// All entries of `set` up to `through` are in the log, and are durable if the engine is.
     Appended {
         set: KeySet,
@@ -353,6 +372,66 @@ pub enum StoreRead {
     Count { set: KeySet, token: ReadToken },
 }
 
+impl StoreRead {
+    #[must_use]
+    pub fn set(&self) -> KeySet {
+        self.target().0
+    }
+
+    #[must_use]
+    pub fn token(&self) -> ReadToken {
+        self.target().1
+    }
+
+    fn target(&self) -> (KeySet, ReadToken) {
+        match *self {
+            StoreRead::Get { set, token, .. }
+            | StoreRead::Range { set, token, .. }
+            | StoreRead::Changes { set, token, .. }
+            | StoreRead::Count { set, token } => (set, token),
+        }
+    }
+}
+
+/// A read that has met a damaged range.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct DamagedRead {
+    pub read: StoreRead,
+    /// Present for a range read.
+    pub page: Option<DamagedPage>,
+}
+
+/// A page that lies inside one damaged range.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct DamagedPage {
+    /// As in `DamagedRange`.
+    pub newest: Revision,
+    /// The rows that are newer than the damage.
+    pub rows: Vec<Row>,
+    /// As in `WorkerInput::RangeDone`.
+    pub through: Option<Key>,
+}
+
+impl DamagedRead {
+    /// Whether this read may still meet `damage` if it is repeated.
+    pub(crate) fn overlaps(&self, damage: &DamagedRanges) -> bool {
+        match (&self.read, &self.page) {
+            (StoreRead::Get { key, .. }, _) => damage.hides(key, None),
+            (StoreRead::Range { prefix, after, .. }, Some(_)) => {
+                let is_first_key = |range: &DamagedRange| match after {
+                    Some(after) if after >= prefix => {
+                        range.keys.after.as_ref() <= Some(after)
+                            && range.keys.through.as_ref().is_none_or(|through| after < through)
+                    }
+                    Some(_) | None => range.keys.contains(prefix),
+                };
+                damage.iter().any(is_first_key)
+            }
+            _ => !damage.is_empty(),
+        }
+    }
+}
+
 /// A write to the store: to the records, the log or the persistent state.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum StoreEffect {
@@ -386,6 +465,11 @@ pub enum StoreEffect {
         records: Vec<Row>,
         deleted: Vec<Key>,
     },
+    /// Record that a resync cannot deliver this range (rule 76).
+    MarkDamaged { set: KeySet, range: DamagedRange },
+    /// Replace the range `keys` by `rows`, except for rows that are newer than `as_of`. The range
+    /// is then intact, as `DamagedRanges::remove` defines.
+    Repair { set: KeySet, keys: KeyRange, as_of: Revision, rows: Vec<Row> },
     /// The resync has finished, so its tombstones can be dropped.
     DropTombstones { set: KeySet },
     /// Drop the log and the records. The new log starts after `at`, with this deduplication table.
@@ -471,6 +555,25 @@ pub enum WorkerEvent {
     },
     DataInvalidated {
         set: KeySet,
+    },
+    /// A range of a member was replaced by this many rows from `source` (rule 76).
+    RangeRepaired {
+        set: KeySet,
+        source: Member,
+        rows: usize,
+    },
+    /// No other member has the damaged ranges of this one.
+    RepairImpossible {
+        set: KeySet,
+    },
+    /// A primary has deleted the rows of its damaged ranges, at an administrator's request.
+    DamageDiscarded {
+        set: KeySet,
+    },
+    /// This many rows of a secondary differ from the primary's (rule 77).
+    ReplicaDiverged {
+        set: KeySet,
+        rows: usize,
     },
     /// A learner restarts its resync, because its stale replica is of no use (rule 60).
     StaleReplicaDiscarded {

@@ -38,3 +38,12 @@ pub struct TransactionStats {
     /// for.
     pub blocked: BTreeMap<KeySet, u64>,
 }
+
+/// The repairs of a worker's replicas since its start (rules 76 and 77).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct IntegrityCounters {
+    /// Pages that were replaced by those of another member.
+    pub repaired_ranges: u64,
+    /// Pages of secondaries that were readable, but differed from the primary's.
+    pub diverged_ranges: u64,
+}

@@ -7,12 +7,14 @@
 //!
 //! This crate does no I/O, so the simulator runs on it too. Both engines perform the same effects.
 
+use tandem_protocol::damage::KeyRange;
 use tandem_protocol::row::Row;
 use tandem_protocol::types::Key;
 
 pub mod change_log;
 pub mod memory;
 pub mod reference;
+pub mod screen;
 pub mod stored_replica;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,12 @@ pub struct ChunkRange<'a> {
     pub after: Option<&'a [u8]>,
     /// `None` extends to the last key.
     pub through: Option<&'a [u8]>,
+}
+
+impl<'a> From<&'a KeyRange> for ChunkRange<'a> {
+    fn from(keys: &'a KeyRange) -> ChunkRange<'a> {
+        ChunkRange { after: keys.after.as_deref(), through: keys.through.as_deref() }
+    }
 }
 
 impl ChunkRange<'_> {

@@ -29,6 +29,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_protocol::damage::DamagedRanges;
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::space::DataSize;
@@ -42,6 +43,7 @@ use self::record::StoredRecord;
 use self::sorted_index::{SlotKeyLookup, SortedIndex};
 use super::{ChunkRange, RangeReadPage};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
+use crate::screen::screen;
 
 /// Records of key sets `0..count`, in memory.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -57,6 +59,8 @@ struct InMemoryKeySet {
     slots: RecordSlab,
     tombstones: BTreeMap<Box<[u8]>, Revision>,
     change_log: ChangeLog,
+    /// Only a resync from a durable server, and the simulator, bring damage here.
+    damage: DamagedRanges,
     counts: KeyCounts,
     bytes: u64,
 }
@@ -152,6 +156,20 @@ impl MemoryEngine {
     /// Answers a read.
     #[must_use]
     pub fn read(&self, read: StoreRead) -> WorkerInput {
+        let damage = self.damage(read.set());
+        if damage.is_empty() {
+            return self.read_rows(read);
+        }
+        screen(damage, &read, self.read_rows(read.clone()))
+    }
+
+    /// The ranges of `set` whose rows may be missing or outdated.
+    #[must_use]
+    pub fn damage(&self, set: KeySet) -> &DamagedRanges {
+        &self.contents(set).damage
+    }
+
+    fn read_rows(&self, read: StoreRead) -> WorkerInput {
         match read {
             StoreRead::Get { set, token, key } => {
                 let found = self.get(set, &key);
@@ -193,6 +211,12 @@ impl MemoryEngine {
             StoreEffect::StoreChanges { set, run, through, read_at, records, deleted } => {
                 self.store_changes(set, read_at, &records, &deleted);
                 return Some(WorkerInput::ChunkStored { set, run, through });
+            }
+            StoreEffect::MarkDamaged { set, range } => self.contents_mut(set).damage.insert(range),
+            StoreEffect::Repair { set, keys, as_of, rows } => {
+                let contents = self.contents_mut(set);
+                contents.replace_range(ChunkRange::from(&keys), as_of, &rows);
+                contents.damage.remove(&keys, as_of);
             }
             StoreEffect::DropTombstones { set } => self.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => self.clear(set, at),
@@ -315,21 +339,7 @@ impl MemoryEngine {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
         contents.tombstones.retain(|_, revision| *revision > read_at);
-        for key in contents.outdated(range, read_at) {
-            contents.delete(&key);
-        }
-        for record in records.iter().filter(|record| range.contains(&record.key)) {
-            // Any record that remains in the range is newer than the chunk.
-            if contents.revision(&record.key).is_none() {
-                contents.put(
-                    &record.key,
-                    &record.value,
-                    record.revision,
-                    record.expiration,
-                    record.kind,
-                );
-            }
-        }
+        contents.replace_range(range, read_at, records);
     }
 
     /// Stores `records` and deletes the keys in `deleted`, except where a record or tombstone is
@@ -457,6 +467,19 @@ impl InMemoryKeySet {
         }
     }
 
+    /// Replaces `range` with `records`, except for the keys that are newer than `read_at`.
+    fn replace_range(&mut self, range: ChunkRange<'_>, read_at: Revision, records: &[Row]) {
+        for key in self.outdated(range, read_at) {
+            self.delete(&key);
+        }
+        for record in records.iter().filter(|record| range.contains(&record.key)) {
+            if self.is_outdated(&record.key, read_at) {
+                let Row { key, value, revision, expiration, kind } = record;
+                self.put(key, value, *revision, *expiration, *kind);
+            }
+        }
+    }
+
     /// Whether the key's record or tombstone, if there is any, is not newer than `read_at`.
     fn is_outdated(&self, key: &[u8], read_at: Revision) -> bool {
         self.revision(key).is_none_or(|existing| existing <= read_at)
@@ -495,6 +518,7 @@ impl PartialEq for InMemoryKeySet {
     fn eq(&self, other: &InMemoryKeySet) -> bool {
         self.stats() == other.stats()
             && self.tombstones == other.tombstones
+            && self.damage == other.damage
             && self.stored().eq(other.stored())
     }
 }
@@ -505,6 +529,7 @@ impl Hash for InMemoryKeySet {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.stats().hash(state);
         self.tombstones.hash(state);
+        self.damage.hash(state);
         self.stored().for_each(|record| record.hash(state));
     }
 }

@@ -57,6 +57,8 @@ impl ReferenceStore {
             }
             StoreEffect::StoreChunk { .. }
             | StoreEffect::StoreChanges { .. }
+            | StoreEffect::MarkDamaged { .. }
+            | StoreEffect::Repair { .. }
             | StoreEffect::DropTombstones { .. }
             | StoreEffect::Settle => {}
         }

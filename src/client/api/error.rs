@@ -110,7 +110,7 @@ impl ErrorKind {
             Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
             Refusal::TooManyLeases { .. } => ErrorKind::TooManyLeases,
             Refusal::WrongKind { .. } => ErrorKind::WrongType,
-            Refusal::Lost => ErrorKind::DataLost,
+            Refusal::Lost | Refusal::Damaged { .. } => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
             Refusal::ReservedKey => ErrorKind::ReservedKey,
             Refusal::Unsupported => ErrorKind::Unsupported,
@@ -353,6 +353,9 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             f,
             "not enough replicas: the key set has {copies}, and writes require {floor} \
              (`min_write_copies`)"
+        ),
+        Refusal::Damaged { .. } => f.write_str(
+            "the data is damaged on the disk of every replica; `tandem status` lists the keys",
         ),
         Refusal::Lost => f.write_str(
             "all replicas of the key set are lost; an administrator can recover it from an \

@@ -124,9 +124,11 @@ impl DiskReadQueue {
     ) -> Result<Option<WorkerInput>, BaseStoreError> {
         let is_inline = !self.always_offloads && self.offloaded_for.get() == 0;
         if is_inline || self.waiting.len() >= WAITING_MAX {
-            return layers
-                .answer(&InlineReader { queue: self, base: &*layers.base }, &read)
-                .map(Some);
+            match layers.answer(&InlineReader { queue: self, base: &*layers.base }, &read) {
+                // Another thread meets the damage again, and salvages the table.
+                Err(BaseStoreError::Corrupt(_) | BaseStoreError::Io(_)) => {}
+                answer => return answer.map(Some),
+            }
         }
         self.attempt(layers, read, FetchedRows::default())
     }
@@ -215,7 +217,7 @@ impl InlineReader<'_> {
 
 impl RowSource for InlineReader<'_> {
     fn row(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
-        self.measure(|| self.base.get(set, key))
+        self.measure(|| self.base.try_get(set, key))
     }
 
     fn page(
@@ -224,6 +226,6 @@ impl RowSource for InlineReader<'_> {
         from: Bound<&[u8]>,
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError> {
-        self.measure(|| self.base.range(set, from, limit))
+        self.measure(|| self.base.try_range(set, from, limit))
     }
 }

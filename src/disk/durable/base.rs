@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tandem_protocol::database::KeyCounts;
@@ -10,6 +11,7 @@ use tandem_protocol::types::{Incarnation, KeySet, Record};
 use tandem_store::RangeReadPage;
 
 use super::overlay::Overlay;
+pub use super::store::salvage::losses::LostRows;
 
 /// An error from reading or writing the base store.
 #[derive(Debug)]
@@ -106,7 +108,19 @@ impl RowSource for Arc<dyn BaseStore> {
     }
 }
 
+/// The result of `BaseStore::scrub`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct StoreCheck {
+    /// The files that were damaged. Some are only replaced by the next checkpoint.
+    pub damaged: Vec<PathBuf>,
+    /// False if the other files can be verified only after that checkpoint.
+    pub is_complete: bool,
+}
+
 /// The records as of the last checkpoint.
+///
+/// An operation that meets a damaged table salvages it, which is slow, and continues with the rows
+/// that are left. The caller must therefore call `take_losses` before it trusts a result.
 pub trait BaseStore: Send + Sync {
     /// Reads the record of `key`.
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError>;
@@ -118,6 +132,21 @@ pub trait BaseStore: Send + Sync {
         from: Bound<&[u8]>,
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError>;
+
+    /// As `get`, but fails instead of salvaging a table, and while there are losses to take.
+    fn try_get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.get(set, key)
+    }
+
+    /// The same for `range`.
+    fn try_range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
+        self.range(set, from, limit)
+    }
 
     /// The records whose keys exceed the store's maximum key length. They are stored separately,
     /// and `get` and `range` do not return them.
@@ -147,6 +176,28 @@ pub trait BaseStore: Send + Sync {
     /// Runs a major compaction to free the space of deleted and overwritten records, if the disk
     /// has enough space for it. This is slow, and nothing waits for it.
     fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError>;
+
+    /// The rows that were lost since the last call. After a restart they are returned again, until
+    /// they have been forgotten.
+    fn take_losses(&self) -> Vec<LostRows> {
+        Vec::new()
+    }
+
+    /// Forgets the oldest `count` losses, which a checkpoint has recorded.
+    fn forget_losses(&self, _count: usize) -> Result<(), BaseStoreError> {
+        Ok(())
+    }
+
+    /// Reads all files from the disk, and salvages or rewrites the damaged ones (rule 77). `pace` is
+    /// called with the size of each read, and may sleep.
+    fn scrub(&self, _pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
+        Ok(StoreCheck { damaged: Vec::new(), is_complete: true })
+    }
+
+    /// The number of tables that were salvaged since the store was opened, by any reader.
+    fn salvaged_tables(&self) -> u64 {
+        0
+    }
 }
 
 /// A request to free the space of deleted and overwritten records.

@@ -11,6 +11,8 @@
 
 use std::sync::Arc;
 
+use serde::de::DeserializeOwned;
+use tandem_protocol::damage::DamagedRanges;
 use tandem_replication::effect::ResyncCapacity;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
@@ -42,6 +44,8 @@ pub struct PreparedCheckpoint {
     base: Arc<dyn BaseStore>,
     counts: CountTask,
     reclaim: Option<MajorCompaction>,
+    /// The number of the base store's losses that this checkpoint records.
+    losses: usize,
 }
 
 /// Deletes whose records still occupy space in the base store.
@@ -106,12 +110,19 @@ impl DurableEngine {
         self.layers.base.clone()
     }
 
-    /// Whether a checkpoint is due: the log has grown enough, or the disk is nearly full and many
-    /// records were deleted. Only a checkpoint frees their space.
+    /// Whether a checkpoint is due: the log has grown enough, a file is damaged, or the disk is
+    /// nearly full and many records were deleted. Only a checkpoint frees their space.
     #[must_use]
     pub fn wants_checkpoint(&self) -> bool {
         let grown = self.backlog() >= self.checkpoint_bytes;
-        self.layers.frozen.is_none() && (grown || self.reclaims())
+        let is_urgent = self.is_checkpoint_requested || self.damage.losses > 0;
+        self.layers.frozen.is_none() && (grown || is_urgent || self.reclaims())
+    }
+
+    /// Makes a checkpoint due. It replaces the store's manifest, and the one after it removes the
+    /// log's current files.
+    pub fn request_checkpoint(&mut self) {
+        self.is_checkpoint_requested = true;
     }
 
     /// Makes a checkpoint due, after which the store has all deletes, and a major compaction.
@@ -152,20 +163,26 @@ impl DurableEngine {
             let held = sets.binary_search_by_key(&found, |it| it.set).is_ok();
             assert!(held, "a checkpoint must include every recovered key set");
         }
+        self.take_losses();
         let batch = self.take_batch();
         // Tombstones are stored so that later chunks of a running copy cannot undo deletes.
-        let encode =
-            |it: RecoveredReplica| (it.set, encode_row(&it, self.layers.tombstones(it.set)));
+        let layers = &self.layers;
+        let encode = |it: RecoveredReplica| {
+            (it.set, encode_row(&it, layers.tombstones(it.set), layers.damage(it.set)))
+        };
         let sets = sets.into_iter().map(encode).collect();
         self.since_checkpoint = 0;
+        self.is_checkpoint_requested = false;
         let reclaim = self.reclaims().then(|| MajorCompaction { live_bytes: self.live_bytes() });
         if reclaim.is_some() {
             self.pending_deletes = UnreclaimedDeletes::default();
         }
         let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets, counts: None };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
-        let counts = self.counter.seal(&mut self.layers, changes.clone());
-        (batch, PreparedCheckpoint { changes, meta, base, counts, reclaim })
+        let miscounted = std::mem::take(&mut self.damage.miscounted);
+        let counts = self.counter.seal(&mut self.layers, changes.clone(), miscounted);
+        let losses = std::mem::take(&mut self.damage.losses);
+        (batch, PreparedCheckpoint { changes, meta, base, counts, reclaim, losses })
     }
 
     /// The changes of the checkpoint in progress. Freeing them is slow, so the last reference
@@ -196,7 +213,13 @@ impl PreparedCheckpoint {
     pub fn write(&mut self, log_from: u64) -> Result<(), BaseStoreError> {
         self.meta.log_from = log_from;
         self.meta.counts = Some(self.counts.sealed_counts()?);
-        self.base.checkpoint(&self.changes, &self.meta)
+        self.base.checkpoint(&self.changes, &self.meta)?;
+        if self.losses > 0
+            && let Err(error) = self.base.forget_losses(self.losses)
+        {
+            tracing::warn!("{error}; after a restart, some ranges will be repaired again");
+        }
+        Ok(())
     }
 
     /// Set if the caller should run `BaseStore::reclaim` after this checkpoint.
@@ -207,43 +230,53 @@ impl PreparedCheckpoint {
 }
 
 /// Encodes a key set's checkpoint row. New parts are appended, so that older rows stay valid.
-pub fn encode_row(recovered_replica: &RecoveredReplica, tombstones: &Tombstones) -> Vec<u8> {
+pub fn encode_row(
+    recovered_replica: &RecoveredReplica,
+    tombstones: &Tombstones,
+    damage: &DamagedRanges,
+) -> Vec<u8> {
     let row =
         (recovered_replica, tombstones, &recovered_replica.expiries, &recovered_replica.history);
-    // Outcomes exist only at format 2, so a row of format 1 stays readable after a rollback.
+    // Empty parts are left out, so that older versions can read the row after a rollback.
     let encoded = match &recovered_replica.outcomes[..] {
+        outcomes if !damage.is_empty() => postcard::to_stdvec(&(row, outcomes, damage)),
         [] => postcard::to_stdvec(&row),
         outcomes => postcard::to_stdvec(&(row, outcomes)),
     };
     encoded.expect("encoding a row into memory cannot fail")
 }
 
-/// Decodes a key set's checkpoint row. It may end before its expiries, history or outcomes.
+/// The content of a key set's checkpoint row.
+pub type KeySetRow = (RecoveredReplica, Tombstones, DamagedRanges);
+
+/// Decodes a key set's checkpoint row. It may end before its expiries, history, outcomes or damage.
 /// The store's checksums rule out corruption, so a decoding error or trailing bytes mean that a
 /// later version wrote the row.
-pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> {
-    let unknown = |error: postcard::Error| format!("cannot be decoded: {error}");
-    let ((mut recovered_replica, tombstones), rest): ((RecoveredReplica, Tombstones), &[u8]) =
-        postcard::take_from_bytes(row).map_err(unknown)?;
-    recovered_replica.history =
-        EpochHistory::starting_at(recovered_replica.committed, &recovered_replica.dedup);
+pub fn decode_row(row: &[u8]) -> Result<KeySetRow, String> {
+    let ((mut replica, tombstones), mut rest): ((RecoveredReplica, Tombstones), &[u8]) =
+        postcard::take_from_bytes(row).map_err(undecodable)?;
+    replica.expiries = take_optional(&mut rest)?.unwrap_or_default();
+    replica.history = take_optional(&mut rest)?
+        .unwrap_or_else(|| EpochHistory::starting_at(replica.committed, &replica.dedup));
+    replica.outcomes = take_optional(&mut rest)?.unwrap_or_default();
+    let damage = take_optional(&mut rest)?;
+    // This version leaves empty damage out.
+    if !rest.is_empty() || damage.as_ref().is_some_and(DamagedRanges::is_empty) {
+        return Err("has trailing bytes after its last known part".to_owned());
+    }
+    Ok((replica, tombstones, damage.unwrap_or_default()))
+}
+
+/// Decodes the next part of a row, unless the row has ended.
+fn take_optional<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<Option<T>, String> {
     if rest.is_empty() {
-        return Ok((recovered_replica, tombstones));
+        return Ok(None);
     }
-    let (expiries, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
-    recovered_replica.expiries = expiries;
-    if rest.is_empty() {
-        return Ok((recovered_replica, tombstones));
-    }
-    let (history, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
-    recovered_replica.history = history;
-    if rest.is_empty() {
-        return Ok((recovered_replica, tombstones));
-    }
-    let (outcomes, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
-    recovered_replica.outcomes = outcomes;
-    if !rest.is_empty() {
-        return Err("has trailing bytes after its outcomes".to_owned());
-    }
-    Ok((recovered_replica, tombstones))
+    let (part, after) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+    *rest = after;
+    Ok(Some(part))
+}
+
+fn undecodable(error: postcard::Error) -> String {
+    format!("cannot be decoded: {error}")
 }

@@ -12,16 +12,19 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_protocol::damage::{DamagedRanges, KeyRange};
 use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::types::{
     Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
 };
 use tandem_replication::effect::{PageLimits, StoreRead, WorkerInput};
 use tandem_store::change_log::ChangeLog;
+use tandem_store::screen::screen;
 use tandem_store::{ChunkRange, RangeReadPage, detach_value};
 
 use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
 use super::counts::tally::MemtableTally;
+use super::damage::KeySetDamage;
 use super::overlay::{ChangeRange, KeyVersion, Overlay};
 use super::sizes::KeySetSizeEstimator;
 use crate::durable::store::rows::KEY_MAX;
@@ -58,6 +61,8 @@ pub struct LayeredStore {
     pub(super) sizes: KeySetSizeEstimator,
     /// The effect of `recent` on the key counts, by key set.
     pub(super) tallies: Vec<MemtableTally>,
+    /// By key set.
+    pub(super) damage: Vec<KeySetDamage>,
 }
 
 impl LayeredStore {
@@ -76,11 +81,14 @@ impl LayeredStore {
             change_logs,
             sizes,
             tallies: vec![MemtableTally::default(); count],
+            damage: vec![KeySetDamage::default(); count],
         }
     }
 
     fn write(&mut self, set: KeySet, key: &[u8], version: KeyVersion) {
         self.sizes.record_write(set, key, version.value.as_ref().map(Value::len));
+        let newest = &mut self.damage[usize::from(set.0)].newest;
+        *newest = version.revision.max(*newest);
         let is_live = version.value.is_some();
         // The tally has a second copy of the key.
         let bytes =
@@ -110,6 +118,7 @@ impl LayeredStore {
             self.recent.insert(set, &key, KeyVersion::plain(Some(value), revision));
         }
         self.recent_bytes = 0;
+        self.damage.iter_mut().for_each(|set| set.newest_in_base = set.newest);
         self.frozen = Some(frozen.clone());
         frozen
     }
@@ -123,7 +132,7 @@ impl LayeredStore {
         source: &dyn RowSource,
         read: &StoreRead,
     ) -> Result<WorkerInput, BaseStoreError> {
-        Ok(match *read {
+        let done = match *read {
             StoreRead::Get { set, token, ref key } => {
                 let found = self.get_from(source, set, key)?;
                 WorkerInput::ReadDone { set, token, key: key.clone(), found }
@@ -141,7 +150,14 @@ impl LayeredStore {
                 WorkerInput::ChangesDone { set, token, found }
             }
             StoreRead::Count { .. } => unreachable!("the engine passes counts to `KeyCounter`"),
-        })
+        };
+        Ok(screen(self.damage(read.set()), read, done))
+    }
+
+    /// The ranges of `set` whose rows may be missing or outdated. Only `answer` heeds them.
+    #[must_use]
+    pub fn damage(&self, set: KeySet) -> &DamagedRanges {
+        &self.damage[usize::from(set.0)].ranges
     }
 
     /// Reads the record of `key`.
@@ -285,6 +301,33 @@ impl LayeredStore {
     ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
         self.tombstones[usize::from(set.0)].retain(|_, revision| *revision > read_at);
+        self.replace_range(set, range, read_at, records)
+    }
+
+    /// As `StoreEffect::Repair`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn repair(
+        &mut self,
+        set: KeySet,
+        keys: &KeyRange,
+        as_of: Revision,
+        rows: &[Row],
+    ) -> Result<(), BaseStoreError> {
+        self.replace_range(set, ChunkRange::from(keys), as_of, rows)?;
+        self.damage[usize::from(set.0)].ranges.remove(keys, as_of);
+        Ok(())
+    }
+
+    /// Replaces `range` with `records`, except for the keys that are newer than `read_at`.
+    fn replace_range(
+        &mut self,
+        set: KeySet,
+        range: ChunkRange<'_>,
+        read_at: Revision,
+        records: &[Row],
+    ) -> Result<(), BaseStoreError> {
         let (outdated, newer): (Vec<_>, Vec<_>) =
             self.revisions_in(set, range)?.into_iter().partition(|it| it.1 <= read_at);
         for (key, revision) in outdated {
@@ -343,6 +386,7 @@ impl LayeredStore {
         self.recent.clear(set);
         self.sizes.clear(set);
         self.tallies[usize::from(set.0)] = MemtableTally::default();
+        self.damage[usize::from(set.0)] = KeySetDamage::default();
         self.rebase(set, at);
     }
 

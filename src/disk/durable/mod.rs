@@ -22,6 +22,7 @@ mod async_reads;
 pub mod base;
 mod checkpoint;
 mod counts;
+mod damage;
 mod fetch;
 pub mod files;
 mod io_probe;
@@ -45,6 +46,7 @@ pub use self::checkpoint::PreparedCheckpoint;
 use self::checkpoint::{UnreclaimedDeletes, decode_row};
 use self::counts::KeyCounter;
 pub use self::counts::{CountAnswer, CountTask};
+use self::damage::{DamageBacklog, failed_count};
 use self::files::LogDirectory;
 use self::io_probe::IoProbe;
 use self::layers::LayeredStore;
@@ -57,7 +59,7 @@ pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
 use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, ServerLimits};
 use tandem_protocol::row::Row;
-use tandem_protocol::types::{Incarnation, KeySet};
+use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Revision};
 use tandem_protocol::wire::VectoredBuffer;
 use tandem_replication::effect::{PageLimits, ResyncCapacity, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
@@ -175,6 +177,8 @@ pub struct DurableEngine {
     log_from: u64,
     /// The key sets with recovered state, until the first checkpoint includes them.
     found: Vec<KeySet>,
+    is_checkpoint_requested: bool,
+    damage: DamageBacklog,
 }
 
 impl DurableEngine {
@@ -199,11 +203,12 @@ impl DurableEngine {
         };
         replay.layers.restore_oversized()?;
         for (set, encoded) in meta.sets {
-            let (recovered_replica, tombstones) = decode_row(&encoded).map_err(|detail| {
-                BaseStoreError::UnsupportedFormat(format!(
-                    "from another version (the metadata of key set {set} {detail})"
-                ))
-            })?;
+            let (recovered_replica, tombstones, damage) =
+                decode_row(&encoded).map_err(|detail| {
+                    BaseStoreError::UnsupportedFormat(format!(
+                        "from another version (the metadata of key set {set} {detail})"
+                    ))
+                })?;
             let Some(stored) = replay.stored.get_mut(usize::from(set.0)) else {
                 // A start with too many configured key sets may have stored empty rows.
                 if recovered_replica == StoredReplica::default().recovered_replica(set)
@@ -215,6 +220,7 @@ impl DurableEngine {
             };
             *stored = StoredReplica::from_recovered(recovered_replica);
             replay.layers.restore_tombstones(set, tombstones);
+            replay.layers.damage[usize::from(set.0)].ranges = damage;
             replay.layers.rebase(set, stored.committed());
         }
         let mut failure = None;
@@ -249,7 +255,13 @@ impl DurableEngine {
         let is_known =
             |it: &&RecoveredReplica| **it != StoredReplica::default().recovered_replica(it.set);
         let found = recovered_replica.iter().filter(is_known).map(|it| it.set).collect();
-        let engine = DurableEngine {
+        let mut damage = DamageBacklog::default();
+        for (replica, known) in recovered_replica.iter().zip(&mut layers.damage) {
+            known.newest = known.newest.max(newest_stored(replica));
+            known.newest_in_base = known.newest;
+            damage.unreported.extend((!known.ranges.is_empty()).then_some(replica.set));
+        }
+        let mut engine = DurableEngine {
             layers,
             reads: DiskReadQueue::new(limits.allow_large(), IoProbe::SYSTEM),
             counter,
@@ -267,8 +279,26 @@ impl DurableEngine {
             reported_capacity: None,
             log_from,
             found,
+            is_checkpoint_requested: false,
+            damage,
         };
+        engine.take_losses();
         Ok(RecoveredEngine { engine, log, identity, recovered_replica })
+    }
+
+    /// Runs a read of records on this thread, for reading a state directory offline.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn read_blocking(&mut self, read: &StoreRead) -> Result<WorkerInput, BaseStoreError> {
+        loop {
+            let losses = self.damage.losses;
+            let done = self.layers.answer(&self.layers.base, read)?;
+            self.take_losses();
+            if losses == self.damage.losses {
+                return Ok(done);
+            }
+        }
     }
 
     /// As `MemoryEngine::range`, for reading a state directory offline.
@@ -308,8 +338,15 @@ impl DurableEngine {
     /// # Errors
     /// The base store cannot be read, and must not serve further requests.
     pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseStoreError> {
+        self.take_losses();
         match read {
-            StoreRead::Count { set, token } => Ok(self.counter.count(&mut self.layers, set, token)),
+            StoreRead::Count { set, token } if !self.can_count(set) => {
+                Ok(Some(failed_count(set, token)))
+            }
+            StoreRead::Count { set, token } => {
+                self.damage.last_count = self.damage.last_count.max(Some(token));
+                Ok(self.counter.count(&mut self.layers, set, token))
+            }
             read => self.reads.begin(&self.layers, read),
         }
     }
@@ -360,6 +397,13 @@ impl DurableEngine {
                 layers.store_changes(set, read_at, &records, &deleted)?;
                 self.wait(WorkerInput::ChunkStored { set, run, through });
             }
+            StoreEffect::MarkDamaged { set, range } => {
+                layers.damage[usize::from(set.0)].ranges.insert(range);
+            }
+            StoreEffect::Repair { set, keys, as_of, rows } => {
+                layers.repair(set, &keys, as_of, &rows)?;
+                self.urgent = true;
+            }
             StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => {
                 self.pending_deletes.cleared = true;
@@ -368,7 +412,10 @@ impl DurableEngine {
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
             // The replica tracks these itself, and passes them to each checkpoint.
             StoreEffect::Expire { .. } | StoreEffect::StoreOutcomes { .. } => {}
-            StoreEffect::Persist { set, number, .. } => {
+            StoreEffect::Persist { set, number, persistent_state } => {
+                if let Some(configuration) = persistent_state.configuration {
+                    layers.damage[usize::from(set.0)].limit_loss_epoch(configuration.loss_epoch);
+                }
                 self.wait(WorkerInput::Persisted { set, number });
             }
             StoreEffect::Settle => self.wait(WorkerInput::Settled),
@@ -396,6 +443,7 @@ impl DurableEngine {
         &mut self,
         result: DiskReadResult,
     ) -> Result<Vec<WorkerInput>, BaseStoreError> {
+        self.take_losses();
         self.reads.on_disk_read(&self.layers, result)
     }
 
@@ -428,6 +476,14 @@ impl DurableEngine {
         let done: Vec<_> = self.waiting.drain(..done).collect();
         done.into_iter().map(|(_, completion)| completion)
     }
+}
+
+/// A revision that no stored row of `replica` exceeds. An incomplete copy may have newer rows, but
+/// is cleared before it is used.
+fn newest_stored(replica: &RecoveredReplica) -> Revision {
+    let state = &replica.persistent_state;
+    let loss_epoch = state.configuration.as_ref().map_or(LossEpoch(0), |it| it.loss_epoch);
+    Revision { loss_epoch, op: replica.committed.max(state.complete_at.unwrap_or_default()) }
 }
 
 /// The state during log replay.
@@ -474,6 +530,10 @@ impl LogReplay {
             LogRecord::RowChunk { set, after, through, read_at, rows } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                 layers.store_chunk(set, range, read_at, &rows)?;
+            }
+            LogRecord::Damaged { set, range } => layers.damage[index(set)].ranges.insert(range),
+            LogRecord::Repair { set, keys, as_of, rows } => {
+                layers.repair(set, &keys, as_of, &rows)?
             }
             LogRecord::DropTombstones { set } => layers.drop_tombstones(set),
             LogRecord::Clear { set, at, dedup } => {

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::damage::{DamagedRange, KeyRange};
 use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
@@ -93,6 +94,18 @@ pub enum LogRecord {
         set: KeySet,
         outcomes: Vec<RecordedOutcome>,
     },
+    /// A range that a resync could not deliver.
+    Damaged {
+        set: KeySet,
+        range: DamagedRange,
+    },
+    /// The rows of a range, from another member.
+    Repair {
+        set: KeySet,
+        keys: KeyRange,
+        as_of: Revision,
+        rows: Vec<Row>,
+    },
 }
 
 impl LogRecord {
@@ -143,6 +156,15 @@ impl LogRecord {
             StoreEffect::Persist { set, persistent_state, number: _ } => {
                 LogRecord::Remember { set: *set, persistent_state: persistent_state.clone() }
             }
+            StoreEffect::MarkDamaged { set, range } => {
+                LogRecord::Damaged { set: *set, range: range.clone() }
+            }
+            StoreEffect::Repair { set, keys, as_of, rows } => LogRecord::Repair {
+                set: *set,
+                keys: keys.clone(),
+                as_of: *as_of,
+                rows: rows.clone(),
+            },
             StoreEffect::Settle => return None,
         })
     }
@@ -162,6 +184,8 @@ impl LogRecord {
             | LogRecord::Rebase { set, .. }
             | LogRecord::Expire { set, .. }
             | LogRecord::Outcomes { set, .. }
+            | LogRecord::Damaged { set, .. }
+            | LogRecord::Repair { set, .. }
             | LogRecord::RowChunk { set, .. }
             | LogRecord::RowChanges { set, .. }
             | LogRecord::Changes { set, .. } => Some(set),
@@ -177,9 +201,9 @@ impl LogRecord {
             LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {
                 find(records.iter().map(|it| &it.value), part)
             }
-            LogRecord::RowChunk { rows, .. } | LogRecord::RowChanges { rows, .. } => {
-                find(rows.iter().map(|it| &it.value), part)
-            }
+            LogRecord::RowChunk { rows, .. }
+            | LogRecord::RowChanges { rows, .. }
+            | LogRecord::Repair { rows, .. } => find(rows.iter().map(|it| &it.value), part),
             _ => None,
         };
         batch.append(self, value).expect("encoding a record into memory cannot fail");

@@ -172,6 +172,9 @@ pub const FEATURE_LOCATION: u64 = 1 << 42;
 /// A metaserver that accepts `ClusterRequest::Sidecar`.
 pub const FEATURE_SIDECARS: u64 = 1 << 43;
 
+/// A server that accepts `PeerMessage::Repair`; a client that accepts `Refusal::Damaged`.
+pub const FEATURE_REPAIR: u64 = 1 << 44;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -213,6 +216,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_FORMAT_3
     | FEATURE_VOTERS
     | FEATURE_LOCATION
+    | FEATURE_REPAIR
     | FEATURE_SIDECARS
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;

@@ -31,6 +31,7 @@ mod metaservers;
 mod outcome;
 mod overview;
 mod peer;
+mod repair;
 mod reply;
 mod request;
 mod reservation;
@@ -72,7 +73,7 @@ pub use hello::{
     FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_HISTORIES, FEATURE_IDLE,
     FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES,
     FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
-    FEATURE_READ_INDEX, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
+    FEATURE_READ_INDEX, FEATURE_REPAIR, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
     FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES,
     FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
     FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
@@ -91,6 +92,7 @@ pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};
 pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
+pub use repair::{RangeContent, RangeDetail, RangeReply, RangeRequest, RepairMessage, RowDigest};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, ReadConsistency, Request};
 pub use reservation::{Reservation, ReservationUse};

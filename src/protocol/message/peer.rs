@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{ChangeEvent, OutcomeRelease, RecordedOutcome};
+use super::{ChangeEvent, OutcomeRelease, RecordedOutcome, RepairMessage};
 use crate::row::Row;
 use crate::space::SpaceLevel;
 use crate::time::{Span, Time};
@@ -177,6 +177,8 @@ pub enum PeerMessage {
     Evict { set: KeySet, bytes: u64 },
     /// A follower's server has used up the space for consumers, or has some again (rule 16).
     Exhausted { set: KeySet, is_exhausted: bool },
+    /// Repairs or compares a range of keys (rules 76 and 77).
+    Repair { set: KeySet, message: Box<RepairMessage> },
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -190,6 +192,11 @@ pub enum ResyncFlowState {
 }
 
 impl PeerMessage {
+    #[must_use]
+    pub fn repair(set: KeySet, message: RepairMessage) -> PeerMessage {
+        PeerMessage::Repair { set, message: Box::new(message) }
+    }
+
     /// Returns the message's key set, or `None` if it does not concern exactly one.
     #[must_use]
     pub fn set(&self) -> Option<KeySet> {
@@ -216,6 +223,7 @@ impl PeerMessage {
             | PeerMessage::Space { set, .. }
             | PeerMessage::Evict { set, .. }
             | PeerMessage::Exhausted { set, .. }
+            | PeerMessage::Repair { set, .. }
             | PeerMessage::Behind { set, .. }
             | PeerMessage::RunHolds { set, .. }
             | PeerMessage::History { set, .. }
@@ -258,6 +266,7 @@ impl PeerMessage {
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
+            | PeerMessage::Repair { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }

@@ -141,6 +141,9 @@ pub enum Refusal {
     TooManyLeases { bytes_max: u32 },
     /// The key holds a value of this kind, which the command does not apply to (rule 53).
     WrongKind { kind: ValueKind },
+    /// The request needs rows that are damaged on every member (rule 76). A scan can continue
+    /// after the key `resume_after`. Without that key, the damage extends to the end of the scan.
+    Damaged { resume_after: Option<Key> },
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.

@@ -300,6 +300,7 @@ fn rows(message: &PeerMessage) -> impl Iterator<Item = (&Key, &Value)> {
         PeerMessage::LegacyCopyChunk { records, .. }
         | PeerMessage::LegacyCopyChanges { records, .. }
         | PeerMessage::LegacyBackfill { changes: records, .. } => (&[], records),
+        PeerMessage::Repair { message, .. } => (message.rows(), &[]),
         _ => (&[], &[]),
     };
     let records = records.iter().map(|it| (&it.key, &it.value));

@@ -23,7 +23,7 @@ use super::scan_scheduler::ScanScheduler;
 use super::slice_scheduler::SliceScheduler;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
-use crate::stats::TransactionCounters;
+use crate::stats::{IntegrityCounters, TransactionCounters};
 
 /// The worker's state as a replica sees it while it handles one input.
 pub struct ReplicaContext<'a> {
@@ -107,6 +107,7 @@ pub struct WorkerCounters {
     beacons: u64,
     calls: u64,
     pub transactions: TransactionCounters,
+    pub integrity: IntegrityCounters,
     /// The sum of the loss epochs of all key sets, as of the last housekeeping.
     pub loss_epochs: u64,
     /// The total of the bytes that were ever added to watch histories.

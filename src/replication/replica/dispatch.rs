@@ -68,6 +68,9 @@ impl Replica {
             }
 
             // Messages for any role.
+            (_, PeerMessage::Repair { message, .. }) => {
+                self.on_repair_message(ctx, sender, *message)
+            }
             (_, PeerMessage::Resigned { epoch, member, .. }) => {
                 self.on_resignation(ctx, epoch, member);
             }
@@ -162,7 +165,14 @@ impl Replica {
                 ReplicaRole::Learner(learner),
                 PeerMessage::CopyChunk { run, after, through, read_at, records, .. },
             ) => {
-                let chunk = RangeChunk { resync: run, after, through, read_at, records };
+                let chunk = RangeChunk {
+                    resync: run,
+                    after,
+                    through,
+                    read_at,
+                    records,
+                    damaged_through: None,
+                };
                 learner.on_range_chunk(state, ctx, sender, chunk);
             }
             (
@@ -288,6 +298,7 @@ impl Replica {
 
     /// A replication link in either direction is down.
     pub(crate) fn on_peer_down(&mut self, ctx: &mut ReplicaContext<'_>, link: LinkId) {
+        self.abort_fetch_on(link);
         match &mut self.role {
             ReplicaRole::Primary(primary) => primary.on_peer_down(&self.state, ctx, link),
             ReplicaRole::Secondary(Secondary { upstream, .. })
@@ -424,6 +435,10 @@ impl Replica {
         member: Member,
         cause: RemovalCause,
     ) -> Option<Op> {
+        // A secondary that wants to leave may have the only intact copy of a range (rule 76).
+        if cause != RemovalCause::Unresponsive && self.is_repairing() {
+            return None;
+        }
         self.if_primary_in(epoch, |primary, state| {
             primary.confirm_removal(state, ctx, member, cause)
         })?
@@ -515,6 +530,9 @@ impl Replica {
             self.state.resident.on_page(ctx, self.state.set, records, through);
             return self.try_open(ctx);
         }
+        if self.is_integrity_read(token) {
+            return self.on_integrity_page(ctx, token, records, through);
+        }
         self.if_primary(|primary, state| {
             primary.on_range_done(state, ctx, token, applied, records, through)
         });
@@ -585,6 +603,7 @@ impl Replica {
             }
             ReplicaRole::Unassigned => {}
         }
+        self.advance_integrity(ctx);
     }
 
     /// Runs the periodic tasks: timeouts, retries and expiry.
@@ -597,6 +616,7 @@ impl Replica {
             ReplicaRole::Secondary(secondary) => secondary.reads.on_housekeeping(state, ctx),
             ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
+        self.on_integrity_housekeeping(ctx);
     }
 
     /// Opens a primary that was waiting for a promise to end.

@@ -11,6 +11,7 @@
 //! | `status` | read-only queries and reports |
 //! | `primary` | orders writes, serves reads, replicates, and resyncs learners |
 //! | `follower` | secondaries and learners: append, acknowledge, follower reads |
+//! | `integrity` | repairs damaged ranges, and compares the members' rows |
 //! | `state` | the log, the deduplication table, and all else that every role has |
 //!
 //! The protocol is PacificA (MSR-TR-2008-25, sections 2 and 4). Rule numbers refer to
@@ -21,6 +22,7 @@ mod dispatch;
 mod expiry_scheduler;
 pub mod explore;
 mod follower;
+mod integrity;
 mod primary;
 mod resolution_scheduler;
 mod resync_scheduler;
@@ -34,6 +36,7 @@ pub(crate) use context::{
     KeyValueRules, MemoryUsage, PendingWork, ReplicaContext, TtlClockReading, WorkerCounters,
 };
 pub(crate) use follower::ReadIndex;
+pub use integrity::Comparison;
 pub(crate) use primary::RemovalCause;
 pub(crate) use slice_scheduler::SliceTurn;
 pub use slice_scheduler::SuspendedWrite;
@@ -44,6 +47,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use self::follower::{Learner, Secondary};
+use self::integrity::Integrity;
 use self::primary::Primary;
 use self::state::ReplicaState;
 use crate::recovered_replica::RecoveredReplica;
@@ -53,6 +57,7 @@ use crate::recovered_replica::RecoveredReplica;
 pub struct Replica {
     state: ReplicaState,
     role: ReplicaRole,
+    integrity: Integrity,
 }
 
 /// The role of a replica, with the state that is valid only in that role.
@@ -68,13 +73,17 @@ enum ReplicaRole {
 impl Replica {
     /// An empty replica without a role.
     pub(crate) fn new(set: KeySet) -> Replica {
-        Replica { state: ReplicaState::new(set), role: ReplicaRole::Unassigned }
+        Replica::unassigned(ReplicaState::new(set))
     }
 
     /// A replica that restarts from its predecessor's log. It has no role until it learns the
     /// newest configuration.
     pub(crate) fn recovered(recovered: RecoveredReplica, now: Time) -> Replica {
-        Replica { state: ReplicaState::recover(recovered, now), role: ReplicaRole::Unassigned }
+        Replica::unassigned(ReplicaState::recover(recovered, now))
+    }
+
+    fn unassigned(state: ReplicaState) -> Replica {
+        Replica { state, role: ReplicaRole::Unassigned, integrity: Integrity::default() }
     }
 }
 

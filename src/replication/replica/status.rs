@@ -171,7 +171,9 @@ impl Replica {
             ReplicaRole::Secondary(_) | ReplicaRole::Unassigned => true,
             ReplicaRole::Learner(_) => false,
         };
-        is_settled && self.is_drained()
+        is_settled
+            && self.is_drained()
+            && (self.integrity.is_idle(&self.state) || !self.is_member())
     }
 
     /// Whether this replica keeps a watch history.

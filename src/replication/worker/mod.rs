@@ -71,7 +71,7 @@ use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
 use crate::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 use crate::replica::{KeyValueRules, PendingWork, Replica, ReplicaContext, WorkerCounters};
-use crate::stats::TransactionStats;
+use crate::stats::{IntegrityCounters, TransactionStats};
 
 /// How a worker gets its identity.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -262,6 +262,12 @@ impl Worker {
             TransactionStats { counters: self.counters.transactions, ..Default::default() };
         self.replicas.iter().for_each(|replica| replica.add_stats(now, &mut stats));
         stats
+    }
+
+    /// What this worker's replicas have repaired.
+    #[must_use]
+    pub fn integrity_counters(&self) -> IntegrityCounters {
+        self.counters.integrity
     }
 
     /// The status of a write that only the primary acknowledged, if this worker serves `set`.
@@ -507,6 +513,19 @@ impl Machine for Worker {
                 self.with_replica(set, now, effects, |it, ctx| {
                     it.on_count_done(ctx, token, &counts);
                 });
+            }
+            WorkerInput::ReadDamaged(failed) => {
+                let set = failed.read.set();
+                self.with_replica(set, now, effects, |it, ctx| it.on_read_damaged(ctx, *failed));
+            }
+            WorkerInput::Damaged { set, ranges } => {
+                self.with_replica(set, now, effects, |it, ctx| it.on_damaged(ctx, &ranges));
+            }
+            WorkerInput::Compare { set, after } => {
+                self.with_replica(set, now, effects, |it, ctx| it.compare(ctx, after));
+            }
+            WorkerInput::DiscardDamaged { set } => {
+                self.with_replica(set, now, effects, Replica::discard_damaged);
             }
             WorkerInput::Appended { set, through } => {
                 self.with_replica(set, now, effects, |it, ctx| it.on_appended(ctx, through));

@@ -3,7 +3,7 @@
 
 use tandem_net::{QuicConnection, SendError, StreamLane};
 use tandem_protocol::message::{
-    FEATURE_COMMANDS, FEATURE_FORMAT_3, Refusal, Rejection, Reply, Request,
+    FEATURE_COMMANDS, FEATURE_FORMAT_3, FEATURE_REPAIR, Refusal, Rejection, Reply, Request,
 };
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
@@ -33,6 +33,9 @@ pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result
         && let Some(reply) = compat::reply_before_format_3(reply)
     {
         return send_reply(connection, id, &reply);
+    }
+    if features & FEATURE_REPAIR == 0 && matches!(reply, Reply::Refused(Refusal::Damaged { .. })) {
+        return send_reply(connection, id, &Reply::Refused(Refusal::Lost));
     }
     if features & FEATURE_COMMANDS != 0 {
         return if wire::is_large_reply(reply) {

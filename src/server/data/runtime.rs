@@ -437,7 +437,7 @@ impl EffectRuntime<Worker> for WorkerRuntime {
                 if let Err(error) = self.engine.read(read, inputs) {
                     self.fail(error);
                 }
-                if let Some(completion) = inputs.get(earlier) {
+                if let Some(completion) = inputs.back().filter(|_| inputs.len() > earlier) {
                     self.count_read(completion);
                 }
             }
@@ -577,6 +577,24 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
         WorkerEvent::DataInvalidated { set } => {
             let message = "this disk is missing acknowledged writes; resyncing from other replicas";
             summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::RangeRepaired { set, source, rows } => {
+            let message = format!("repaired a range of keys from {source}");
+            summary::record(Level::INFO, set, message, format_args!(" rows={rows}"));
+        }
+        WorkerEvent::RepairImpossible { set } => {
+            let message = "no other replica has the damaged keys, so requests for them fail; \
+                `tandem status` lists them";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::DamageDiscarded { set } => {
+            let message = "deleted the damaged keys at an administrator's request";
+            summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::ReplicaDiverged { set, rows } => {
+            let message = "rows differ from the primary's although their checksums are valid; \
+                replacing them. Check this host's memory, and report this as a bug";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(" rows={rows}"));
         }
         WorkerEvent::StaleReplicaDiscarded { set } => {
             let message = "an incremental resync is not possible; restarting it as a full copy";

@@ -27,6 +27,8 @@ pub async fn watch(driver: WorkerDriver) {
         let next = clock::now() + INTERVAL;
         recount(&driver, next, &mut unreadable).await;
         tokio::time::sleep(next.since(clock::now()).into()).await;
+        // A recount that meets a damaged table salvages it.
+        driver.inputs(driver.with(|machine, runtime| runtime.engine.new_damage(machine)));
         let (sizes, is_pending) = driver.with(|machine, runtime| {
             let sets = || machine.replicas().iter().map(|it| it.set());
             let sizes = sets().filter_map(|set| Some((set, runtime.engine.size(set)?))).collect();

@@ -296,6 +296,7 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
         | Refusal::EmptyKey
         | Refusal::Lost
         | Refusal::UnknownSet
+        | Refusal::Damaged { .. }
         | Refusal::Unsupported
         | Refusal::Malformed
         | Refusal::TooManyTtls { .. }

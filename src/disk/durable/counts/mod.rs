@@ -19,7 +19,7 @@
 mod older;
 pub mod tally;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -100,6 +100,8 @@ enum CountJob {
     Seal {
         changes: Arc<Overlay>,
         tallies: Vec<MemtableTally>,
+        /// The key sets that have lost rows, so that their counts are unknown.
+        miscounted: BTreeSet<KeySet>,
     },
 }
 
@@ -169,9 +171,14 @@ impl KeyCounter {
 
     /// Seals the memtable that was just frozen as `changes`. The checkpoint must call
     /// `CountTask::sealed_counts` before it writes.
-    pub fn seal(&mut self, layers: &mut LayeredStore, changes: Arc<Overlay>) -> CountTask {
+    pub fn seal(
+        &mut self,
+        layers: &mut LayeredStore,
+        changes: Arc<Overlay>,
+        miscounted: BTreeSet<KeySet>,
+    ) -> CountTask {
         let tallies = layers.tallies.iter_mut().map(MemtableTally::take).collect();
-        self.push(CountJob::Seal { changes, tallies });
+        self.push(CountJob::Seal { changes, tallies, miscounted });
         self.task()
     }
 
@@ -271,7 +278,13 @@ impl SharedCounter {
                 let answers = scan.map_or(&mut state.answers, |it| &mut it.waiting);
                 answers.push(CountAnswer { set, token, counts });
             }
-            CountJob::Seal { ref changes, ref tallies } => {
+            CountJob::Seal { ref changes, ref tallies, ref miscounted } => {
+                for set in miscounted {
+                    state.sets[usize::from(set.0)].older = None;
+                    // The engine discards these answers.
+                    let scan = state.scans.remove(set);
+                    state.answers.extend(scan.into_iter().flat_map(|scan| scan.waiting));
+                }
                 let limit = (self.probe.disk_bytes)() + SEAL_DISK_BYTES_MAX;
                 let (mut sealed, mut steps) = (Vec::with_capacity(tallies.len()), Vec::new());
                 for (((set, changes), tally), known) in changes.sets().zip(tallies).zip(&state.sets)

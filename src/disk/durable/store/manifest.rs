@@ -1,4 +1,4 @@
-//! Reads `lsm-tree`'s manifest (its list of tables), and repairs an overflowed run count.
+//! Reads and edits `lsm-tree`'s manifest (its list of tables), and repairs an overflowed run count.
 //!
 //! The manifest stores a level's number of runs in one byte. A store with 256 or more runs in a
 //! level still has all its data, but `lsm-tree` cannot parse the manifest. The true count follows
@@ -9,17 +9,20 @@
 //! ```text
 //!   current   manifest number (u64), manifest checksum (u128), checksum type (u8)
 //!   vN        sections, table of contents, and finally its offset and length
-//!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: 33 bytes, checksum type at 8
+//!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: `ManifestTable`
 //! ```
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::io;
+use crate::durable::store::tables::rows_directory;
+use crate::durable::store::verify::read_small_file;
 
 const TABLE_BYTES: usize = 33;
 /// The offset of the checksum type in a table's entry. The type is always 0.
@@ -27,14 +30,82 @@ const KIND_AT: usize = 8;
 /// The highest run count that a manifest can record for a level.
 const RUNS_WRITTEN_MAX: usize = u8::MAX as usize;
 
+/// The current manifest of a tree, with a valid checksum.
+pub struct Manifest {
+    directory: PathBuf,
+    number: u64,
+    bytes: Vec<u8>,
+    tables: Range<usize>,
+}
+
+/// An entry of a manifest: the ID (u64), the checksum type (u8), the checksum of the table's file
+/// (u128), and a sequence number (u64).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ManifestTable {
+    pub id: u64,
+    pub checksum: u128,
+}
+
+impl Manifest {
+    /// Reads the manifest of the tree in `directory`. `None` if the tree was never completed.
+    ///
+    /// # Errors
+    /// An I/O error, or the manifest is damaged.
+    pub fn read(directory: &Path) -> Result<Option<Manifest>, BaseStoreError> {
+        let Some(current) = read_small_file(&directory.join("current"))? else { return Ok(None) };
+        let damaged = || {
+            BaseStoreError::Corrupt(format!("the manifest in {} is damaged", directory.display()))
+        };
+        let number = read_u64(&current, 0).ok_or_else(damaged)?;
+        let bytes = read_small_file(&directory.join(format!("v{number}")))?.ok_or_else(damaged)?;
+        if current != pointer(number, &bytes) {
+            return Err(damaged());
+        }
+        let tables = section(&bytes, "tables").ok_or_else(damaged)?;
+        Ok(Some(Manifest { directory: directory.to_path_buf(), number, bytes, tables }))
+    }
+
+    /// The runs of all levels, each with its tables in key order.
+    pub fn runs(&self) -> Vec<Vec<ManifestTable>> {
+        let levels = levels(&self.bytes[self.tables.clone()]).unwrap_or_default();
+        let tables = |run: &[u8]| run[4..].chunks(TABLE_BYTES).filter_map(parse_table).collect();
+        levels.into_iter().flatten().map(tables).collect()
+    }
+
+    /// Writes a manifest in which the table `id` has this checksum. The tree must be closed.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn set_checksum(mut self, id: u64, checksum: u128) -> io::Result<()> {
+        let old = self.runs().into_iter().flatten().find(|table| table.id == id);
+        let entry =
+            |checksum: u128| [&id.to_le_bytes()[..], &[0], &checksum.to_le_bytes()].concat();
+        let (old, new) = (old.map(|table| entry(table.checksum)), entry(checksum));
+        let tables = &mut self.bytes[self.tables];
+        if let Some(at) = tables.windows(new.len()).position(|it| Some(it) == old.as_deref()) {
+            tables[at..at + new.len()].copy_from_slice(&new);
+        }
+        install(&self.directory, self.number + 1, &self.bytes)
+    }
+}
+
+fn parse_table(entry: &[u8]) -> Option<ManifestTable> {
+    let checksum = u128::from_le_bytes(*entry.get(KIND_AT + 1..)?.first_chunk()?);
+    Some(ManifestTable { id: read_u64(entry, 0)?, checksum })
+}
+
+/// The content of the file `current` for this manifest.
+fn pointer(number: u64, manifest: &[u8]) -> Vec<u8> {
+    [&number.to_le_bytes()[..], &xxh3_128(manifest).to_le_bytes(), &[0]].concat()
+}
+
 /// The number of runs in level 0 of a worker's store, read from the worker's directory. `None` if
 /// the manifest is unreadable, for example while it is being written.
 #[must_use]
 pub fn runs_on_disk(worker: &Path) -> Option<usize> {
-    let tree = worker.join("store").join("keyspaces").join("1");
+    let tree = rows_directory(&worker.join("store"));
     let (_, manifest) = current(&tree).ok()??;
-    let (start, end) = tables_section(&manifest)?;
-    levels(&manifest[start..end]).map(|levels| levels[0].len())
+    levels(&manifest[section(&manifest, "tables")?]).map(|levels| levels[0].len())
 }
 
 /// Repairs the manifests of all trees below `keyspaces`.
@@ -55,7 +126,7 @@ pub fn repair(keyspaces: &Path) -> Result<(), BaseStoreError> {
 /// Leaves an unrecognized file unchanged, for `lsm-tree` to report.
 fn repair_tree(directory: &Path) -> io::Result<()> {
     let Some((number, mut manifest)) = current(directory)? else { return Ok(()) };
-    let Some((start, end)) = tables_section(&manifest) else { return Ok(()) };
+    let Some(Range { start, end }) = section(&manifest, "tables") else { return Ok(()) };
     let Some(repaired) = redistribute_runs(&manifest[start..end]) else { return Ok(()) };
     tracing::warn!(
         directory = %directory.display(),
@@ -63,11 +134,14 @@ fn repair_tree(directory: &Path) -> io::Result<()> {
          first. No data is lost, and no action is needed"
     );
     manifest[start..end].copy_from_slice(&repaired);
-    let next = number + 1;
-    write_synced(&directory.join(format!("v{next}")), &manifest)?;
-    let named = [&next.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes(), &[0]].concat();
+    install(directory, number + 1, &manifest)
+}
+
+/// Makes `manifest` the current one, atomically and durably.
+fn install(directory: &Path, number: u64, manifest: &[u8]) -> io::Result<()> {
+    write_synced(&directory.join(format!("v{number}")), manifest)?;
     let fresh = directory.join("current.new");
-    write_synced(&fresh, &named)?;
+    write_synced(&fresh, &pointer(number, manifest))?;
     fs::rename(fresh, directory.join("current"))?;
     File::open(directory)?.sync_all()
 }
@@ -82,7 +156,7 @@ fn current(directory: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
     Ok(read(&format!("v{number}"))?.map(|manifest| (number, manifest)))
 }
 
-fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(bytes)?;
     file.sync_all()
@@ -92,18 +166,18 @@ fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
 }
 
-/// The start and end of the "tables" section, from the manifest's table of contents.
-fn tables_section(manifest: &[u8]) -> Option<(usize, usize)> {
-    let contents = usize::try_from(read_u64(manifest, manifest.len().checked_sub(16)?)?).ok()?;
+/// The place of a section in a manifest or a table, from the file's table of contents.
+pub fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
+    let contents = usize::try_from(read_u64(file, file.len().checked_sub(16)?)?).ok()?;
     // After a marker and the section count, each entry has offset, length, name length and name.
     let mut at = contents.checked_add(8)?;
     loop {
-        let (start, bytes) = (read_u64(manifest, at)?, read_u64(manifest, at + 8)?);
-        let name_bytes = manifest.get(at + 16..at + 18)?;
+        let (start, bytes) = (read_u64(file, at)?, read_u64(file, at + 8)?);
+        let name_bytes = file.get(at + 16..at + 18)?;
         let name_end = at + 18 + usize::from(u16::from_le_bytes(name_bytes.try_into().ok()?));
-        if manifest.get(at + 18..name_end)? == b"tables" {
+        if file.get(at + 18..name_end)? == name.as_bytes() {
             let end = usize::try_from(start.checked_add(bytes)?).ok()?;
-            return (end <= manifest.len()).then_some((usize::try_from(start).ok()?, end));
+            return (end <= file.len()).then_some(usize::try_from(start).ok()?..end);
         }
         at = name_end;
     }

@@ -18,15 +18,18 @@
 //!
 //! On a full disk, the partial output of a failed ingestion or compaction stays until the next
 //! open. The store is therefore reopened, and continues from the state that a restart would
-//! recover.
+//! recover. A damaged table is replaced in the same way (`damage`).
 
 pub(super) mod compaction;
+mod damage;
 mod error;
 mod incremental_sync;
 pub(super) mod manifest;
 mod recovery;
 pub(super) mod rows;
+pub(super) mod salvage;
 pub(super) mod tables;
+mod verify;
 mod view;
 
 use std::ops::Bound;
@@ -37,12 +40,16 @@ use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{KeySet, Record};
 use tandem_store::RangeReadPage;
 
-use super::base::{BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction, ScanLimit};
+use super::base::{
+    BaseStore, BaseStoreError, CheckpointMeta, LostRows, MajorCompaction, ScanLimit, StoreCheck,
+};
 use super::files;
 use super::overlay::Overlay;
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
-use crate::durable::store::error::{from_fjall, io, storage};
-use crate::durable::store::rows::{KEY_MAX, decode, page, row_key};
+use crate::durable::store::damage::SalvageState;
+use crate::durable::store::error::{from_fjall, io};
+use crate::durable::store::rows::{get, page, row_key};
+use crate::durable::store::salvage::losses;
 use crate::durable::store::tables::{FjallDatabase, StoreResourceLimits};
 use crate::durable::store::view::KeyspaceSnapshot;
 
@@ -58,6 +65,7 @@ pub struct FjallStore {
     /// The write path of checkpoints and compactions. `None` as for `view`.
     tables: RwLock<Option<FjallDatabase>>,
     compactions: CompactionLock,
+    salvages: SalvageState,
 }
 
 impl FjallStore {
@@ -68,6 +76,8 @@ impl FjallStore {
     pub fn open(path: &Path, resources: StoreResourceLimits) -> Result<FjallStore, BaseStoreError> {
         let (tables, view) = FjallDatabase::open(path, resources)?;
         let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
+        let salvages = SalvageState::default();
+        salvages.set_losses(losses::load(path)?);
         Ok(FjallStore {
             path: path.to_path_buf(),
             resources,
@@ -75,6 +85,7 @@ impl FjallStore {
             viewing: Mutex::new(()),
             tables,
             compactions: CompactionLock::default(),
+            salvages,
         })
     }
 
@@ -132,6 +143,14 @@ impl FjallStore {
     /// Closes and reopens the store, blocking reads. The old view is dropped first, because a later
     /// drop would delete files by names that new tables may have reused.
     fn reopen(&self) -> Result<(), BaseStoreError> {
+        self.reopen_after(|| Ok(()))
+    }
+
+    /// As `reopen`, and runs `edit` while the store is closed.
+    fn reopen_after(
+        &self,
+        edit: impl FnOnce() -> Result<(), BaseStoreError>,
+    ) -> Result<(), BaseStoreError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         // This may wait for a long compaction. The view is locked afterwards, so that reads do not
         // wait as well.
@@ -139,41 +158,29 @@ impl FjallStore {
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         drop(view.take());
         drop(tables.take());
+        let edited = edit();
         let (opened, seen) = FjallDatabase::open(&self.path, self.resources)?;
+        self.salvages.set_losses(losses::load(&self.path)?);
         (*tables, *view) = (Some(opened), Some(seen));
-        Ok(())
+        edited
     }
-}
 
-impl BaseStore for FjallStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
-        if key.len() > KEY_MAX {
-            return Ok(None);
-        }
-        self.read(|view| {
-            let found = view.get(&row_key(set, key)).map_err(storage)?;
-            found.map(|stored| decode(set, &stored)).transpose()
+    /// As `read`, but fails instead of reading a gap that the engine does not know yet.
+    fn read_known<R>(
+        &self,
+        act: impl FnOnce(&KeyspaceSnapshot) -> Result<R, BaseStoreError>,
+    ) -> Result<R, BaseStoreError> {
+        self.read(|view| match self.salvages.has_new_losses() {
+            true => Err(BaseStoreError::Corrupt("rows have been lost".to_owned())),
+            false => act(view),
         })
     }
 
-    fn range(
+    fn write_checkpoint(
         &self,
-        set: KeySet,
-        from: Bound<&[u8]>,
-        limit: ScanLimit,
-    ) -> Result<RangeReadPage, BaseStoreError> {
-        self.read(|view| page(view, set, from, limit))
-    }
-
-    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
-        self.read(tables::oversized)
-    }
-
-    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
-        self.with(FjallDatabase::meta)
-    }
-
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        changes: &Overlay,
+        meta: &CheckpointMeta,
+    ) -> Result<(), BaseStoreError> {
         let is_open = self.tables.read().unwrap_or_else(PoisonError::into_inner).is_some();
         let is_healthy =
             if is_open { self.with(FjallDatabase::persist).map(|()| true) } else { Ok(false) };
@@ -203,15 +210,7 @@ impl BaseStore for FjallStore {
         }
     }
 
-    fn count(&self) -> u64 {
-        self.read(|view| Ok(view.count())).unwrap_or_default()
-    }
-
-    fn bytes(&self) -> u64 {
-        self.read(|view| Ok(view.bytes())).unwrap_or_default()
-    }
-
-    fn merge(&self) -> Result<(), BaseStoreError> {
+    fn compact_if_due(&self) -> Result<(), BaseStoreError> {
         // A store that is closed because of a full disk has nothing to compact.
         if !self.with(|tables| Ok(tables.wants_compaction())).unwrap_or(false) {
             return Ok(());
@@ -227,7 +226,7 @@ impl BaseStore for FjallStore {
         Ok(())
     }
 
-    fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
+    fn compact_all(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
         let free = files::usage(&self.path).map(|it| it.capacity.saturating_sub(it.used));
         let free = free.map_err(io)?;
@@ -242,9 +241,87 @@ impl BaseStore for FjallStore {
             merged => merged.and_then(|()| self.refresh()),
         }
     }
+}
+
+impl BaseStore for FjallStore {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        let row = row_key(set, key);
+        self.despite_damage(Some(&row[..]..=&row[..]), || self.read(|view| get(view, set, &row)))
+    }
+
+    fn range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
+        let (first, end) = (set.0.to_be_bytes(), (set.0 + 1).to_be_bytes());
+        let keys = Some(&first[..]..=&end[..]);
+        self.despite_damage(keys, || self.read(|view| page(view, set, from, limit)))
+    }
+
+    fn try_get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.read_known(|view| get(view, set, &row_key(set, key)))
+    }
+
+    fn try_range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
+        self.read_known(|view| page(view, set, from, limit))
+    }
+
+    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
+        self.despite_damage(None, || self.read(tables::oversized))
+    }
+
+    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
+        let mut meta = self.despite_damage(None, || self.with(FjallDatabase::meta))?;
+        // The counts include the lost rows.
+        meta.counts.take_if(|_| self.salvages.has_new_losses());
+        Ok(meta)
+    }
+
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        self.despite_damage(None, || self.write_checkpoint(changes, meta))
+    }
+
+    fn count(&self) -> u64 {
+        self.read(|view| Ok(view.count())).unwrap_or_default()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.read(|view| Ok(view.bytes())).unwrap_or_default()
+    }
+
+    fn merge(&self) -> Result<(), BaseStoreError> {
+        self.despite_damage(None, || self.compact_if_due())
+    }
+
+    fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
+        self.despite_damage(None, || self.compact_all(compaction))
+    }
 
     fn runs(&self) -> usize {
         self.with(|tables| Ok(tables.runs())).unwrap_or_default()
+    }
+
+    fn take_losses(&self) -> Vec<LostRows> {
+        self.salvages.take_losses()
+    }
+
+    fn forget_losses(&self, count: usize) -> Result<(), BaseStoreError> {
+        self.forget_first_losses(count)
+    }
+
+    fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
+        self.verify_files(pace)
+    }
+
+    fn salvaged_tables(&self) -> u64 {
+        self.salvages.completed()
     }
 }
 

@@ -113,6 +113,18 @@ impl ClearedKeysCursor<'_> {
     }
 }
 
+/// Reads the record in the row `row_key`.
+pub fn get(
+    view: &KeyspaceSnapshot,
+    set: KeySet,
+    row_key: &[u8],
+) -> Result<Option<StoredValue>, BaseStoreError> {
+    if row_key.len() > KEY_SET_BYTES + KEY_MAX {
+        return Ok(None);
+    }
+    view.get(row_key).map_err(storage)?.map(|stored| decode(set, &stored)).transpose()
+}
+
 /// Reads the records of a key set, starting at `from`, up to `limit`.
 pub fn page(
     view: &KeyspaceSnapshot,

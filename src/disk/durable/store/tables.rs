@@ -11,11 +11,13 @@ use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 
 use super::rows::{KEY_MAX, ingest, row_key};
+use super::verify::{FixedFiles, check_closed_store};
 use super::view::KeyspaceSnapshot;
 use crate::durable::base::{BaseStoreError, CheckpointMeta, StoredCounts};
 use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
+use crate::durable::store::manifest::Manifest;
 use crate::durable::store::{manifest, recovery};
 
 /// The version of the row encoding. Other versions are rejected.
@@ -26,6 +28,9 @@ const COUNTS_KEY: [u8; 2] = [0xff, 0xfe];
 const HEAD_KEY: [u8; 3] = [0xff, 0xff, 0];
 const SET_STATE_PREFIX: [u8; 3] = [0xff, 0xff, 1];
 const OVERSIZED_KEY: [u8; 3] = [0xff, 0xff, 2];
+
+/// The rows from this key on are the metadata of a checkpoint.
+pub const METADATA_START: [u8; 2] = COUNTS_KEY;
 
 /// An ingestion aborts the process unless keys ascend. The order is: records, key counts, the head
 /// row, key set states, and oversized records.
@@ -64,6 +69,7 @@ pub struct FjallDatabase {
     /// Held during a checkpoint, and during a compaction within level 0. Otherwise the compacted
     /// run could shadow newer changes.
     pub writing: Mutex<()>,
+    pub fixed_files: FixedFiles,
 }
 
 impl FjallDatabase {
@@ -73,8 +79,18 @@ impl FjallDatabase {
         resources: StoreResourceLimits,
     ) -> Result<(FjallDatabase, KeyspaceSnapshot), BaseStoreError> {
         let open = || {
+            // These reads tell a bad sector from a failed write, which `prepare` cannot.
+            FixedFiles::read(path)?;
+            Manifest::read(&rows_directory(path))?;
             recovery::prepare(path)?;
-            FjallDatabase::open_in(path, resources)
+            check_closed_store(path, false)?;
+            FjallDatabase::open_in(path, resources).or_else(|error| match error {
+                BaseStoreError::Corrupt(_) | BaseStoreError::Io(_) => {
+                    check_closed_store(path, true)?;
+                    FjallDatabase::open_in(path, resources)
+                }
+                error => Err(error),
+            })
         };
         let tables = match open() {
             Err(
@@ -113,7 +129,14 @@ impl FjallDatabase {
             error => error,
         })?;
         let rows = database.keyspace("rows", table_options).map_err(from_fjall)?;
-        Ok(FjallDatabase { database, rows, directory, writing: Mutex::default() })
+        let fixed_files = FixedFiles::read(path)?;
+        Ok(FjallDatabase { database, rows, directory, writing: Mutex::default(), fixed_files })
+    }
+
+    /// Reads the manifest from the disk.
+    pub fn manifest(&self) -> Result<Option<Manifest>, BaseStoreError> {
+        let _unchanging = self.rows.tree.get_version_history_lock();
+        Manifest::read(self.rows.path())
     }
 
     pub fn view(&self) -> Result<KeyspaceSnapshot, BaseStoreError> {
@@ -230,6 +253,16 @@ impl FjallDatabase {
         };
         from_fjall(met.unwrap_or(error))
     }
+}
+
+/// The tree in which `fjall` lists the keyspaces of the store `store`.
+pub fn catalog_directory(store: &Path) -> PathBuf {
+    store.join("keyspaces").join("0")
+}
+
+/// The tree of the only keyspace.
+pub fn rows_directory(store: &Path) -> PathBuf {
+    store.join("keyspaces").join("1")
 }
 
 /// The layout of a new store's tables. `fjall` persists it, and cannot change it later.

@@ -14,7 +14,10 @@ use fjall::{AbstractTree as _, AnyTree, Keyspace, SeqNo, Slice};
 use lsm_tree::merge::{BoxedIterator, Merger};
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
-use lsm_tree::{InternalValue, Result, UserKey};
+use lsm_tree::{InternalValue, KeyRange, Result, UserKey};
+
+use super::damage::ReadKeys;
+use super::manifest::ManifestTable;
 
 type GetFn = dyn Fn(&[u8]) -> Result<Option<Slice>> + Send + Sync;
 type KeyRangeBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -26,6 +29,8 @@ pub struct KeyspaceSnapshot {
     /// Closures, because `lsm-tree` does not export the type that they capture.
     point: Box<GetFn>,
     span: Box<RangeFn>,
+    /// Newest first.
+    tables: Vec<(ManifestTable, KeyRange)>,
     count: u64,
     bytes: u64,
 }
@@ -36,6 +41,11 @@ impl KeyspaceSnapshot {
     pub fn of(rows: &Keyspace) -> Option<KeyspaceSnapshot> {
         let AnyTree::Standard(tree) = &rows.tree else { return None };
         let version = tree.current_version();
+        let describe = |table: &lsm_tree::Table| {
+            let checksum = table.checksum().into_u128();
+            (ManifestTable { id: table.id(), checksum }, table.metadata.key_range.clone())
+        };
+        let listed = version.iter_tables().map(describe).collect();
         let tables = version.clone();
         let point = move |key: &[u8]| {
             let hash = BloomFilter::get_hash(key);
@@ -65,7 +75,17 @@ impl KeyspaceSnapshot {
             Box::new(rows.map(move |it| it.map(row))) as RowIterator<'static>
         };
         let (count, bytes) = (rows.approximate_len() as u64, rows.disk_space());
-        Some(KeyspaceSnapshot { point: Box::new(point), span: Box::new(span), count, bytes })
+        let (point, span) = (Box::new(point), Box::new(span));
+        Some(KeyspaceSnapshot { point, span, tables: listed, count, bytes })
+    }
+
+    /// The tables that may have any of `keys`.
+    pub fn tables(&self, keys: &ReadKeys<'_>) -> Vec<ManifestTable> {
+        let overlaps = |range: &KeyRange| {
+            let (first, last) = (&range.min()[..], &range.max()[..]);
+            keys.as_ref().is_none_or(|keys| *keys.start() <= last && first <= *keys.end())
+        };
+        self.tables.iter().filter(|(_, range)| overlaps(range)).map(|&(table, _)| table).collect()
     }
 
     /// Reads the value of a row.

@@ -10,6 +10,7 @@ use std::fmt::Write;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tandem_protocol::damage::DamagedRanges;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot, Outcome, RecordedOutcome};
 use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, StoredValue, ValueKind};
 use tandem_protocol::time::Span;
@@ -200,7 +201,7 @@ fn no_record_changes_its_bytes() {
         writeln!(text, "record.{name} {}", hex(&bytes)).expect("writing to a string cannot fail");
     }
     let (recovered_replica, tombstones) = row();
-    let bytes = encode_row(&recovered_replica, &tombstones);
+    let bytes = encode_row(&recovered_replica, &tombstones, &DamagedRanges::default());
     writeln!(text, "row {}", hex(&bytes)).expect("writing to a string cannot fail");
     let strings = ["plain", "deadline", "lease"].into_iter().zip(EXPIRATIONS);
     let strings = strings.map(|(name, expiration)| (name, expiration, ValueKind::String));
@@ -274,34 +275,40 @@ fn a_stored_row_with_an_unknown_flag_is_refused() {
 #[test]
 fn rows_of_earlier_versions_are_read() {
     let (recovered_replica, tombstones) = row();
-    let read =
-        decode_row(&encode_row(&recovered_replica, &tombstones)).expect("it was just encoded");
-    assert_eq!(read, (recovered_replica.clone(), tombstones.clone()));
+    let read = decode_row(&encode_row(&recovered_replica, &tombstones, &DamagedRanges::default()))
+        .expect("it was just encoded");
+    assert_eq!(read, (recovered_replica.clone(), tombstones.clone(), DamagedRanges::default()));
     // An older row records its last write only in its deduplication records, if at all.
     let history = EpochHistory::starting_at(recovered_replica.committed, &recovered_replica.dedup);
     let older = RecoveredReplica { history, ..recovered_replica.clone() };
     let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);
     let read = decode_row(&postcard::to_stdvec(&row).expect("encoding into memory cannot fail"));
-    assert_eq!(read.expect("a row without a history"), (older.clone(), tombstones.clone()));
+    assert_eq!(
+        read.expect("a row without a history"),
+        (older.clone(), tombstones.clone(), DamagedRanges::default())
+    );
     let row = postcard::to_stdvec(&(&recovered_replica, &tombstones))
         .expect("encoding into memory cannot fail");
     let read = decode_row(&row).expect("a row without expiries");
-    assert_eq!(read, (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones));
+    assert_eq!(
+        read,
+        (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones, DamagedRanges::default())
+    );
 }
 
 #[test]
 fn a_row_keeps_its_outcomes() {
     let (without, tombstones) = row();
     let with = RecoveredReplica { outcomes: outcomes(), ..without.clone() };
-    let encoded = encode_row(&with, &tombstones);
-    assert!(encoded.starts_with(&encode_row(&without, &tombstones)));
-    assert_eq!(decode_row(&encoded), Ok((with, tombstones)));
+    let encoded = encode_row(&with, &tombstones, &DamagedRanges::default());
+    assert!(encoded.starts_with(&encode_row(&without, &tombstones, &DamagedRanges::default())));
+    assert_eq!(decode_row(&encoded), Ok((with, tombstones, DamagedRanges::default())));
 }
 
 #[test]
 fn the_first_release_ignores_the_history_in_a_row() {
     let (recovered_replica, tombstones) = row();
-    let row = encode_row(&recovered_replica, &tombstones);
+    let row = encode_row(&recovered_replica, &tombstones, &DamagedRanges::default());
     // The first release reads rows like this.
     let ((_, _), rest): ((RecoveredReplica, Tombstones), &[u8]) =
         postcard::take_from_bytes(&row).expect("the first parts");

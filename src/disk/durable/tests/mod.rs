@@ -10,6 +10,7 @@
 mod async_reads;
 mod counts;
 mod crash_cycles;
+mod damaged_tables;
 mod fake_disk;
 mod golden;
 mod interrupted_creation;

@@ -14,11 +14,11 @@ use crate::message::{
     FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
     FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES,
     FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
-    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
-    FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_VOTERS,
-    FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal, SettingsRequest,
-    ToMeta, ToServer,
+    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPAIR,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
+    FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS,
+    FEATURE_VOTERS, FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal,
+    SettingsRequest, ToMeta, ToServer,
 };
 use crate::row::FormatVersion;
 use crate::row::Row;
@@ -88,6 +88,7 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
         | PeerMessage::ReleaseOutcomes(_) => FEATURE_OUTCOMES,
         PeerMessage::Clock { .. } => FEATURE_CLOCK,
         PeerMessage::Evict { .. } | PeerMessage::Exhausted { .. } => FEATURE_FORMAT_3,
+        PeerMessage::Repair { .. } => FEATURE_REPAIR,
         PeerMessage::History { .. } => FEATURE_PRIMARY_ONLY_WRITES,
         PeerMessage::Watched { .. }
         | PeerMessage::Backfill { .. }

@@ -246,7 +246,7 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
         }
         Refusal::EmptyKey => Old::EmptyKey,
         Refusal::BelowWriteFloor { copies, floor } => Old::BelowWriteFloor { copies, floor },
-        Refusal::Lost => Old::Lost,
+        Refusal::Lost | Refusal::Damaged { .. } => Old::Lost,
         Refusal::Uninitialized => Old::Unborn,
         Refusal::UnknownSet => Old::UnknownSet,
         Refusal::Unsupported

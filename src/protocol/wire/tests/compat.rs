@@ -127,6 +127,7 @@ fn merged(refusal: Refusal) -> Refusal {
         Refusal::ValueTooLarge { bytes_max: 0 } => Refusal::QuotaExceeded,
         Refusal::TooManyTtls { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
         Refusal::FormatNotFinalized | Refusal::ReservedKey => Refusal::Unsupported,
+        Refusal::Damaged { .. } => Refusal::Lost,
         Refusal::TooManySteps { .. } => Refusal::Malformed,
         Refusal::WrongKind { .. } => Refusal::Unsupported,
         Refusal::TooManyLeases { bytes_max } => merged(Refusal::TooManyTtls { bytes_max }),

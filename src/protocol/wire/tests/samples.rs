@@ -20,6 +20,7 @@ mod losses;
 mod majority;
 mod meta;
 mod overview;
+mod repairs;
 mod revisions;
 mod rows;
 mod settings;
@@ -212,6 +213,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(shortages::all());
     samples.extend(clock::all());
     samples.extend(revisions::all());
+    samples.extend(repairs::all());
     samples.extend(sizes::all());
     samples.extend(majority::all());
     samples.extend(overview::all());

@@ -4,11 +4,12 @@
 //! chunks must arrive without gaps; otherwise the learner rejects the resync, and the primary
 //! restarts it.
 
+use tandem_protocol::damage::{DamagedRange, KeyRange};
 use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage, RecordedOutcome};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
-    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op,
+    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Revision,
 };
 
 use super::upstream::{Prepare, StreamFromPrimary};
@@ -34,6 +35,8 @@ pub struct RangeChunk {
     pub through: Option<Key>,
     pub read_at: Op,
     pub records: Vec<Row>,
+    /// Set if the primary has lost the rows up to this revision (rule 76).
+    pub damaged_through: Option<Revision>,
 }
 
 /// The keys that were written after the op `after`, with their values as of the op `read_at`.
@@ -209,7 +212,7 @@ impl Learner {
         sender: PeerMessageSource,
         chunk: RangeChunk,
     ) {
-        let RangeChunk { resync: run, after, through, read_at, records } = chunk;
+        let RangeChunk { resync: run, after, through, read_at, records, damaged_through } = chunk;
         let is_contiguous = match &self.received {
             // The primary falls back to a full copy if it no longer knows the next changes.
             ResyncCoverage::Nothing | ResyncCoverage::ChangesThrough(_) => after.is_none(),
@@ -228,6 +231,12 @@ impl Learner {
         }
         if let Some(key) = &through {
             self.received = ResyncCoverage::KeysThrough(key.clone());
+        }
+        if let Some(newest) = damaged_through.filter(|_| !planted(Mutant::DamageNotCopied)) {
+            let keys = KeyRange { after: after.clone(), through: through.clone() };
+            let range = DamagedRange { keys, newest };
+            state.damage.insert(range.clone());
+            ctx.effect(StoreEffect::MarkDamaged { set: state.set, range });
         }
         state.on_chunk(read_at, &records);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };

@@ -181,6 +181,23 @@ impl FollowerReads {
         }
     }
 
+    /// The key of a read is damaged here, so the primary has to serve it (rule 76).
+    pub fn on_read_failed(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        token: ReadToken,
+    ) {
+        if let Some(read) = self.finish(token) {
+            state.redirect(ctx, read.handle);
+        }
+    }
+
+    fn finish(&mut self, token: ReadToken) -> Option<RunningFollowerRead> {
+        let index = self.running.binary_search_by_key(&token, |read| read.token).ok()?;
+        self.running.remove(index)
+    }
+
     /// Replies to a read. A slow store may have seen writes that committed in the meantime, and the
     /// reply's position must cover them, so that the client's next read does not go back in time.
     pub fn on_read_done(
@@ -190,10 +207,7 @@ impl FollowerReads {
         token: ReadToken,
         found: ValueIfPresent,
     ) {
-        let index = self.running.binary_search_by_key(&token, |read| read.token);
-        let Some(RunningFollowerRead { handle, started_at, .. }) =
-            index.ok().and_then(|it| self.running.remove(it))
-        else {
+        let Some(RunningFollowerRead { handle, started_at, .. }) = self.finish(token) else {
             return;
         };
         let deadline = found.as_ref().and_then(|it| it.expiration.deadline());

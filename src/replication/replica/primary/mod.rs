@@ -16,6 +16,7 @@
 //! | `admission`, `validate` | whether a request starts, waits or is refused |
 //! | `read`, `scan`, `write` | the execution of each kind of request |
 //! | `run_tasks`, `evaluate` | from a task to its log entry or reply |
+//! | `damage` | the reads of rows that no member has intact |
 //! | `scripts` | the tasks whose steps come from an executor |
 //! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
 //!
@@ -35,6 +36,7 @@
 mod admission;
 mod calls;
 mod commit;
+mod damage;
 mod epoch;
 mod evaluate;
 mod eviction;

@@ -17,8 +17,9 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use tandem_protocol::damage::{DamagedRange, KeyRange};
 use tandem_protocol::message::{
-    DedupSnapshot, FEATURE_OUTCOMES, LeaseRequest, PeerMessage, ResyncFlowState,
+    DedupSnapshot, FEATURE_OUTCOMES, LeaseRequest, PeerMessage, RepairMessage, ResyncFlowState,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
@@ -32,7 +33,9 @@ use tandem_protocol::types::{
 use super::progress::{FollowerProgress, Followers};
 use super::replicate::send_prepare;
 use super::requests::{PendingStoreRead, PendingStoreReads};
-use crate::effect::{PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
+use crate::effect::{
+    DamagedPage, PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent,
+};
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
@@ -105,6 +108,12 @@ pub struct ChunkRead {
     resync: CopyRunId,
     /// The commit point when the read started.
     read_at: Op,
+}
+
+impl ChunkRead {
+    pub fn learner(&self) -> Member {
+        self.learner
+    }
 }
 
 impl ChunkFlowControl {
@@ -425,6 +434,25 @@ impl<'a> ChunkSender<'a> {
         let ChunkRead { resync: run, read_at, .. } = chunk;
         let message = PeerMessage::CopyChunk { set, run, after, through, read_at, records };
         self.send(ctx, message);
+    }
+
+    /// Passes a damaged page on, so that the learner does not take its rows for complete (rule 76).
+    pub fn send_damaged_chunk(
+        self,
+        ctx: &mut ReplicaContext<'_>,
+        chunk: ChunkRead,
+        after: Option<Key>,
+        DamagedPage { newest, rows, through }: DamagedPage,
+    ) {
+        let Some(chunks) = self.resync.chunks() else { return };
+        chunks.on_chunk_sent(ResyncCursor::Records(through.clone()), through.is_none());
+        self.resync.count_sent(&rows, &[]);
+        self.resync.copied.base = None;
+        let ChunkRead { resync: run, read_at, .. } = chunk;
+        let range = DamagedRange { keys: KeyRange { after, through }, newest };
+        let message = RepairMessage::DamagedChunk { run, range, read_at, rows };
+        let set = self.state.set;
+        self.send(ctx, PeerMessage::repair(set, message));
     }
 
     /// Sends the changes after the op `after`. Falls back to a full resync if the store no longer

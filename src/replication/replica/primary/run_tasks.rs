@@ -149,14 +149,17 @@ impl Primary {
             }
         };
         if self.requests.tasks.latched_mut(ticket).is_some_and(|task| task.script().is_some()) {
-            let is_too_large = matches!(loaded, LoadState::TooLarge(_));
-            return self.on_script_steps_ended(state, ctx, ticket, is_too_large);
+            // The sidecar runs a declined script itself, and then gets the error of each read.
+            let is_unloadable = !matches!(loaded, LoadState::Loaded);
+            return self.on_script_steps_ended(state, ctx, ticket, is_unloadable);
         }
         let task = self.requests.tasks.unlatch(ticket);
         if let LoadState::TooLarge(fitting_rows) = loaded {
             if let Job::Request(queued) = task.job {
                 self.shorten_read(state, ctx, queued, fitting_rows);
             }
+        } else if let LoadState::Damaged(key) = loaded {
+            self.fail_task(ctx, task, &key);
         } else if task.progress.is_some() {
             self.evaluate(state, ctx, task);
         } else {

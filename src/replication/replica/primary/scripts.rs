@@ -199,12 +199,12 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         ticket: Ticket,
-        is_too_large: bool,
+        is_unloadable: bool,
     ) {
         let progress = self.script_task(ticket).2;
         let script = progress.script.as_mut().expect("it is a script");
         let end = match progress.end.take() {
-            _ if is_too_large => DeclineReason::Limit.into(),
+            _ if is_unloadable => DeclineReason::Limit.into(),
             // The keys of a request expire before it starts.
             None => ScriptEnd::Restart(BTreeSet::new()),
             Some(Err(Refusal::TransactionTooLarge { .. } | Refusal::ValueTooLarge { .. })) => {

@@ -5,6 +5,7 @@
 //! new as the first write, which is the last one that the copy had committed while it was complete.
 //! Each unfinished resync may have brought newer records, and adds the newest write that it saw.
 
+use tandem_protocol::damage::DamagedRanges;
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
@@ -29,6 +30,12 @@ impl ReplicaState {
         self.complete_at.is_some_and(|op| op <= self.log.prepared())
     }
 
+    /// Whether the store has the state as of exactly the commit point. The chunks of a resync can
+    /// be newer than that.
+    pub fn is_consistent(&self) -> bool {
+        self.complete_at.is_some_and(|op| op <= self.log.committed())
+    }
+
     /// The base of the current resync. Empty if the resync started from nothing.
     pub fn resync_base(&self) -> &[LogEntryId] {
         &self.resync_base
@@ -43,7 +50,12 @@ impl ReplicaState {
         }
         self.resync_base.clear();
         self.tombstones_until = None;
-        ctx.effect(StoreEffect::Clear { set: self.set, at: Op(0), dedup: self.dedup.snapshot() });
+        self.clear_store(ctx, Op(0));
+    }
+
+    fn clear_store(&mut self, ctx: &mut ReplicaContext<'_>, at: Op) {
+        self.damage = DamagedRanges::default();
+        ctx.effect(StoreEffect::Clear { set: self.set, at, dedup: self.dedup.snapshot() });
     }
 
     fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
@@ -53,6 +65,7 @@ impl ReplicaState {
         self.resident = ResidentRows::default();
         self.expiries = ExpiryIndex::default();
         self.deletes = RecentDeletes::default();
+        self.changed_keys = None;
         self.watch = None;
     }
 
@@ -121,10 +134,10 @@ impl ReplicaState {
         );
         self.tombstones_until = Some(committed);
         self.persist(ctx);
-        let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());
         if self.resync_base.is_empty() {
-            ctx.effect(StoreEffect::Clear { set, at, dedup });
+            self.clear_store(ctx, committed);
         } else {
+            let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());
             ctx.effect(StoreEffect::Rebase { set, at, dedup });
         }
     }

@@ -3,6 +3,7 @@
 //! The tables here change only when an entry commits, so
 //! every replica derives the same tables from the log, and any member can take over as primary.
 
+mod changed_keys;
 mod copy;
 mod deletes;
 pub mod log;
@@ -11,10 +12,12 @@ mod resident;
 mod watch;
 mod watch_history;
 
+pub use changed_keys::ChangedKeyTracker;
 pub use watch::{RETENTION, WatchHistoryPart, WatchInterest, WatchPage, WatchState};
 
 use std::rc::Rc;
 
+use tandem_protocol::damage::DamagedRanges;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Outcome, PeerMessage, Refusal, Reply, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -50,6 +53,10 @@ pub struct ReplicaState {
     /// The deadlines of format 1.
     pub expiries: ExpiryIndex,
     deletes: RecentDeletes,
+    /// The ranges whose rows the store has lost (rule 76).
+    pub damage: DamagedRanges,
+    /// Present while a range is being fetched from another member.
+    pub changed_keys: Option<Box<ChangedKeyTracker>>,
     /// Present while the key set is watched.
     pub watch: Option<Box<WatchState>>,
     pub promises: LeasePromises,
@@ -82,6 +89,8 @@ impl ReplicaState {
             resident: ResidentRows::default(),
             expiries: ExpiryIndex::default(),
             deletes: RecentDeletes::default(),
+            damage: DamagedRanges::default(),
+            changed_keys: None,
             watch: None,
             promises: LeasePromises::default(),
             complete_at: None,
@@ -207,6 +216,7 @@ impl ReplicaState {
         self.resident.record(&entry, revision);
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
+        self.changed_keys.take_if(|changed| !changed.record(&entry));
         if let Some(watch) = &mut self.watch {
             watch.record(ctx, &entry);
         }

@@ -8,8 +8,8 @@ use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
     AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
-    FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, Request,
-    ToMeta,
+    FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, RepairMessage,
+    Reply, Request, ToMeta,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
@@ -197,10 +197,14 @@ impl FrameHandler for ResyncChunkReader {
                 "unexpected message to the sender of a bulk connection",
             ));
         };
-        let is_chunk = |it: &PeerMessage| {
-            matches!(it, PeerMessage::CopyChunk { .. } | PeerMessage::CopyChanges { .. })
+        let is_chunk = match &message {
+            PeerMessage::CopyChunk { .. } | PeerMessage::CopyChanges { .. } => true,
+            PeerMessage::Repair { message, .. } => {
+                matches!(**message, RepairMessage::DamagedChunk { .. })
+            }
+            _ => false,
         };
-        if !is_chunk(&message) {
+        if !is_chunk {
             return Err(CloseReason::ProtocolViolation("unexpected message on a bulk connection"));
         }
         // Without its replication link the resync has ended, so the chunk is dropped.

@@ -44,10 +44,14 @@ impl WorkerStorage {
     pub fn read(&mut self, read: StoreRead, inputs: &mut VecDeque<WorkerInput>) -> Result<()> {
         match self {
             WorkerStorage::Memory(engine) => inputs.push_back(engine.read(read)),
-            WorkerStorage::Durable(engine, disk) => match engine.read(read)? {
-                Some(done) => inputs.push_back(done),
-                None => disk.start_reads(engine)?,
-            },
+            WorkerStorage::Durable(engine, disk) => {
+                let done = engine.read(read)?;
+                inputs.extend(engine.new_damage());
+                match done {
+                    Some(done) => inputs.push_back(done),
+                    None => disk.start_reads(engine)?,
+                }
+            }
         }
         Ok(())
     }
@@ -187,18 +191,26 @@ impl WorkerStorage {
             DiskEvent::Found(rows) => {
                 let done = engine.on_disk_read(rows)?;
                 disk.start_reads(engine)?;
-                return Ok(done);
+                done
             }
-            DiskEvent::Counted(answers) => {
-                return Ok(answers.into_iter().map(WorkerInput::from).collect());
-            }
+            DiskEvent::Counted(answers) => engine.on_counted(answers),
+            DiskEvent::Compacted => Vec::new(),
             DiskEvent::Failed(error) => return Err(error),
         };
-        self.checkpoint_if_due(machine);
+        done.splice(0..0, self.new_damage(machine));
         if let Some(capacity) = self.changed_resync_capacity() {
             done.insert(0, capacity);
         }
         Ok(done)
+    }
+
+    /// As `DurableEngine::new_damage`, once the worker has replicas. Also starts a checkpoint if
+    /// one is due.
+    pub fn new_damage(&mut self, machine: &Worker) -> Vec<WorkerInput> {
+        let engine = self.durable().filter(|_| machine.member().is_some());
+        let damage = engine.map(DurableEngine::new_damage).unwrap_or_default();
+        self.checkpoint_if_due(machine);
+        damage
     }
 
     /// As `DurableEngine::changed_resync_capacity`. The in-memory engine has no limit.

@@ -125,10 +125,12 @@ impl WorkerQuotaUsage {
             }
             StoreEffect::StoreChunk { set, .. }
             | StoreEffect::StoreChanges { set, .. }
+            | StoreEffect::Repair { set, .. }
             | StoreEffect::Clear { set, .. } => drop(self.sets.remove(set)),
             StoreEffect::Append { .. }
             | StoreEffect::Cut { .. }
             | StoreEffect::DropTombstones { .. }
+            | StoreEffect::MarkDamaged { .. }
             | StoreEffect::Rebase { .. }
             | StoreEffect::Expire { .. }
             | StoreEffect::StoreOutcomes { .. }

@@ -61,6 +61,8 @@ pub enum DiskEvent {
     Found(DiskReadResult),
     /// The results of key counts.
     Counted(Vec<CountAnswer>),
+    /// A compaction has ended, which may have found damage.
+    Compacted,
     /// The state of the disk is unknown, so the process must exit.
     Failed(Error),
 }
@@ -187,6 +189,7 @@ fn merge(
             let _ = events.send(DiskEvent::Failed(Error::from(error).context("compaction failed")));
             return;
         }
+        let _ = events.send(DiskEvent::Compacted);
         let Ok(first) = awaited.recv() else { return };
         reclaim = awaited.try_iter().flatten().last().or(first);
     }

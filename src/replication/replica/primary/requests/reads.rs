@@ -86,6 +86,12 @@ impl PendingStoreReads {
         ctx.effect(StoreRead::Get { set, token, key });
     }
 
+    /// The purpose of a read in progress.
+    pub fn purpose(&self, token: ReadToken) -> Option<&PendingStoreRead> {
+        let index = self.reads.binary_search_by_key(&token, |&(it, _)| it).ok()?;
+        Some(&self.reads[index].1)
+    }
+
     /// Removes a read that the store has completed.
     pub fn finish(&mut self, token: ReadToken) -> Option<PendingStoreRead> {
         if let Some((_, read)) = self.reads.pop_back_if(|(last, _)| *last == token) {

@@ -27,6 +27,8 @@ pub struct LoadingTask {
     reads_in_flight: usize,
     /// The size of the values that were read and kept.
     bytes: usize,
+    /// A row that the store could not read.
+    damaged: Option<Key>,
     /// The task continues only at its turn in the `SliceScheduler`.
     pub(super) awaits_turn: bool,
     pub(super) turns: u32,
@@ -39,6 +41,8 @@ pub enum LoadState {
     Loaded,
     /// The values exceed the memory of a batch. About this many rows would fit.
     TooLarge(usize),
+    /// This row is damaged on every member (rule 76).
+    Damaged(Key),
 }
 
 impl LoadingTask {
@@ -94,6 +98,7 @@ impl Tasks {
             next_row,
             reads_in_flight: 0,
             bytes: 0,
+            damaged: None,
             awaits_turn: false,
             turns: 0,
         };
@@ -125,6 +130,7 @@ impl Tasks {
             |ctx: &ReplicaContext<'_>| is_batch && ctx.pending.slices.current.is_used_up();
         while loading.reads_in_flight < READS_IN_FLIGHT_MAX
             && !is_too_large
+            && loading.damaged.is_none()
             && !must_pause(ctx)
             && let Some((key, read)) = loading.next_read(ticket)
         {
@@ -134,6 +140,8 @@ impl Tasks {
         }
         if loading.reads_in_flight > 0 {
             LoadState::Waiting
+        } else if let Some(key) = loading.damaged.take() {
+            LoadState::Damaged(key)
         } else if must_pause(ctx) {
             loading.await_turn(ctx, set, ticket);
             LoadState::Waiting
@@ -156,6 +164,13 @@ impl Tasks {
         let row = loading.task.rows.at(row);
         row.load(found, state.expiries.of(&row.key));
         loading.bytes += row.state.as_ref().map_or(0, |it| it.value.len());
+        loading.reads_in_flight -= 1;
+    }
+
+    /// A row or page of a task is damaged. The task ends once its other reads have completed.
+    pub fn on_read_failed(&mut self, ticket: Ticket, key: Key) {
+        let Some(loading) = self.loading.get_mut(&ticket) else { return };
+        loading.damaged = Some(key);
         loading.reads_in_flight -= 1;
     }
 

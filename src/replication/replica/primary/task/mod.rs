@@ -170,6 +170,11 @@ impl Tasks {
         is_new
     }
 
+    /// Forgets the maintenance of a key, which has failed.
+    pub fn unschedule(&mut self, upkeep: KeyUpkeep, key: Key) {
+        self.upkeep.remove(&(upkeep, key));
+    }
+
     /// Queues a job that no request waits for.
     pub fn enqueue(&mut self, job: Job) {
         let ticket = self.waiting.push(Task::new(job));

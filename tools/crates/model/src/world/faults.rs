@@ -164,6 +164,7 @@ impl ModelWorld {
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
+            | PeerMessage::Repair { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::Clock { .. }

@@ -298,6 +298,10 @@ impl ModelWorld {
                     | WorkerEvent::Delayed { .. }
                     | WorkerEvent::DataInvalidated { .. }
                     | WorkerEvent::StaleReplicaDiscarded { .. }
+                    | WorkerEvent::RangeRepaired { .. }
+                    | WorkerEvent::RepairImpossible { .. }
+                    | WorkerEvent::DamageDiscarded { .. }
+                    | WorkerEvent::ReplicaDiverged { .. }
                     | WorkerEvent::IntentOutlivedLossEpoch { .. }
                     | WorkerEvent::Kept { .. },
             }

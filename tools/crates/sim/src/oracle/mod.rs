@@ -316,6 +316,8 @@ impl<'a> Fact<'a> {
             | StoreEffect::Expire { .. }
             | StoreEffect::StoreOutcomes { .. }
             | StoreEffect::Persist { .. }
+            | StoreEffect::MarkDamaged { .. }
+            | StoreEffect::Repair { .. }
             | StoreEffect::Settle => return None,
         })
     }

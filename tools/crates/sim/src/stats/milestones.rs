@@ -143,6 +143,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Space { .. }
         | PeerMessage::Evict { .. }
         | PeerMessage::Exhausted { .. }
+        | PeerMessage::Repair { .. }
         | PeerMessage::Behind { .. }
         | PeerMessage::RunHolds { .. }
         | PeerMessage::Clock { .. }

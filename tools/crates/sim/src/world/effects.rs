@@ -322,6 +322,10 @@ impl World {
                 Milestone::at("run ended", &[node, Node::Server(learner.server)])
             }
             WorkerEvent::StaleReplicaDiscarded { .. }
+            | WorkerEvent::RangeRepaired { .. }
+            | WorkerEvent::RepairImpossible { .. }
+            | WorkerEvent::DamageDiscarded { .. }
+            | WorkerEvent::ReplicaDiverged { .. }
             | WorkerEvent::MetaserverIgnored { .. }
             | WorkerEvent::Delayed { .. } => return,
             WorkerEvent::DataInvalidated { .. } => Milestone::at("disowned", &[node]),

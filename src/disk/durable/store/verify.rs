@@ -1,0 +1,154 @@
+//! Verifies the files of a store: before it is opened, after a failed read, and in a scrub.
+//!
+//! A manifest has the checksum of each table's whole file, and `current` has that of the manifest.
+//! `lsm-tree` verifies neither.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::OFlags;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::error::io;
+use super::manifest::{Manifest, ManifestTable, write_synced};
+use super::salvage::{SalvagedTable, has_intact_contents, is_bad_sector, table_path};
+use super::tables::{catalog_directory, rows_directory};
+use crate::durable::base::BaseStoreError;
+
+/// The size of one read.
+const READ_BYTES: usize = 256 << 10;
+
+/// The alignment that direct I/O needs.
+const ALIGNMENT: usize = 4_096;
+
+/// Where a verification gets a file's content from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReadPath {
+    /// The page cache, as all other reads do.
+    Cached,
+    /// The disk, if the file system allows that. The page cache is left as it is.
+    Direct,
+}
+
+/// Whether the file `path` has this checksum. `pace` is called with the size of each read.
+///
+/// # Errors
+/// An I/O error other than a bad sector or a missing file.
+pub fn has_checksum(
+    path: &Path,
+    checksum: u128,
+    from: ReadPath,
+    pace: &mut dyn FnMut(u64),
+) -> Result<bool, BaseStoreError> {
+    let mut hash = |from| {
+        let flags = if from == ReadPath::Direct { OFlags::DIRECT } else { OFlags::empty() };
+        let file = File::options().read(true).custom_flags(flags.bits() as i32).open(path)?;
+        let (mut buffer, mut hasher) = (vec![0; READ_BYTES + ALIGNMENT], Xxh3::new());
+        let start = buffer.as_ptr().align_offset(ALIGNMENT);
+        let buffer = &mut buffer[start..start + READ_BYTES];
+        let (mut at, length) = (0, file.metadata()?.len());
+        while at < length
+            && let read @ 1.. = file.read_at(buffer, at)?
+        {
+            hasher.update(&buffer[..read]);
+            at += read as u64;
+            pace(read as u64);
+        }
+        io::Result::Ok(hasher.digest128())
+    };
+    let found = match hash(from) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => hash(ReadPath::Cached),
+        found => found,
+    };
+    match found {
+        Err(error) if is_bad_sector(&error) || error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => Ok(found.map_err(io)? == checksum),
+    }
+}
+
+/// Fails if `lsm-tree` could misread the closed store in `path`, and salvages the tables that it
+/// could not open. With `is_thorough`, all tables are read in full.
+///
+/// # Errors
+/// An I/O error, or damage outside the tables of the rows.
+pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStoreError> {
+    let tables = |directory| -> Result<Vec<ManifestTable>, BaseStoreError> {
+        Ok(Manifest::read(directory)?.map(|it| it.runs().concat()).unwrap_or_default())
+    };
+    let is_intact = |file: &Path, table: ManifestTable| {
+        has_checksum(file, table.checksum, ReadPath::Cached, &mut |_| {})
+    };
+    let (catalog, rows) = (catalog_directory(path), rows_directory(path));
+    for table in tables(&catalog)? {
+        if !is_intact(&catalog.join("tables").join(table.id.to_string()), table)? {
+            return Err(BaseStoreError::Corrupt("the list of keyspaces is damaged".to_owned()));
+        }
+    }
+    for table in tables(&rows)? {
+        let file = table_path(path, table.id);
+        if (!has_intact_contents(&file) || is_thorough && !is_intact(&file, table)?)
+            && let Some(manifest) = Manifest::read(&rows)?
+            && let Some(salvaged) = SalvagedTable::write(path, &manifest, table.id)?
+        {
+            salvaged.install()?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies of the small files that never change while a store is open, to restore them from.
+#[derive(Default)]
+pub struct FixedFiles(Vec<(PathBuf, Vec<u8>)>);
+
+impl FixedFiles {
+    /// Reads `fjall`'s version and its list of keyspaces, as far as they exist.
+    ///
+    /// # Errors
+    /// An I/O error. A bad sector is corruption.
+    pub fn read(store: &Path) -> Result<FixedFiles, BaseStoreError> {
+        let mut files = Vec::new();
+        let mut paths = vec![store.join("version"), catalog_directory(store)];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                for entry in fs::read_dir(&path).map_err(io)? {
+                    paths.push(entry.map_err(io)?.path());
+                }
+            } else if let Some(content) = read_small_file(&path)? {
+                files.push((path, content));
+            }
+        }
+        Ok(FixedFiles(files))
+    }
+
+    /// Rewrites the files that differ from their copies, and returns them.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn restore(&self) -> Result<Vec<PathBuf>, BaseStoreError> {
+        let mut restored = Vec::new();
+        for (path, content) in &self.0 {
+            let checksum = xxhash_rust::xxh3::xxh3_128(content);
+            if !has_checksum(path, checksum, ReadPath::Direct, &mut |_| {})? {
+                write_synced(path, content).map_err(io)?;
+                restored.push(path.clone());
+            }
+        }
+        Ok(restored)
+    }
+}
+
+/// The content of the file `path`, if it exists.
+///
+/// # Errors
+/// An I/O error. A bad sector is corruption.
+pub fn read_small_file(path: &Path) -> Result<Option<Vec<u8>>, BaseStoreError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if is_bad_sector(&error) => {
+            Err(BaseStoreError::Corrupt(format!("cannot read {}: {error}", path.display())))
+        }
+        read => read.map(Some).map_err(io),
+    }
+}

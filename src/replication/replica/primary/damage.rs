@@ -1,0 +1,114 @@
+//! What a primary does with a read of keys that no member has intact (rule 76).
+//!
+//! Requests fail, and background work skips the damaged keys, so that all other keys keep working.
+
+use tandem_protocol::message::{FEATURE_REPAIR, Refusal};
+use tandem_protocol::types::Key;
+
+use super::Primary;
+use super::requests::PendingStoreRead;
+use super::resync::ChunkSender;
+use super::task::{IndexPurpose, Job, Task};
+use crate::effect::{DamagedPage, DamagedRead, StoreRead};
+use crate::replica::ReplicaContext;
+use crate::replica::state::ReplicaState;
+
+/// The refusal of a request that cannot be continued after the damaged keys.
+const DAMAGED: Refusal = Refusal::Damaged { resume_after: None };
+
+impl Primary {
+    /// Ends a read that has met damage. Returns it if its reader can only wait for a repair.
+    pub fn on_read_failed(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        failed: DamagedRead,
+    ) -> Option<DamagedRead> {
+        let token = failed.read.token();
+        match (self.requests.reads.purpose(token)?, &failed.page) {
+            (PendingStoreRead::GarbagePage(_), _) => return Some(failed),
+            // An older learner could not tell the damaged range from an empty one.
+            (PendingStoreRead::RangeChunk { chunk, .. }, _)
+                if !ctx.peers.supports(chunk.learner(), FEATURE_REPAIR) =>
+            {
+                return Some(failed);
+            }
+            (
+                PendingStoreRead::DueRows
+                | PendingStoreRead::GarbageCandidates
+                | PendingStoreRead::EvictionCandidates
+                | PendingStoreRead::OrphanSearch,
+                Some(DamagedPage { rows, through, .. }),
+            ) => {
+                let applied = state.log.committed();
+                self.on_range_done(state, ctx, token, applied, rows.clone(), through.clone());
+            }
+            _ if matches!(failed.read, StoreRead::Changes { .. }) => {
+                self.on_changes_done(state, ctx, token, None);
+            }
+            _ => self.fail_reader(state, ctx, failed),
+        }
+        self.run_tasks(state, ctx);
+        None
+    }
+
+    fn fail_reader(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        DamagedRead { read, page }: DamagedRead,
+    ) {
+        let Some(purpose) = self.requests.reads.finish(read.token()) else { return };
+        match (purpose, read, page) {
+            (PendingStoreRead::Point { handle, .. }, ..) => ctx.refuse(handle, DAMAGED),
+            (PendingStoreRead::Scan { queued, .. }, _, page) => {
+                let resume_after = page.and_then(|page| page.through);
+                ctx.refuse(queued.handle, Refusal::Damaged { resume_after });
+            }
+            (
+                PendingStoreRead::Count { queued, .. } | PendingStoreRead::RevokedKeys { queued },
+                ..,
+            ) => ctx.refuse(queued.handle, DAMAGED),
+            (
+                PendingStoreRead::TaskRow { ticket, .. } | PendingStoreRead::TaskPage { ticket },
+                StoreRead::Get { key, .. },
+                _,
+            ) => {
+                self.requests.tasks.on_read_failed(ticket, key);
+                self.continue_task(state, ctx, ticket);
+            }
+            // The poll's own read of the key then fails.
+            (PendingStoreRead::PolledKey { .. }, StoreRead::Get { key, .. }, _) => {
+                self.requests.key_polls.wake(ctx, &key, &mut self.requests.queue);
+                self.admit_queued(state, ctx);
+            }
+            (PendingStoreRead::RangeChunk { chunk, after }, _, Some(page)) => {
+                let (followers, reads) = (&mut self.followers, &mut self.requests.reads);
+                if let Some(chunks) = ChunkSender::after_read(state, chunk, followers, reads) {
+                    chunks.send_damaged_chunk(ctx, chunk, after, page);
+                }
+            }
+            (purpose, read, _) => unreachable!("{purpose:?} does not start {read:?}"),
+        }
+    }
+
+    /// Ends a task that needs the damaged row `key`. Background work continues without that key.
+    pub(super) fn fail_task(&mut self, ctx: &mut ReplicaContext<'_>, task: Task, key: &Key) {
+        let tasks = &mut self.requests.tasks;
+        match task.job {
+            Job::Request(queued) => ctx.refuse(queued.handle, DAMAGED),
+            Job::Index(_, IndexPurpose::Revoke { queued, .. }) => {
+                ctx.refuse(queued.handle, DAMAGED);
+            }
+            Job::Upkeep(upkeep, key) => tasks.unschedule(upkeep, key),
+            Job::Index(mut entries, purpose) => {
+                entries.retain(|entry| entry.key != *key);
+                tasks.enqueue(Job::Index(entries, purpose));
+            }
+            Job::Evict(mut victims) => {
+                victims.retain(|victim| victim.key != *key);
+                tasks.enqueue(Job::Evict(victims));
+            }
+        }
+    }
+}

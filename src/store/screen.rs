@@ -1,0 +1,164 @@
+//! Keeps the rows of damaged ranges out of the results of reads (rule 76). Both engines use this.
+//!
+//! A page of a range read is cut short, so that it is either intact or inside one damaged range.
+
+use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{ChangedKeys, Key, Op};
+use tandem_replication::effect::{DamagedPage, DamagedRead, StoreRead, WorkerInput};
+
+use crate::RangeReadPage;
+
+/// The completion of `read`, given the one that the store has computed from its remaining rows.
+#[must_use]
+pub fn screen(damage: &DamagedRanges, read: &StoreRead, done: WorkerInput) -> WorkerInput {
+    if damage.is_empty() || planted(Mutant::DamagedRowsServed) {
+        return done;
+    }
+    let failed =
+        |page| WorkerInput::ReadDamaged(Box::new(DamagedRead { read: read.clone(), page }));
+    match (read, done) {
+        (_, WorkerInput::ReadDone { key, found, .. })
+            if damage.hides(&key, found.as_ref().map(|it| it.revision)) =>
+        {
+            failed(None)
+        }
+        (StoreRead::Changes { span, .. }, WorkerInput::ChangesDone { found: Some(found), .. })
+            if hides_changes(damage, span.0, &found) =>
+        {
+            failed(None)
+        }
+        (_, WorkerInput::CountDone { .. }) => failed(None),
+        (
+            StoreRead::Range { prefix, after, .. },
+            WorkerInput::RangeDone { set, token, applied, records, through },
+        ) => {
+            match screen_page(damage, prefix, after.as_ref(), RangeReadPage { records, through }) {
+                Ok(RangeReadPage { records, through }) => {
+                    WorkerInput::RangeDone { set, token, applied, records, through }
+                }
+                Err(page) => failed(Some(page)),
+            }
+        }
+        (_, done) => done,
+    }
+}
+
+/// Whether the state of a key that has changed since the op `after` is unknown.
+fn hides_changes(damage: &DamagedRanges, after: Op, changes: &ChangedKeys) -> bool {
+    // A delete leaves no revision, but is known to be later than `after`.
+    let may_predate = |range: &&DamagedRange| after < range.newest.op;
+    let hides_delete =
+        |key: &Key| damage.iter().filter(may_predate).any(|it| it.keys.contains(key));
+    changes.records.iter().any(|row| damage.hides(&row.key, Some(row.revision)))
+        || changes.deleted.iter().any(hides_delete)
+}
+
+/// The part of a page before its first damaged range, or the part inside that range if the page
+/// starts there.
+fn screen_page(
+    damage: &DamagedRanges,
+    prefix: &Key,
+    after: Option<&Key>,
+    mut page: RangeReadPage,
+) -> Result<RangeReadPage, DamagedPage> {
+    let after = after.filter(|after| *after >= prefix);
+    let covered = KeyRange { after: after.cloned(), through: page.through.clone() };
+    let has_prefix = |keys: &KeyRange| {
+        keys.through.as_ref().is_none_or(|through| through >= prefix)
+            && keys.after.as_ref().is_none_or(|after| after < prefix || after.starts_with(prefix))
+    };
+    let is_met = |keys: &KeyRange| keys.intersection(&covered).is_some_and(|it| has_prefix(&it));
+    let Some(DamagedRange { keys, newest }) = damage.iter().find(|range| is_met(&range.keys))
+    else {
+        return Ok(page);
+    };
+    if let Some(start) = keys.after.as_ref().filter(|it| *it >= prefix && Some(*it) > after) {
+        page.records.retain(|row| row.key <= *start);
+        return Ok(RangeReadPage { records: page.records, through: Some(start.clone()) });
+    }
+    let end = keys.through.as_ref().filter(|end| end.starts_with(prefix));
+    let through = [end, page.through.as_ref()].into_iter().flatten().min().cloned();
+    page.records.retain(|row| keys.contains(&row.key) && row.revision > *newest);
+    Err(DamagedPage { newest: *newest, rows: page.records, through })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a scan with any prefix and page size returns exactly the intact rows in intact pages,
+    //! and meets a damaged page if and only if a damaged key has its prefix.
+    //! Method: every damaged range over a small set of keys, on the in-memory engine.
+
+    use tandem_protocol::row::{Expiration, Row, ValueKind};
+    use tandem_protocol::types::{KeySet, Revision, Value};
+    use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect};
+
+    use super::*;
+    use crate::MemoryEngine;
+
+    const SET: KeySet = KeySet(0);
+    const KEYS: [&str; 8] = ["", "a", "aa", "ab", "b", "ba", "bb", "c"];
+
+    fn engine_with(keys: KeyRange) -> MemoryEngine {
+        let row = |key: &'static str| Row {
+            key: Key::from(key),
+            value: Value::new(),
+            revision: Revision::default(),
+            expiration: Expiration::Never,
+            kind: ValueKind::String,
+        };
+        let mut engine = MemoryEngine::new(1);
+        engine.store_changes(SET, Revision::default(), &KEYS.map(row), &[]);
+        let range = DamagedRange { keys, newest: Revision::default() };
+        engine.perform(StoreEffect::MarkDamaged { set: SET, range });
+        engine
+    }
+
+    /// The keys of the intact pages, and whether any page was damaged.
+    fn scan(engine: &MemoryEngine, prefix: &'static str, items: u32) -> (Vec<Key>, bool) {
+        let (mut found, mut met_damage, mut after) = (Vec::new(), false, None);
+        loop {
+            let (prefix, size) = (Key::from(prefix), PageLimits::new(items, u32::MAX));
+            let (set, token) = (SET, ReadToken(0));
+            let read = StoreRead::Range { set, token, prefix, after: after.clone(), size };
+            let through = match engine.read(read) {
+                WorkerInput::RangeDone { records, through, .. } => {
+                    found.extend(records.into_iter().map(|row| row.key));
+                    through
+                }
+                WorkerInput::ReadDamaged(failed) => {
+                    let page = failed.page.expect("a range read has a page");
+                    assert_eq!(page.rows, []);
+                    met_damage = true;
+                    page.through
+                }
+                other => panic!("unexpected {other:?}"),
+            };
+            if through.is_none() {
+                return (found, met_damage);
+            }
+            assert!(through > after, "no progress after {after:?}");
+            after = through;
+        }
+    }
+
+    #[test]
+    fn scans_separate_intact_and_damaged_pages() {
+        let ends = || KEYS.iter().map(|&key| Some(Key::from(key))).chain([None]);
+        for (after, through) in ends().flat_map(|after| ends().map(move |it| (after.clone(), it))) {
+            let keys = KeyRange { after, through };
+            let engine = engine_with(keys.clone());
+            for (prefix, items) in [("", 1), ("", 9), ("a", 1), ("a", 9), ("b", 2), ("c", 1)] {
+                let listed = KEYS.into_iter().filter(|key| key.starts_with(prefix));
+                let intact = listed.filter(|key| !keys.contains(key.as_bytes())).map(Key::from);
+                // A key that was never written can be damaged too.
+                let candidates =
+                    KEYS.iter().flat_map(|key| [(*key).to_owned(), format!("{key}\0")]);
+                let mut candidates = candidates.filter(|key| key.starts_with(prefix));
+                let is_damaged = candidates.any(|key| keys.contains(key.as_bytes()));
+                let expected = (intact.collect(), is_damaged);
+                assert_eq!(scan(&engine, prefix, items), expected, "{keys:?}, {prefix:?}");
+            }
+        }
+    }
+}
