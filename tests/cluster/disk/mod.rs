@@ -4,6 +4,7 @@ mod corruption;
 mod file_systems;
 mod first_start;
 mod full_disk;
+mod range_repair;
 mod released_data;
 mod sizes;
 mod space_rebalancing;

@@ -1,4 +1,4 @@
-//! `LD_PRELOAD` libraries that fake the wall clock or kill a process at a chosen file operation.
+//! `LD_PRELOAD` libraries that fake the wall clock, fail reads, or kill a process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,0 +1,106 @@
+//! Damaged tables on both replicas of a key set.
+//!
+//! Goal: while each key has an intact copy, every key stays readable, no process exits, and both
+//! replicas become complete again. An unreadable sector is damage like a flipped bit.
+//! Method: with the cluster stopped, one server gets a flipped bit in one key, and the other a bad
+//! sector in another key. All keys are read, and then again from each server alone.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use tandem::client::{Session, block_on};
+use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::types::ServerId;
+
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, preload, until_healthy, wait,
+};
+
+const SERVERS: [ServerId; 2] = [ServerId(1), ServerId(2)];
+const KEYS: usize = 150;
+
+fn key(number: usize) -> String {
+    format!("key-{number:04}")
+}
+
+fn value(number: usize) -> String {
+    format!("value of {number};").repeat(80)
+}
+
+/// A table of `server` that has the value of this key, and the value's offset.
+fn find(
+    cluster: &TestCluster,
+    server: ServerId,
+    number: usize,
+) -> Result<(PathBuf, usize), String> {
+    let tables = format!("state/server-{}/worker-0/store/keyspaces/1/tables", server.0);
+    let tables =
+        std::fs::read_dir(cluster.directory().join(tables)).map_err(|it| it.to_string())?;
+    let text = value(number);
+    let find_in = |path: PathBuf| {
+        let bytes = std::fs::read(&path).ok()?;
+        Some((path, bytes.windows(text.len()).position(|it| it == text.as_bytes())?))
+    };
+    let mut found: Vec<_> = tables.flatten().filter_map(|entry| find_in(entry.path())).collect();
+    // During a compaction, two tables have the key.
+    if found.len() == 1 { Ok(found.remove(0)) } else { Err(format!("found in {found:?}")) }
+}
+
+fn assert_all_readable(session: &Session) {
+    for number in 0..KEYS {
+        let found = block_on(session.get(key(number))).expect("the key has an intact copy").item;
+        assert_eq!(found.map(|it| it.value), Some(value(number).into()), "{}", key(number));
+    }
+}
+
+#[test]
+fn different_damage_on_both_replicas_loses_nothing() {
+    let settings = vec!["checkpoint_log = \"16KiB\"".to_owned()];
+    let plan =
+        ClusterSpec { servers: 2, key_sets: 1, spawn: false, settings, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session();
+    for number in 0..KEYS {
+        block_on(session.put(key(number), value(number))).expect("the write succeeds");
+    }
+    // A later checkpoint keeps the log from restoring the two keys.
+    for server in SERVERS {
+        wait::until("a checkpoint", RECOVERY_TIMEOUT, || find(&cluster, server, KEYS / 2));
+    }
+    cluster.kill_all().expect("the processes end");
+
+    let (flipped, at) = find(&cluster, SERVERS[0], 5).expect("one table has the key");
+    let mut bytes = std::fs::read(&flipped).expect("a table");
+    bytes[at] ^= 1;
+    std::fs::write(&flipped, bytes).expect("the table is writable");
+    let (unreadable, at) = find(&cluster, SERVERS[1], 40).expect("one table has the key");
+    // The link keeps the inode in use, so that no later file gets the bad sector.
+    std::fs::hard_link(&unreadable, cluster.directory().join("bad-table")).expect("a link");
+    let file = std::fs::metadata(&unreadable).expect("a table");
+    let library = preload::library(cluster.directory(), "bad_sector");
+    cluster.set_environment(vec![
+        ("LD_PRELOAD".to_owned(), library.into()),
+        ("BAD_SECTOR".to_owned(), format!("{} {} {}", file.dev(), file.ino(), at + 600).into()),
+    ]);
+    cluster.start_all().expect("the processes start");
+    until_healthy(&client);
+    assert_all_readable(&session);
+
+    // The secondary finds its damage when it measures its size.
+    for server in SERVERS {
+        let log = cluster.directory().join(format!("logs/server-{}.log", server.0));
+        wait::until("the repair", RECOVERY_TIMEOUT, || {
+            let log = std::fs::read_to_string(&log).expect("the server's log");
+            if log.contains("repaired a range of keys") { Ok(()) } else { Err(log) }
+        });
+    }
+    for server in SERVERS {
+        assert!(!cluster.has_exited(Role::Server(server)));
+        cluster.kill(Role::Server(server)).expect("the server ends");
+        assert_all_readable(&session);
+        cluster.start_server(server).expect("the server starts");
+        until_healthy(&client);
+    }
+}
