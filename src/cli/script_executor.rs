@@ -69,9 +69,9 @@ impl ServerSocket {
 
 /// Runs scripts until the server closes the socket.
 pub fn run() -> ExitCode {
-    // These only help an operator, and the kernel when it is out of memory.
+    // This only helps an operator. The OOM score stays that of the server: Kubernetes, and systemd
+    // by default, stop a whole cgroup when the kernel kills one of its processes.
     let _ = rustix::thread::set_name(c"tandem-script");
-    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(serve);
     match thread.map(|thread| thread.join()) {
         Ok(Ok(Err(error))) if error.kind() == io::ErrorKind::UnexpectedEof => ExitCode::SUCCESS,

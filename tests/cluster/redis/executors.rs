@@ -121,6 +121,9 @@ fn an_executor_has_no_files_and_its_death_loses_no_call() {
         let has_run = scripts(port, "finished") > finished;
         executors(&cluster).into_iter().find(|it| has_run && is_sandboxed(it)).ok_or("none".into())
     });
+    // In a container, the kernel would kill the server together with its executor.
+    let oom_score = |pid: i32| fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).ok();
+    assert_eq!(oom_score(pid), oom_score(server.pid));
     assert_eq!(fs::read(format!("/proc/{pid}/environ")).expect("it runs"), b"");
     for file in fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").flatten() {
         let target = fs::read_link(file.path()).expect("it is open").display().to_string();
