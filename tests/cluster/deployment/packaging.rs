@@ -1,7 +1,8 @@
-//! The Debian package's maintainer scripts and metadata, and the Compose file.
+//! The Debian package's maintainer scripts and metadata, the units, and the Compose file.
 //!
 //! Goal: an upgrade changes no permissions and stops nothing, a removal stops the units, and a
 //! purge keeps the user's files. Containers survive a reboot and see edits to `cluster.toml`.
+//! A bundle leaves no failed unit running, and the death of a child process stops no unit.
 //! Method: the scripts run in a mount namespace with an empty `/etc` and `/run`, where mocks record
 //! the commands that would change the system. The other files are read.
 
@@ -83,6 +84,25 @@ fn maintainer_scripts_install_upgrade_remove_and_purge() {
         system.run("postrm", &["purge"]);
         assert!(!unit.exists() && Path::new(config).exists());
     });
+}
+
+#[test]
+fn a_bundle_disables_a_unit_that_did_not_start() {
+    let functions = read("src/cli/commands/setup/functions.sh");
+    let mock = r#"systemctl() { echo "$@"; [ "$1" != enable ]; }"#;
+    let script = format!("{functions}\n{mock}\nstart tandem-sidecar@app.service");
+    let output = Command::new("sh").args(["-c", &script]).output().expect("there is a shell");
+    let calls = String::from_utf8_lossy(&output.stdout);
+    assert!(calls.ends_with("disable --quiet --now tandem-sidecar@app.service\n"), "{calls}");
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn units_with_child_processes_survive_an_oom_kill() {
+    for unit in ["tandem-server@.service", "tandem-meta.service"] {
+        let text = read(&format!("tools/packaging/{unit}"));
+        assert!(text.contains("\nOOMPolicy=continue\n") && text.contains("\nKillMode="), "{unit}");
+    }
 }
 
 #[test]

@@ -124,8 +124,15 @@ raise_socket_buffers() {
     done
 }
 
+# start UNIT: a unit that fails is disabled, because systemd would restart it forever. A sidecar would
+# then take the port of a Redis server as soon as that server restarts.
 start() {
     systemctl daemon-reload
-    systemctl enable --quiet --now "$1" || fail "$1 did not start; see: journalctl -u $1"
+    if ! systemctl enable --quiet --now "$1"; then
+        systemctl disable --quiet --now "$1" ||
+            fail "$1 did not start, and may keep trying; run: systemctl disable --now $1"
+        fail "$1 did not start, and is now disabled. Correct the cause (see: journalctl -u $1), and \
+run this script again"
+    fi
     echo "$1 is running"
 }
