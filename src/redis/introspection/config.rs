@@ -52,15 +52,20 @@ const TUNING: &[(&str, &str)] = &[
     ("zset-max-listpack-value", "64"),
 ];
 
+const KEEPALIVE: &str = "tcp-keepalive";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 const TRACKED_KEYS: &str = "tracking-table-max-keys";
 const SLOWLOG_LENGTH_MAX: i64 = 65_536;
 
+/// The limit of Linux.
+const KEEPALIVE_SECONDS_MAX: i64 = 32_767;
+
 /// A valid assignment of `CONFIG SET`.
 enum ConfigChange {
     None,
+    Keepalive(u32),
     Notifications(NotificationClasses),
     Tuning(&'static str, String),
     SlowlogThreshold(i64),
@@ -112,6 +117,7 @@ fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String
     }
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
+    add(KEEPALIVE, &server.shared.keepalive_seconds.load(Relaxed));
     add(NOTIFICATIONS, &*server.user.pubsub.notification_classes.lock());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));
     add(SLOWLOG_LENGTH, &slowlog.length_max());
@@ -126,10 +132,11 @@ fn set(server: &RespServer, pairs: &[Bytes]) -> Result<(), RespReply> {
     // The lock also makes the other assignments atomic for `CONFIG` on other threads.
     let mut tuning = shared.tuning.lock();
     let current = parameters(server, &tuning);
-    let changes = pairs.iter().map(|[name, value]| validate(&current, name, value));
+    let changes = pairs.iter().map(|[name, value]| validate(server, &current, name, value));
     for change in changes.collect::<Result<Vec<_>, _>>()? {
         match change {
             ConfigChange::None => {}
+            ConfigChange::Keepalive(it) => server.shared.keepalive_seconds.store(it, Relaxed),
             ConfigChange::Notifications(it) => *shared.pubsub.notification_classes.lock() = it,
             ConfigChange::Tuning(name, value) => {
                 tuning.insert(name, value);
@@ -143,6 +150,7 @@ fn set(server: &RespServer, pairs: &[Bytes]) -> Result<(), RespReply> {
 }
 
 fn validate(
+    server: &RespServer,
     current: &BTreeMap<String, String>,
     name: &[u8],
     value: &[u8],
@@ -173,6 +181,10 @@ fn validate(
         return Ok(ConfigChange::Tuning(name, value));
     }
     match name.as_str() {
+        // All users share the listener.
+        KEEPALIVE if !server.shared.options.has_users => {
+            number(0, KEEPALIVE_SECONDS_MAX).map(|it| ConfigChange::Keepalive(it as u32))
+        }
         SLOWLOG_THRESHOLD => number(-1, i64::MAX).map(ConfigChange::SlowlogThreshold),
         SLOWLOG_LENGTH => {
             number(0, SLOWLOG_LENGTH_MAX).map(|it| ConfigChange::SlowlogLength(it as usize))

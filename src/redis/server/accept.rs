@@ -4,10 +4,11 @@
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rustix::net::sockopt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
@@ -25,6 +26,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A connection fails after this many unanswered keepalive probes, as in Redis.
+const KEEPALIVE_PROBES: u32 = 3;
+
 /// A connection that is not registered with the runtime of any thread.
 enum AcceptedStream {
     Tcp(std::net::TcpStream),
@@ -38,7 +42,7 @@ impl SharedSidecar {
             self.port.store(socket.local_addr().map_or(0, |it| it.port()), Relaxed);
         }
         for thread in (0..self.threads.count()).cycle() {
-            match accept_one(&socket).await {
+            match accept_one(&socket, &self.keepalive_seconds).await {
                 Ok((stream, addresses)) => {
                     let adopt = |server: &Rc<RespServer>| {
                         if let Err(error) = server.adopt(stream, addresses) {
@@ -58,12 +62,18 @@ impl SharedSidecar {
 
 async fn accept_one(
     socket: &ListeningSocket,
+    keepalive_seconds: &AtomicU32,
 ) -> io::Result<(AcceptedStream, ClientSocketAddresses)> {
     match socket {
         ListeningSocket::Tcp(socket) => {
             let (stream, peer) = socket.accept().await?;
             // Replies are already coalesced, so Nagle's algorithm would only add latency.
             let _ = stream.set_nodelay(true);
+            if let seconds @ 1.. = keepalive_seconds.load(Relaxed)
+                && let Err(error) = enable_keepalive(&stream, seconds)
+            {
+                tracing::warn!(%peer, "cannot enable TCP keepalive for a Redis client: {error}");
+            }
             let addresses = ClientSocketAddresses {
                 peer: peer.to_string(),
                 local: stream.local_addr().map(|it| it.to_string()).unwrap_or_default(),
@@ -80,6 +90,15 @@ async fn accept_one(
             Ok((AcceptedStream::Unix(stream.into_std()?), addresses))
         }
     }
+}
+
+/// Makes the connection to a dead host fail after twice `idle_seconds` of silence.
+fn enable_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
+    let seconds = |count: u32| Duration::from_secs(count.into());
+    sockopt::set_tcp_keepidle(stream, seconds(idle_seconds))?;
+    sockopt::set_tcp_keepintvl(stream, seconds(idle_seconds.div_ceil(KEEPALIVE_PROBES)))?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
 impl RespServer {
@@ -164,5 +183,30 @@ impl RespServer {
         connection.close();
         self.drain.clients.update(|it| it - 1);
         self.drain.connection_closed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the kernel probes an idle client, unless `tcp-keepalive` is 0.
+    //! Method: the options of a socket that was accepted on the loopback interface.
+
+    use super::*;
+    use crate::server::listener::ListenAddress;
+    use crate::state::shared::DEFAULT_KEEPALIVE_SECONDS;
+
+    #[tokio::test]
+    async fn accepted_sockets_have_keepalive() -> io::Result<()> {
+        let socket = ListeningSocket::open(&ListenAddress::Tcp(([127, 0, 0, 1], 0).into())).await?;
+        let ListeningSocket::Tcp(listener) = &socket else { panic!("it is a TCP socket") };
+        for (seconds, expected) in [(DEFAULT_KEEPALIVE_SECONDS, Some(30)), (0, None)] {
+            let _client = TcpStream::connect(listener.local_addr()?).await?;
+            let (stream, _) = accept_one(&socket, &AtomicU32::new(seconds)).await?;
+            let AcceptedStream::Tcp(stream) = stream else { panic!("it is a TCP socket") };
+            let probing = sockopt::tcp_keepintvl(&stream)? * sockopt::tcp_keepcnt(&stream)?;
+            let detection = (sockopt::tcp_keepidle(&stream)? + probing).as_secs();
+            assert_eq!(sockopt::socket_keepalive(&stream)?.then_some(detection), expected);
+        }
+        Ok(())
     }
 }

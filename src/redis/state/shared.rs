@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
@@ -39,6 +39,10 @@ pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
 /// The values of the tuning parameters that were set.
 pub type TuningParameters = BTreeMap<&'static str, String>;
 
+/// The initial `tcp-keepalive`. Redis has 300, but a dead client that is blocked takes an element
+/// as long as its connection exists.
+pub const DEFAULT_KEEPALIVE_SECONDS: u32 = 15;
+
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 
@@ -58,6 +62,8 @@ pub struct SharedSidecar {
     pub(crate) run_id: u64,
     /// The TCP port, or 0.
     pub(crate) port: AtomicU16,
+    /// The idle time before the first keepalive probe of a new connection, or 0 for no probes.
+    pub(crate) keepalive_seconds: AtomicU32,
     pub(crate) last_client_id: AtomicU64,
     /// Each connection holds a permit, also after it was killed and until it has ended.
     pub(crate) connection_permits: Arc<Semaphore>,
@@ -89,6 +95,7 @@ impl SharedSidecar {
             since: clock::now(),
             run_id: random_number(),
             port: AtomicU16::new(0),
+            keepalive_seconds: AtomicU32::new(DEFAULT_KEEPALIVE_SECONDS),
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
