@@ -3,7 +3,7 @@
 //! Method: a mock transport acts as a cluster of one server and replies immediately. The test's
 //! thread injects faults, and uses neither the network nor a runtime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,6 +35,8 @@ struct State {
     dials: Vec<IdentityRole>,
     /// The number of requests that were sent.
     requests: usize,
+    /// Their IDs.
+    ids: Vec<u64>,
     /// Which link carried each write, by session.
     carried: Vec<(SessionId, LinkId)>,
     origins: Vec<Origin>,
@@ -181,6 +183,7 @@ impl Transport for MockTransport {
     fn send(&mut self, link: LinkId, id: u64, request: &Request) {
         let mut state = self.cluster.state();
         state.requests += 1;
+        state.ids.push(id);
         if state.silent {
             return;
         }
@@ -289,6 +292,22 @@ fn sessions_share_one_link_and_have_ids_of_their_own() {
     assert_eq!(ids.len(), 3);
     // Each of the two clients dials the server, and the metaserver if it began there.
     assert!(state.dials.len() <= 4, "{:?}", state.dials);
+}
+
+#[test]
+fn sessions_reuse_slots_but_neither_request_ids_nor_session_ids() {
+    const SESSIONS: usize = 100;
+    let cluster = MockCluster::default();
+    let client = cluster.client();
+    for _ in 0..SESSIONS {
+        let session = client.session();
+        // The previous session may close in the turn in which this one opens.
+        assert!(session.slot().0 < 3, "{:?}", session.slot());
+        block_on(session.put("a", "1")).expect("the cluster is healthy");
+    }
+    let state = cluster.state();
+    assert_eq!(BTreeSet::from_iter(&state.ids).len(), state.ids.len());
+    assert_eq!(BTreeSet::from_iter(state.origins.iter().map(|it| it.session)).len(), SESSIONS);
 }
 
 impl State {

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -34,8 +34,8 @@ use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskError;
-use crate::runtime::event_loop::SLOTS_MAX;
 use crate::runtime::mailbox::{self, ConsistencyOptions, EventLoopMailbox, SessionPurpose};
+use crate::runtime::slots::SLOTS_MAX;
 
 /// Each lease or lock waiter has at most one request in flight in the background.
 const BACKGROUND_OUTSTANDING_MAX: usize = 1 << 20;
@@ -54,7 +54,8 @@ pub(crate) struct SharedClientState {
     pub(crate) mailbox: Arc<EventLoopMailbox>,
     /// The random upper bits of all session IDs, which make them unique across clients.
     pub(crate) origin: u128,
-    pub(crate) sessions: AtomicU32,
+    /// The number of sessions that were opened.
+    pub(crate) sessions: AtomicU64,
     pub(crate) unique_ids: AtomicU64,
     /// The session for `SessionPurpose::Background`, which is opened on first use.
     pub(crate) background_slot: OnceLock<SessionSlot>,
@@ -72,7 +73,7 @@ impl Client {
     /// Opens a new session. This does not contact the cluster.
     ///
     /// # Panics
-    /// Panics if the client has opened more than about 16 million sessions in total.
+    /// Panics if the client has more than about 16 million sessions open at once.
     #[must_use]
     pub fn session(&self) -> Session {
         self.open(SessionPurpose::Operations)
@@ -90,18 +91,22 @@ impl Client {
     }
 
     fn open_slot(&self, used_for: SessionPurpose) -> SessionSlot {
-        let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
-        assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in total");
-        let id = SessionId(self.shared.origin | u128::from(slot));
+        let vacant = self.shared.mailbox.slots().take();
+        let Some(vacant) = vacant else {
+            // A closed client releases no slots, and fails the operations of every slot.
+            assert!(self.has_stopped(), "a client has at most {SLOTS_MAX} open sessions");
+            return SessionSlot(0);
+        };
+        let number = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
+        let id = SessionId(self.shared.origin.wrapping_add(number.into()));
         let mut settings = SessionSettings::new(id, (id.0 ^ (id.0 >> 64)) as u64);
         settings.outstanding_max = match used_for {
             SessionPurpose::Operations => self.shared.outstanding_max,
             SessionPurpose::Watch => KEY_SETS_MAX.into(),
             SessionPurpose::Background => BACKGROUND_OUTSTANDING_MAX,
         };
-        let slot = SessionSlot(slot);
-        self.shared.mailbox.post(mailbox::EventLoopMessage::Open { slot, settings, used_for });
-        slot
+        self.shared.mailbox.post(mailbox::EventLoopMessage::Open { vacant, settings, used_for });
+        vacant.slot
     }
 
     fn handle_to(&self, slot: SessionSlot) -> Session {

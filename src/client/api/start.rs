@@ -1,7 +1,6 @@
 //! Starts a client's event loop, on a dedicated thread or on the caller's thread.
 
 use std::future::Future;
-use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 
@@ -97,7 +96,7 @@ impl Client {
         let shared = SharedClientState {
             mailbox,
             origin: random >> 32 << 32,
-            sessions: AtomicU32::new(0),
+            sessions: Default::default(),
             unique_ids: Default::default(),
             background_slot: OnceLock::new(),
             timeout: options.timeout.into(),

@@ -10,7 +10,7 @@ use tandem_protocol::types::{KeySet, LinkId, Member, Revision, WorkerId};
 
 use super::transport::{Endpoint, Transport};
 
-/// Identifies a session within its client. Slots are never reused.
+/// Identifies a session within its client. The slot of a closed session is reused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub(crate) struct SessionSlot(pub(crate) u32);
 

@@ -10,7 +10,7 @@
 //! write. A request ID contains the session's slot and the attempt, which routes the response.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,6 +34,7 @@ use super::alarms::Alarms;
 use super::effects::SessionEffectExecutor;
 use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
 use super::pending_replies::{PendingReplies, ReplyTo};
+use super::slots::VacantSlot;
 use super::transactions::SessionTransactions;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, TaggedCommand};
@@ -50,9 +51,6 @@ use crate::runtime::failover_polls::FailoverPolls;
 
 /// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
 pub(super) const ATTEMPT_BITS: u32 = 40;
-
-/// The number of sessions that a client can open in total.
-pub(crate) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
 
 /// A session and its pending replies.
 struct SessionEntry {
@@ -108,6 +106,10 @@ pub(crate) struct EventLoop<T: Transport> {
     overload_state: OverloadState,
     /// Indexed by slot. `None` for a closed session.
     sessions: Vec<Option<Box<SessionEntry>>>,
+    /// The slots that have a session.
+    open_slots: BTreeSet<SessionSlot>,
+    /// The slots of the sessions that were closed in this turn.
+    vacated: Vec<VacantSlot>,
     /// Sessions without handles, which close when their transactions are resolved.
     closing: Vec<SessionSlot>,
     shutdown: Option<Shutdown>,
@@ -157,6 +159,8 @@ impl<T: Transport> EventLoop<T> {
             overload_state: OverloadState::Normal,
             cluster_requests: InFlightClusterRequests::new(options.metaserver.clone()),
             sessions: Vec::new(),
+            open_slots: BTreeSet::new(),
+            vacated: Vec::new(),
             closing: Vec::new(),
             shutdown: None,
             sizes: SizeLimits {
@@ -257,6 +261,7 @@ impl<T: Transport> EventLoop<T> {
             self.on_time(turn);
             self.pipelines.deliver();
             self.close_resolved_sessions();
+            self.vacated.drain(..).for_each(|vacant| mailbox.slots().release(vacant));
             if self.shutdown.as_ref().is_some_and(|it| self.closing.is_empty() || it.by <= turn) {
                 return self.transport.shutdown().await;
             }
@@ -322,8 +327,8 @@ impl<T: Transport> EventLoop<T> {
             EventLoopMessage::Stop { done } => self.stop(now, done),
             // Dropping the message reports that the client is closed.
             _ if self.shutdown.is_some() => {}
-            EventLoopMessage::Open { slot, settings, used_for } => {
-                self.open(now, slot, settings, used_for)
+            EventLoopMessage::Open { vacant, settings, used_for } => {
+                self.open(now, vacant, settings, used_for)
             }
             EventLoopMessage::Submit { slot, command, terms, by, reply } => {
                 self.submit(now, slot, terms.request(command), by, ReplyTo::One(reply));
@@ -450,7 +455,7 @@ impl<T: Transport> EventLoop<T> {
     fn open(
         &mut self,
         now: Time,
-        slot: SessionSlot,
+        VacantSlot { slot, attempt_last }: VacantSlot,
         settings: SessionSettings,
         used_for: SessionPurpose,
     ) {
@@ -458,7 +463,7 @@ impl<T: Transport> EventLoop<T> {
             self.failovers.on_watch_opened(now);
         }
         let transactions = SessionTransactions::new(&settings);
-        let mut machine = SessionMachine::new(settings);
+        let mut machine = SessionMachine::new(settings).with_attempts_after(attempt_last);
         if !self.view.sets.is_empty() {
             // A session without calls has no effects when it learns a view.
             machine.handle(now, SessionInput::ViewLearned(self.view.clone()), &mut Vec::new());
@@ -470,12 +475,15 @@ impl<T: Transport> EventLoop<T> {
         let pending_replies = PendingReplies::default();
         let entry = SessionEntry { machine, pending_replies, transactions, used_for };
         self.sessions[index] = Some(Box::new(entry));
+        self.open_slots.insert(slot);
     }
 
     /// Closes a session, and fails its pending operations.
     fn close(&mut self, slot: SessionSlot) {
         let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
         let Some(entry) = entry else { return };
+        self.open_slots.remove(&slot);
+        self.vacated.push(VacantSlot { slot, attempt_last: entry.machine.attempt_last() });
         if entry.used_for == SessionPurpose::Watch {
             self.failovers.on_watch_closed();
         }
@@ -629,11 +637,10 @@ impl<T: Transport> EventLoop<T> {
         self.alarms.on_time(now);
         if self.sessions_due.is_some_and(|due| due <= now) {
             self.sessions_due = None;
-            for index in 0..self.sessions.len() {
-                let Some(entry) = &self.sessions[index] else { continue };
-                let due = entry.deadline();
+            for slot in self.slots() {
+                let due = self.entry(slot).and_then(|entry| entry.deadline());
                 if due.is_some_and(|due| due <= now) {
-                    self.with_transactions(now, SessionSlot(index as u32), |it| it.on_time(now));
+                    self.with_transactions(now, slot, |it| it.on_time(now));
                 } else {
                     self.note_deadline(due);
                 }
@@ -667,8 +674,7 @@ impl<T: Transport> EventLoop<T> {
     }
 
     fn slots(&self) -> Vec<SessionSlot> {
-        let open = self.sessions.iter().enumerate().filter(|(_, entry)| entry.is_some());
-        open.map(|(index, _)| SessionSlot(index as u32)).collect()
+        self.open_slots.iter().copied().collect()
     }
 
     fn note_deadline(&mut self, due: Option<Time>) {

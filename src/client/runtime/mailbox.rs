@@ -1,7 +1,7 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
 use tandem_protocol::message::{
@@ -21,6 +21,7 @@ use crate::api::pipeline::PipelineBatch;
 use crate::compat::format::FormatCache;
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
+use crate::runtime::slots::{SlotAllocator, VacantSlot};
 
 /// The consistency options of a session handle.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -58,7 +59,7 @@ pub(crate) enum SessionPurpose {
 /// A command from a handle to the loop.
 pub(crate) enum EventLoopMessage {
     Open {
-        slot: SessionSlot,
+        vacant: VacantSlot,
         settings: SessionSettings,
         used_for: SessionPurpose,
     },
@@ -146,6 +147,8 @@ pub(crate) struct EventLoopMailbox {
     commands: Mutex<Option<Vec<EventLoopMessage>>>,
     pub(crate) notify: Notify,
     on_close: Notify,
+    /// Handles take slots, and the event loop releases them.
+    slots: Mutex<SlotAllocator>,
     /// Why the last dial failed.
     failure: Mutex<Option<String>>,
     /// Why the cluster refuses this client, if a dial was refused and none has succeeded since.
@@ -171,6 +174,7 @@ impl Default for EventLoopMailbox {
             commands: Mutex::new(Some(Vec::new())),
             notify: Notify::new(),
             on_close: Notify::new(),
+            slots: Mutex::default(),
             failure: Mutex::default(),
             revocation: Mutex::default(),
             metaserver_certificate: Mutex::default(),
@@ -215,6 +219,10 @@ impl EventLoopMailbox {
             self.notify.notify_one();
         }
         queue.push(command);
+    }
+
+    pub(crate) fn slots(&self) -> MutexGuard<'_, SlotAllocator> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

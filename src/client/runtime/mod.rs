@@ -9,4 +9,5 @@ pub(crate) mod mailbox;
 pub(crate) mod pending_replies;
 #[cfg(feature = "hooks")]
 pub(crate) mod simulated;
+pub(crate) mod slots;
 pub(crate) mod transactions;

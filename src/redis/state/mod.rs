@@ -69,8 +69,7 @@ pub struct RespServer {
     pub(crate) key_counters: RefCell<KeyCounters>,
     /// Only the first thread's cache is used.
     usage: ClusterUsageCache,
-    /// Sessions of closed connections, reused because a cluster client can open only a limited
-    /// number.
+    /// Sessions of closed connections, reused because servers keep a deduplication record for each.
     pub(crate) sessions: RefCell<Vec<Session>>,
     buffer: RefCell<Box<[u8]>>,
     spares: RefCell<Vec<SpareBuffers>>,

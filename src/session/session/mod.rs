@@ -227,6 +227,19 @@ impl SessionMachine {
         }
     }
 
+    /// Numbers the attempts of a new session after `last`, so that it ignores the late replies to
+    /// an earlier session with the same request IDs.
+    #[must_use]
+    pub fn with_attempts_after(self, last: AttemptId) -> SessionMachine {
+        SessionMachine { attempt_last: last, ..self }
+    }
+
+    /// No attempt of this session has had a higher ID.
+    #[must_use]
+    pub fn attempt_last(&self) -> AttemptId {
+        self.attempt_last
+    }
+
     /// The newest view that this session has merged.
     #[must_use]
     pub fn view(&self) -> &View {
