@@ -105,6 +105,11 @@ pub use api::update::{ReadWithTtl as Look, Stat as Measure};
 #[doc(hidden)]
 pub use api::watch::RowEvent;
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
+#[doc(hidden)]
+pub use api::{
+    memory::{MemoryPool, MemoryReservation},
+    transaction::memory::ELEMENT_BYTES,
+};
 #[doc(inline)]
 pub use compat::{
     Answer, Ended, MetaAnswer, MetaRefusal, MetaRequest, NotDone, Operation, Pipeline, ReadLevel,

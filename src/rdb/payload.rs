@@ -57,17 +57,32 @@ pub fn encode(
 
 /// Decodes a payload of any version whose type is known. It uses no files.
 pub fn decode(payload: &[u8]) -> Result<DecodedValue, PayloadError> {
+    decode_within(payload, EXPANDED_BYTES_MAX)
+}
+
+/// The limit on the decompressed data and the elements of a payload of this length.
+#[must_use]
+pub fn expanded_bytes_max(payload_bytes: usize) -> usize {
+    payload_bytes.saturating_mul(EXPANSION_MAX).min(EXPANDED_BYTES_MAX)
+}
+
+/// Like `decode`, with a further limit on the expansion.
+pub fn decode_within(payload: &[u8], bytes_max: usize) -> Result<DecodedValue, PayloadError> {
     let (data, checksum) = payload.split_last_chunk().ok_or(PayloadError::Checksum)?;
     if CHECKSUM.checksum(data) != u64::from_le_bytes(*checksum) {
         return Err(PayloadError::Checksum);
     }
-    decode_verified(data)
+    decode_value(data, bytes_max)
 }
 
 /// Decodes a payload without its checksum, which a fuzzer would never guess.
 pub fn decode_verified(data: &[u8]) -> Result<DecodedValue, PayloadError> {
+    decode_value(data, EXPANDED_BYTES_MAX)
+}
+
+fn decode_value(data: &[u8], bytes_max: usize) -> Result<DecodedValue, PayloadError> {
     let (value, version) = data.split_last_chunk().ok_or(PayloadError::Checksum)?;
-    let bytes_max = data.len().saturating_mul(EXPANSION_MAX).min(EXPANDED_BYTES_MAX);
+    let bytes_max = expanded_bytes_max(data.len()).min(bytes_max);
     let (mut string, mut builder, mut failure) = (None, None, None);
     let new_builder = |kind| CollectionBuilder::into(kind, LocalCollection::in_memory());
     let read =

@@ -226,6 +226,9 @@ impl std::error::Error for Error {}
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Error::NotDone { what, .. } if what == super::memory::MEMORY_WAIT => f.write_str(
+                "not applied: other large commands are using the sidecar's memory; retry later",
+            ),
             Error::NotDone { what, why } => {
                 write!(f, "{what} failed with no effect: ")?;
                 if self.kind() == ErrorKind::ValueTooLarge

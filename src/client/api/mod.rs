@@ -12,6 +12,7 @@ pub(crate) mod error;
 pub(crate) mod handle;
 pub(crate) mod lease;
 pub(crate) mod lock;
+pub(crate) mod memory;
 pub(crate) mod options;
 mod oversized;
 pub(crate) mod pipeline;

@@ -14,6 +14,7 @@ use super::answers::ErrorContext;
 use super::atomic::BatchOutcome;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
+use super::memory::MEMORY_WAIT;
 use super::staged::StagedOutcome;
 use super::transaction::{Commit, CommitError, Transaction};
 
@@ -34,6 +35,7 @@ impl Error {
 
     fn about(self, what: String) -> Error {
         match self.into_released() {
+            Error::NotDone { what, why } if what == MEMORY_WAIT => Error::NotDone { what, why },
             Error::NotDone { why, .. } => Error::NotDone { what, why },
             Error::Unknown { why, .. } => Error::Unknown { what, why },
             other => other,

@@ -17,6 +17,7 @@ use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::handle::{ReadFrom, WriteTo};
+use crate::api::memory::MemoryPool;
 use crate::api::pipeline::PipelineBatch;
 use crate::compat::format::FormatCache;
 use crate::connect::pool::SessionSlot;
@@ -157,6 +158,8 @@ pub(crate) struct EventLoopMailbox {
     /// From the first view. It never changes.
     pub(crate) partitioner: OnceLock<Partitioner>,
     pub(crate) format: FormatCache,
+    /// See `Client::share_memory`.
+    pub(crate) memory: OnceLock<Arc<MemoryPool>>,
     /// No later reservation of this client is older (rule 62).
     pub(crate) newest_reservation_us: AtomicU64,
     /// See `Client::take_two_phase_commits`.
@@ -180,6 +183,7 @@ impl Default for EventLoopMailbox {
             metaserver_certificate: Mutex::default(),
             partitioner: OnceLock::new(),
             format: FormatCache::default(),
+            memory: OnceLock::new(),
             key_bytes_max: AtomicU32::new(0),
             value_bytes_max: AtomicU32::new(0),
             paged_bytes_max: AtomicU32::new(0),

@@ -87,6 +87,14 @@ struct DatabaseExecutor<'a> {
 }
 
 impl StepExecutor for DatabaseExecutor<'_> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), Interrupted> {
+        self.inner.reserve(bytes)
+    }
+
+    fn reservable_bytes(&self) -> usize {
+        self.inner.reservable_bytes()
+    }
+
     fn get_range(&mut self, key: &Bytes, range: Range<usize>) -> Result<Bytes, Interrupted> {
         self.inner.get_range(&self.database.key(key), range)
     }

@@ -100,9 +100,34 @@ impl DumpProcedure {
         if !replaces && keys.stat(key)?.is_some() {
             return Ok(RespReply::error("BUSYKEY Target key name already exists."));
         }
-        match ttl.clone().and_then(|ttl| Ok((ttl, payload::decode(payload).map_err(refusal)?))) {
-            Ok((ttl, value)) => store(keys, key, value, ttl),
-            Err(error) => Ok(error),
+        let ttl = match ttl {
+            Ok(ttl) => *ttl,
+            Err(error) => return Ok(error.clone()),
+        };
+        match decode(keys, payload)? {
+            Ok(value) => store(keys, key, value, ttl),
+            Err(error) => Ok(refusal(error)),
+        }
+    }
+}
+
+/// The decoded size is unknown in advance, so each attempt reserves four times as much as the last.
+fn decode(
+    keys: &mut dyn StepExecutor,
+    payload: &[u8],
+) -> Result<Result<DecodedValue, PayloadError>, Interrupted> {
+    let bytes_max = payload::expanded_bytes_max(payload.len());
+    let mut reserved = 0;
+    loop {
+        // With nothing left, the further byte aborts the transaction.
+        let available = keys.reservable_bytes().max(1);
+        let further =
+            (3 * reserved).max(8 * payload.len()).min(bytes_max - reserved).min(available);
+        keys.reserve(further)?;
+        reserved += further;
+        match payload::decode_within(payload, reserved) {
+            Err(PayloadError::TooLarge) if reserved < bytes_max => {}
+            decoded => return Ok(decoded),
         }
     }
 }
@@ -166,6 +191,7 @@ fn dump(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupt
         let read = Operation::Raw(RawOperation::Read { from, bytes_max: COPY_CHUNK_BYTES });
         match keys.collection(key, &read)? {
             Ok(OperationReply::Raw(RawReply::Chunk { chunk, next })) => {
+                keys.reserve(chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum())?;
                 if copy.execute(&Operation::Raw(RawOperation::Append(chunk))).is_err() {
                     return Ok(corrupt());
                 }

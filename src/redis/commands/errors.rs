@@ -44,6 +44,15 @@ pub fn oversized(limit: &str) -> RespReply {
     RespReply::error(format!("{message} {limit}; split it"))
 }
 
+/// The error of a command that needs more than `bytes_max` of memory. A retry cannot succeed.
+#[must_use]
+pub fn out_of_memory(bytes_max: usize) -> RespReply {
+    RespReply::error(format!(
+        "ERR the transaction was not applied: it needs over {bytes_max} bytes of memory \
+         (--resp-transaction-size); use fewer elements in one command"
+    ))
+}
+
 /// The error of an increment that the stored value does not permit.
 #[must_use]
 pub fn rejected(reason: Rejection) -> RespReply {

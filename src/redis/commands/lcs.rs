@@ -73,6 +73,12 @@ impl LcsOptions {
     }
 }
 
+/// The memory that `LcsOptions::reply` needs. It needs none to refuse long strings.
+pub fn table_bytes(one: &[u8], other: &[u8]) -> usize {
+    let cells = one.len().saturating_mul(other.len());
+    if cells > CELLS_MAX { 0 } else { cells * size_of::<u16>() }
+}
+
 /// The runs of the subsequence that Redis chooses, from the last to the first.
 fn matches(one: &[u8], other: &[u8]) -> Vec<LcsMatch> {
     let mut lengths = vec![0u16; one.len() * other.len()];

@@ -49,6 +49,17 @@ pub fn reply_of(result: ProcedureResult) -> Result<RespReply, Interrupted> {
 pub trait StepExecutor {
     fn step(&mut self, step: Step) -> Result<StepResult, Interrupted>;
 
+    /// Must precede an allocation that can be far larger than the command. The reservations of a
+    /// command add up, and abort the transaction at its limit.
+    fn reserve(&mut self, _bytes: usize) -> Result<(), Interrupted> {
+        Ok(())
+    }
+
+    /// What the command can still reserve.
+    fn reservable_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     /// Names keys that the command has not declared, so that they are read together.
     fn announce(&mut self, _keys: Vec<Bytes>) -> Result<(), Interrupted> {
         Ok(())

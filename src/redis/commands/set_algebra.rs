@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tandem_client::ELEMENT_BYTES;
 use tandem_protocol::collections::set::{SetOperation, SetReply, sort_small_integers};
 use tandem_protocol::collections::sorted_set::{
     ScoreCondition, ScoredMember, SortedSetOperation, SortedSetReply,
@@ -165,6 +166,7 @@ impl SetCombination {
         }
         let mut scores = BTreeMap::new();
         for (index, input) in inputs.iter().enumerate() {
+            let len_before = scores.len();
             match self.operator {
                 SetOperator::Union => self.unite(&mut scores, input.read(keys)?),
                 _ if index == 0 => self.unite(&mut scores, input.read(keys)?),
@@ -188,6 +190,8 @@ impl SetCombination {
                     scores.retain(|_, _| found.next().flatten().is_none());
                 }
             }
+            // Each member is in the map, and later in the result.
+            keys.reserve(2 * ELEMENT_BYTES * scores.len().saturating_sub(len_before))?;
         }
         Ok(scores)
     }

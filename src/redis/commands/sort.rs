@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
+use tandem_client::ELEMENT_BYTES;
 use tandem_protocol::collections::hash::{HashOperation, HashReply};
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::set::{SetOperation, SetReply};
@@ -26,10 +27,6 @@ pub const COMMANDS: &[CommandSpec] = &[
         .with(ReadsUndeclaredKeys),
     read("sort_ro", -2, ONE, |args| sort(args, false)).with(ReadsUndeclaredKeys),
 ];
-
-/// The limit on the names that the patterns of one command produce, and on its result. A short
-/// command can ask for the product of many elements and many or long patterns.
-const EXPANDED_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SortProcedure {
@@ -130,15 +127,14 @@ impl KeyPattern {
         }));
         keys.announce(names.iter().flatten().cloned().collect())?;
         let mut value_of = |name: &Bytes| -> ProcedureResult<Option<Bytes>> {
-            let Some(field) = field else { return Ok(keys.get(name)?.unwrap_or_default()) };
-            match keys
-                .collection(name, &Operation::Hash(HashOperation::Get(vec![field.clone()])))?
-            {
-                Ok(OperationReply::Hash(HashReply::Values(mut values))) => {
-                    Ok(values.pop().flatten())
-                }
-                _ => Ok(None),
-            }
+            let get = field.clone().map(|field| Operation::Hash(HashOperation::Get(vec![field])));
+            let value = match get.map(|get| keys.collection(name, &get)).transpose()? {
+                None => keys.get(name)?.unwrap_or_default(),
+                Some(Ok(OperationReply::Hash(HashReply::Values(mut all)))) => all.pop().flatten(),
+                Some(_) => None,
+            };
+            keys.reserve(value.as_ref().map_or(0, Bytes::len))?;
+            Ok(value)
         };
         names.iter().map(|name| name.as_ref().map_or(Ok(None), &mut value_of)).collect()
     }
@@ -159,7 +155,7 @@ impl SortProcedure {
         } else {
             let mut elements = read_ranks(keys, &self.key, kind, 0, -1)?;
             if !self.is_unsorted {
-                check_size(&elements, self.by.as_slice())?;
+                keys.reserve(expanded_bytes(&elements, self.by.as_slice()))?;
                 elements = self.sorted(keys, elements)?;
             } else {
                 // A set has no order of its own. Redis sorts it too, in scripts and for `STORE`.
@@ -167,7 +163,11 @@ impl SortProcedure {
             }
             elements.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX)).collect()
         };
-        check_size(&elements, &self.gets)?;
+        keys.reserve(expanded_bytes(&elements, &self.gets))?;
+        if self.destination.is_some() {
+            // Storing a list takes further copies. Reserving them now refuses the command early.
+            keys.reserve(ELEMENT_BYTES.saturating_mul(elements.len() * self.gets.len().max(1)))?;
+        }
         let patterns = if self.gets.is_empty() { &[KeyPattern::Element][..] } else { &self.gets };
         let columns = patterns.iter().map(|pattern| pattern.values(keys, &elements));
         let columns = columns.collect::<ProcedureResult<Vec<_>>>()?;
@@ -177,7 +177,7 @@ impl SortProcedure {
             return Ok(RespReply::Array(values.map(RespReply::value).collect()));
         };
         let values = Vec::from_iter(values.map(Option::unwrap_or_default));
-        check_size(&values, &[KeyPattern::Element])?;
+        drop((columns, elements));
         let count = values.len() as i64;
         keys.delete(destination)?;
         if count > 0 {
@@ -273,13 +273,12 @@ fn read_ranks(
     }
 }
 
-fn check_size(elements: &[Bytes], patterns: &[KeyPattern]) -> Result<(), RespReply> {
-    let element_bytes: usize = elements.iter().map(|it| it.len() + size_of::<RespReply>()).sum();
+/// The memory of one name or value for each element and pattern. A short command can ask for the
+/// product of many elements and many or long patterns.
+fn expanded_bytes(elements: &[Bytes], patterns: &[KeyPattern]) -> usize {
+    let element_bytes: usize = elements.iter().map(|it| it.len() + ELEMENT_BYTES).sum();
     let bytes = patterns.iter().map(|pattern| {
         element_bytes.saturating_add(pattern.bytes().saturating_mul(elements.len()))
     });
-    if bytes.fold(0, usize::saturating_add) > EXPANDED_BYTES_MAX {
-        return Err(RespReply::error("ERR the keys or the result of SORT exceed 1 GiB; use LIMIT"));
-    }
-    Ok(())
+    bytes.fold(0, usize::saturating_add)
 }

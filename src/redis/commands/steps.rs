@@ -47,6 +47,31 @@ impl ParsedCommand {
         self.operations().any(|it| it.op.is_write())
     }
 
+    /// Like `reply`. `admit` sees the reply of each operation before the next one is built.
+    pub fn try_reply<E>(
+        &self,
+        results: &mut impl Iterator<Item = StepResult>,
+        admit: &mut impl FnMut(&RespReply) -> Result<(), E>,
+    ) -> Result<RespReply, E> {
+        match self {
+            ParsedCommand::Compound(operations, aggregation) => {
+                let replies = operations.iter().map(|operation| {
+                    let reply = operation.reply(results.next().expect("every step has a result"));
+                    admit(&reply).map(|()| reply)
+                });
+                Ok(aggregation.reply(replies.collect::<Result<_, E>>()?))
+            }
+            ParsedCommand::Transaction(commands) => {
+                let replies = commands.iter().map(|command| command.try_reply(results, admit));
+                replies.collect::<Result<_, E>>().map(RespReply::Array)
+            }
+            command => {
+                let reply = command.clone().reply(results);
+                admit(&reply).map(|()| reply)
+            }
+        }
+    }
+
     /// Takes one result for each of the command's steps, and returns its reply. As in Redis, an
     /// error of one command does not affect the others.
     pub fn reply(self, results: &mut impl Iterator<Item = StepResult>) -> RespReply {

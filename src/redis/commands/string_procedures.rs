@@ -5,7 +5,7 @@ use tandem_client::{Action, Only, Ttl, Update};
 use tandem_protocol::collections::KeyEvent;
 
 use super::bitfield::{self, BitfieldOperation};
-use super::lcs::LcsOptions;
+use super::lcs::{LcsOptions, table_bytes};
 use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, quoted, syntax_error};
 use crate::commands::errors::wrong_type;
@@ -73,9 +73,11 @@ impl StringProcedure {
             StringProcedure::Bitfield { key, operations } => run_bitfield(keys, key, operations),
             StringProcedure::Lcs { keys: [one, other], options } => {
                 Ok(match (keys.get(one)?, keys.get(other)?) {
-                    (Ok(one), Ok(other)) => options.as_ref().map_or_else(RespReply::clone, |it| {
-                        it.reply(&one.unwrap_or_default(), &other.unwrap_or_default())
-                    }),
+                    (Ok(one), Ok(other)) => {
+                        let (one, other) = (one.unwrap_or_default(), other.unwrap_or_default());
+                        keys.reserve(table_bytes(&one, &other))?;
+                        options.as_ref().map_or_else(RespReply::clone, |it| it.reply(&one, &other))
+                    }
                     _ => RespReply::error("ERR The specified keys must contain string values"),
                 })
             }
@@ -89,15 +91,19 @@ fn run_bitop(
     destination: &Bytes,
     sources: &[Bytes],
 ) -> Result<RespReply, Interrupted> {
-    let mut values = Vec::with_capacity(sources.len());
+    let (mut values, mut bytes) = (Vec::with_capacity(sources.len()), 0);
     for source in sources {
-        match keys.get(source)? {
-            Ok(value) => values.push(value.unwrap_or_default()),
+        let value = match keys.get(source)? {
+            Ok(value) => value.unwrap_or_default(),
             Err(error) => return Ok(error),
+        };
+        bytes += value.len();
+        if bytes > BITOP_BYTES_MAX {
+            return Ok(RespReply::error("ERR the sources of BITOP exceed 1 GiB in total"));
         }
-    }
-    if values.iter().map(Bytes::len).sum::<usize>() > BITOP_BYTES_MAX {
-        return Ok(RespReply::error("ERR the sources of BITOP exceed 1 GiB in total"));
+        // Each read of a paged string is a copy.
+        keys.reserve(value.len())?;
+        values.push(value);
     }
     let result = operator.apply(&values);
     let length = result.len() as i64;

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_client::ELEMENT_BYTES;
 use tandem_protocol::collections::string::{StringOperation, StringReply};
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 use tandem_protocol::database::Database;
@@ -20,7 +21,7 @@ use crate::commands::parsed::{KeyspaceCommand, ParsedCommand};
 use crate::commands::procedure::{Interrupted, StepExecutor, copy_range};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::user::UserState;
-use crate::resp::reply::RespReply;
+use crate::resp::reply::{RespReply, element_count, memory_bytes};
 
 /// Why an evaluation has ended early. Nothing may be written.
 #[derive(Clone, Debug)]
@@ -74,6 +75,17 @@ pub trait EvaluatedKeys: Any + Send {
     /// As in `StepExecutor`.
     fn move_collection(&mut self, from: &Bytes, to: &Bytes) -> Result<bool, Abort>;
 
+    /// The limit of `reserve`.
+    fn memory_bytes_max(&self) -> usize;
+
+    /// Makes room for `bytes` in total, besides the data of the keys.
+    fn reserve(&mut self, bytes: usize) -> Result<(), Abort> {
+        if bytes > self.memory_bytes_max() {
+            return Err(Abort::Declined(DeclineReason::Limit));
+        }
+        Ok(())
+    }
+
     /// Announces the keys of a procedure.
     fn read_in_advance(&mut self, _keys: Vec<Bytes>) -> Result<(), Abort> {
         Ok(())
@@ -99,11 +111,54 @@ pub struct Evaluation {
     pub limits: EvaluationLimits,
     /// The cause of the latest `Interrupted`.
     abort: Option<Abort>,
+    memory: EvaluationMemory,
+}
+
+/// The bytes that an evaluation has reserved.
+#[derive(Default)]
+struct EvaluationMemory {
+    /// The replies of the commands that have ended.
+    replies: usize,
+    /// The heap of the running script.
+    heap: usize,
+    /// The working memory of the running command.
+    command: usize,
+}
+
+impl EvaluationMemory {
+    fn total(&self) -> usize {
+        self.command.saturating_add(self.replies + self.heap)
+    }
 }
 
 impl Evaluation {
     pub fn new(keys: Box<dyn EvaluatedKeys>, limits: EvaluationLimits) -> Evaluation {
-        Evaluation { keys, limits, abort: None }
+        Evaluation { keys, limits, abort: None, memory: EvaluationMemory::default() }
+    }
+
+    /// Ends a command or a script, whose reply stays in memory until the commit.
+    pub fn keep_reply(&mut self, reply: &RespReply) -> Result<(), Abort> {
+        let replies = self.memory.replies + memory_bytes(reply);
+        self.memory = EvaluationMemory { replies, heap: 0, command: 0 };
+        self.keys.reserve(replies)
+    }
+
+    /// No reply is kept any more.
+    pub fn drop_replies(&mut self) {
+        self.memory = EvaluationMemory::default();
+    }
+
+    pub fn reserve_heap(&mut self, bytes: usize) -> Result<(), Abort> {
+        if bytes <= self.memory.heap {
+            return Ok(());
+        }
+        self.memory.heap = bytes;
+        self.keys.reserve(self.memory.total())
+    }
+
+    fn reserve_for_command(&mut self, bytes: usize) -> Result<(), Abort> {
+        self.memory.command = self.memory.command.saturating_add(bytes);
+        self.keys.reserve(self.memory.total())
     }
 
     /// Applies a command other than a script or a local one.
@@ -113,6 +168,10 @@ impl Evaluation {
         database: Database,
     ) -> Result<RespReply, Abort> {
         self.keys.start_command();
+        // A script has copied the reply of its previous command to its heap.
+        if std::mem::take(&mut self.memory.command) > 0 {
+            self.keys.reserve(self.memory.total())?;
+        }
         match parsed {
             ParsedCommand::Atomic(procedure) => self.run_procedure(|keys| procedure.run(keys)),
             ParsedCommand::Keyspace(command) => {
@@ -125,7 +184,9 @@ impl Evaluation {
                     return Ok(reply);
                 }
                 let results = self.keys.run_steps(parsed.steps().collect())?;
-                Ok(parsed.clone().reply(&mut results.into_iter()))
+                parsed.try_reply(&mut results.into_iter(), &mut |reply| {
+                    self.reserve_for_command(ELEMENT_BYTES * element_count(reply))
+                })
             }
         }
     }
@@ -181,6 +242,14 @@ impl StepExecutor for Evaluation {
             Ok(StepResult::Corrupt) => Err(self.interrupt(corrupt().into())),
             result => result.map_err(|abort| self.interrupt(abort)),
         }
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), Interrupted> {
+        self.reserve_for_command(bytes).map_err(|abort| self.interrupt(abort))
+    }
+
+    fn reservable_bytes(&self) -> usize {
+        self.keys.memory_bytes_max().saturating_sub(self.memory.total())
     }
 
     fn announce(&mut self, keys: Vec<Bytes>) -> Result<(), Interrupted> {

@@ -4,6 +4,7 @@
 //! `execution/multi.rs` runs any other.
 
 use bytes::Bytes;
+use tandem_client::Only;
 use tandem_protocol::database::Database;
 
 use super::RespConnection;
@@ -12,13 +13,17 @@ use crate::commands::errors::cancelled;
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::functions::changes_libraries;
 use crate::commands::{CommandCall, CommandFlag, is_keyword};
+use crate::execution::cluster::check_reply_size;
 use crate::execution::executor::CommandResult;
 use crate::execution::multi::{self, ExecOutcome, WatchGuards, parse_steps};
 use crate::memory::BufferReservation;
 use crate::plan::{Mode, Route, StepsStrategy, plan};
 use crate::resp::failure::Failure;
-use crate::resp::reply::RespReply;
+use crate::resp::reply::{RespReply, memory_bytes};
 use crate::state::RespServer;
+
+/// A reply up to this size, such as that of `HELLO`, is never replaced by an error.
+const KEPT_REPLY_BYTES_MAX: usize = 2 << 10;
 
 /// The commands since `MULTI`. They are parsed when they run, because Redis checks their arguments
 /// only then.
@@ -105,11 +110,30 @@ pub struct WatchedKeys {
     guards: WatchGuards,
     /// A `WATCH` failed. Its client may have pipelined the `EXEC`, which must not run unguarded.
     is_incomplete: bool,
+    bytes: usize,
+    reservation: Option<BufferReservation>,
 }
 
 impl WatchedKeys {
     pub fn count(&self) -> usize {
         self.guards.len()
+    }
+
+    /// Counts the keys that a `WATCH` of `names` has added to the earlier `count`.
+    fn reserve(
+        &mut self,
+        server: &RespServer,
+        names: &[Bytes],
+        count: usize,
+    ) -> Result<(), RespReply> {
+        let mean_bytes = names.iter().map(Bytes::len).sum::<usize>().div_ceil(names.len());
+        self.bytes += (self.count() - count) * (mean_bytes + size_of::<(Bytes, Only)>());
+        let reservation = self.reservation.get_or_insert_with(|| server.shared.buffers.reserve());
+        if reservation.resize(self.bytes) {
+            return Ok(());
+        }
+        self.abandon();
+        Err(RespReply::no_effect("not watched: the sidecar's memory for commands is full"))
     }
 
     /// Ends the watches, and makes the next `EXEC` abort if there were any.
@@ -121,6 +145,7 @@ impl WatchedKeys {
 
 impl RespConnection {
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
+        let count = self.watched.count();
         let result = match self.queue.is_cancelled(&self.socket, None) {
             true => Err(cancelled()),
             false => {
@@ -129,6 +154,7 @@ impl RespConnection {
                 self.socket.while_invalidating(watch).await
             }
         };
+        let result = result.and(self.watched.reserve(&self.server, keys, count));
         self.watched.is_incomplete |= result.is_err();
         result.map(|()| RespReply::OK)
     }
@@ -144,10 +170,12 @@ impl RespConnection {
     }
 
     pub(super) async fn exec(&mut self) -> CommandResult {
-        let Some(MultiState { calls, is_aborted, .. }) = self.multi.take() else {
+        let Some(MultiState { calls, is_aborted, reservation: _reservation, .. }) =
+            self.multi.take()
+        else {
             return Err(RespReply::error("ERR EXEC without MULTI"));
         };
-        let WatchedKeys { guards, is_incomplete } = std::mem::take(&mut self.watched);
+        let WatchedKeys { guards, is_incomplete, .. } = std::mem::take(&mut self.watched);
         if is_aborted {
             return Err(RespReply::Error(Failure::Discarded));
         }
@@ -163,13 +191,27 @@ impl RespConnection {
         if outcome.is_ok() && calls.iter().any(changes_libraries) {
             self.server.cluster.user().scripts.functions.invalidate();
         }
+        // The replies of reads are dropped once they have filled the reply buffer.
+        let (bytes_max, mut bytes) = (self.server.cluster.reply_bytes_max(), 0);
+        let mut limit = |reply: RespReply| {
+            let own_bytes = memory_bytes(&reply);
+            if own_bytes > KEPT_REPLY_BYTES_MAX
+                && let Err(error) = check_reply_size(bytes_max, bytes + own_bytes)
+            {
+                return error;
+            }
+            bytes += own_bytes;
+            reply
+        };
         match outcome? {
             ExecOutcome::WatchedKeyChanged => return Ok(RespReply::NullArray),
             // Commands about the connection take effect once, and only after a commit.
             ExecOutcome::Committed(results) => {
                 for result in results {
                     replies.push(match result {
-                        ParsedCommand::Local(local, args) => self.run_local(local, &args).await,
+                        ParsedCommand::Local(local, args) => {
+                            limit(self.run_local(local, &args).await)
+                        }
                         result => result.reply(&mut std::iter::empty()),
                     });
                 }
@@ -178,7 +220,9 @@ impl RespConnection {
                 for call in calls {
                     let call = CommandCall { database: self.database, ..call };
                     let parsed = self.parse(&call).await;
-                    replies.push(Box::pin(self.run(&call, parsed)).await);
+                    let is_read = !call.spec.is_write && !matches!(parsed, ParsedCommand::Eval(_));
+                    let reply = Box::pin(self.run(&call, parsed)).await;
+                    replies.push(if is_read { limit(reply) } else { reply });
                 }
             }
         }

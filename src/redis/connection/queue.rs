@@ -17,7 +17,7 @@ use crate::execution::at_primary::ParsedCall;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::executor::Executor;
 use crate::execution::lease_ttls::LeaseTtlResolver;
-use crate::execution::pipelines::{PipelineQueue, RespPipeline};
+use crate::execution::pipelines::{PipelineQueue, RespPipeline, needs_reservation};
 use crate::execution::script_groups;
 use crate::execution::waiting_scripts::GROUP_COMMANDS_MAX;
 use crate::plan::CommandSize;
@@ -131,9 +131,7 @@ impl CommandQueue {
         if self.coalesced.is_empty() {
             return;
         }
-        socket
-            .while_invalidating(self.coalesced.run(&self.executor.session, &mut self.requests))
-            .await;
+        socket.while_invalidating(self.coalesced.run(&self.executor, &mut self.requests)).await;
         match self.coalesced.unavailable() {
             Some((_, true)) => self.on_failure(socket),
             Some((key, false)) => Box::pin(self.on_failed_read(socket, &key)).await,
@@ -179,6 +177,8 @@ impl CommandQueue {
                 outcome = pipeline.next_outcome();
             }
             let executor = &self.executor;
+            let reply_bytes_max = executor.cluster.options.reply_bytes_max;
+            let is_large_read = |error: &Error| needs_reservation(error, reply_bytes_max);
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done => {
                     results.extend(command.operations().filter_map(|_| pipeline.next_result()));
@@ -190,10 +190,13 @@ impl CommandQueue {
                     executor.reply_to(command, &mut results).await
                 }
                 CommandOutcome::Failed(error)
-                    if executor.is_oversized(std::slice::from_ref(&command), &error).await =>
+                    if is_large_read(&error)
+                        || executor.is_oversized(std::slice::from_ref(&command), &error).await =>
                 {
-                    let run =
-                        async || Box::pin(script_groups::run_oversized(executor, command)).await;
+                    let run = async || match is_large_read(&error) {
+                        true => Box::pin(executor.run_batch(command)).await,
+                        false => Box::pin(script_groups::run_oversized(executor, command)).await,
+                    };
                     let result = socket.while_connected(run).await;
                     socket.now = clock::now();
                     if result.as_ref().is_err_and(is_unavailable) {

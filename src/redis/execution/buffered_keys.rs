@@ -12,7 +12,7 @@ use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
-use crate::commands::errors::is_unavailable;
+use crate::commands::errors::{is_unavailable, out_of_memory};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::commands::transactional::{Abort, EvaluatedKeys, SidecarQuery};
 use crate::resp::reply::RespReply;
@@ -72,6 +72,8 @@ pub struct EvaluationSignals {
 pub struct BufferLimits {
     /// Applies separately to the reads and to the writes.
     pub transaction_bytes_max: usize,
+    /// The limit on the working memory and the replies of the commands.
+    pub memory_bytes_max: usize,
     /// Only for `Mutant::OversizedWriteSkipped`.
     pub skips_oversized_writes: bool,
 }
@@ -90,6 +92,8 @@ pub struct BufferedKeys {
     /// The number of guesses at the last signal.
     guesses_at_signal: usize,
     steps_since_guess: usize,
+    /// The argument of the latest `reserve`.
+    reserved_bytes: usize,
 }
 
 impl BufferedKeys {
@@ -108,6 +112,7 @@ impl BufferedKeys {
             awaited_reads: 0,
             guesses_at_signal: 0,
             steps_since_guess: 0,
+            reserved_bytes: 0,
         }
     }
 
@@ -185,7 +190,7 @@ impl BufferedKeys {
                 Err(missing) => drop(self.request(ClusterRequest::Data(missing))?),
             }
         };
-        let BufferLimits { transaction_bytes_max, skips_oversized_writes } = self.limits;
+        let BufferLimits { transaction_bytes_max, skips_oversized_writes, .. } = self.limits;
         let transaction = self.transaction()?;
         // Redis would have stored the value, so the other commands do not expect this error.
         if result == StepResult::TooLong && !skips_oversized_writes {
@@ -210,7 +215,34 @@ impl EvaluatedKeys for BufferedKeys {
         let unread = steps.iter().filter(|step| transaction.lacks_key(step));
         let unread = Vec::from_iter(unread.map(|step| step.key.clone()));
         self.read_or_guess(unread.into_iter())?;
-        steps.iter().map(|step| self.buffer(step)).collect()
+        let (mut results, reserved_bytes) = (Vec::with_capacity(steps.len()), self.reserved_bytes);
+        for step in &steps {
+            let result = self.buffer(step)?;
+            // A command can name one key many times. Only a plain string is shared.
+            let is_copy = matches!(result, StepResult::Collection(..))
+                || matches!(result, StepResult::Found(..)) && self.is_paged_string(&step.key);
+            if is_copy && steps.len() > 1 {
+                self.reserve(self.reserved_bytes + result.bytes())?;
+            }
+            results.push(result);
+        }
+        self.reserved_bytes = reserved_bytes;
+        Ok(results)
+    }
+
+    fn memory_bytes_max(&self) -> usize {
+        self.limits.memory_bytes_max
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), Abort> {
+        if bytes > self.limits.memory_bytes_max {
+            return Err(out_of_memory(self.limits.memory_bytes_max).into());
+        }
+        self.reserved_bytes = bytes;
+        while let Err(missing) = self.transaction()?.try_reserve(bytes) {
+            self.request(ClusterRequest::Data(missing))?;
+        }
+        Ok(())
     }
 
     /// A procedure has announced its keys, and waits for any other.

@@ -1,6 +1,6 @@
 //! One thread's access to the cluster, and what the thread knows about the cluster.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,9 +29,11 @@ use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::may_compile_slowly;
 use crate::commands::user::UserState;
 use crate::commands::{CommandCall, CommandFlag};
+use crate::memory::{BufferBudget, EXEMPT_BYTES};
 use crate::options::SidecarOptions;
 use crate::plan::Mode;
 use crate::random::random_number;
+use crate::resp::failure::Failure;
 use crate::resp::reply::{RespReply, value_bytes};
 
 /// The range of `stall_timeout`.
@@ -77,6 +79,8 @@ pub struct ClusterAccess {
     pub session: Session,
     pub blocked: Rc<BlockedClients>,
     pub(super) pipelines: PipelineRunner,
+    /// The buffers into which replies go, if there are connections.
+    pub buffers: OnceCell<Arc<BufferBudget>>,
     /// The format version (rule 35) is tracked, so that a sidecar switches without a restart.
     is_format_2: Cell<bool>,
     is_fetching_format: Cell<bool>,
@@ -106,6 +110,7 @@ impl ClusterAccess {
             options,
             client,
             session,
+            buffers: OnceCell::new(),
             is_format_2: Cell::new(false),
             is_fetching_format: Cell::new(false),
             partitioner: Cell::new(None),
@@ -266,8 +271,22 @@ impl ClusterAccess {
 
     /// Replaces the reply to a read by an error if it cannot be buffered.
     pub fn limit_reply(&self, reply: RespReply) -> RespReply {
-        check_reply_size(self.reply_bytes_max(), value_bytes(&reply)).err().unwrap_or(reply)
+        let bytes = value_bytes(&reply);
+        let buffers = self.buffers.get().map(Arc::as_ref);
+        let checked = check_reply_size(self.reply_bytes_max(), bytes)
+            .and_then(|()| check_buffer_space(buffers, bytes));
+        checked.err().unwrap_or(reply)
     }
+}
+
+/// # Errors
+/// A reply with so many bytes of values is large, and other replies have filled the buffers.
+pub fn check_buffer_space(buffers: Option<&BufferBudget>, bytes: usize) -> Result<(), RespReply> {
+    if bytes > EXEMPT_BYTES && buffers.is_some_and(BufferBudget::is_overdrawn) {
+        let cause = "not applied: unread replies have filled the sidecar's buffers; retry later";
+        return Err(RespReply::Error(Failure::OutOfSpace(cause.to_owned())));
+    }
+    Ok(())
 }
 
 /// # Errors

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hashbrown::HashTable;
@@ -18,6 +18,8 @@ use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome,
 use tandem_session::pipeline::fits_in_group;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::cluster::{check_buffer_space, check_reply_size};
+use super::executor::Executor;
 use super::lease_ttls::lease_ttl_ms;
 use crate::commands::errors::{error_reply, is_unavailable, unexpected_result};
 use crate::commands::key_command::{KeyCommand, KeyOp};
@@ -52,6 +54,8 @@ struct CoalescedOp {
     key_commands: usize,
     bytes: usize,
     answer: Option<Result<ServerReply, Error>>,
+    /// The error that replaces a value for which there is no memory.
+    dropped: Option<Box<RespReply>>,
 }
 
 /// A command that waits for its reply.
@@ -96,6 +100,7 @@ impl CoalescedOp {
     /// The reply to the command `index`, after the operation has run.
     fn reply(&mut self, index: usize, format: ReplyFormat) -> RespReply {
         let outcome = match &self.answer {
+            _ if let Some(error) = &self.dropped => Err(RespReply::clone(error)),
             Some(Ok(ServerReply::Executed { outcome: Outcome::Results(results), .. }))
                 if self.key_commands > 1 =>
             {
@@ -168,8 +173,16 @@ impl CoalescedCommands {
         let operation = found.unwrap_or_else(|| {
             self.reads += usize::from(op == KeyOp::Get);
             self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
-            let (steps, answer) = (Vec::new(), None);
-            self.operations.push(CoalescedOp { key, op, steps, key_commands: 1, bytes, answer });
+            let (steps, answer, dropped) = (Vec::new(), None, None);
+            self.operations.push(CoalescedOp {
+                key,
+                op,
+                steps,
+                key_commands: 1,
+                bytes,
+                answer,
+                dropped,
+            });
             self.operations.len() - 1
         });
         let index = self.operations[operation].key_commands - 1;
@@ -177,14 +190,30 @@ impl CoalescedCommands {
     }
 
     /// Runs all commands concurrently. `next_reply` returns their replies.
-    pub async fn run(&mut self, session: &Session, pipeline: &mut CommandPipeline) {
+    pub async fn run(&mut self, executor: &Executor, pipeline: &mut CommandPipeline) {
+        let Executor { cluster, session, .. } = executor;
+        let mut read_bytes = 0;
         for (tag, operation) in (0..).zip(&mut self.operations) {
             operation.submit(pipeline, tag);
         }
         while pipeline.in_flight() > 0 {
             pipeline.next_batch(&mut self.completions).await;
             for (tag, answer) in self.completions.drain(..) {
-                self.operations[tag as usize].answer = Some(answer);
+                let operation = &mut self.operations[tag as usize];
+                if let (KeyOp::Get, Ok(ServerReply::Found { value, .. })) = (&operation.op, &answer)
+                {
+                    // Only paged values can exceed `READ_BYTES_MAX`.
+                    let excess = (read_bytes + value.len()).saturating_sub(READ_BYTES_MAX);
+                    let buffers = cluster.buffers.get().map(Arc::as_ref);
+                    let checked = check_reply_size(cluster.reply_bytes_max(), excess)
+                        .and_then(|()| check_buffer_space(buffers, value.len()));
+                    if let Err(error) = checked {
+                        operation.dropped = Some(Box::new(error));
+                        continue;
+                    }
+                    read_bytes += value.len();
+                }
+                operation.answer = Some(answer);
             }
         }
         if self.key_commands.iter().any(|it| it.format.reports_ttl()) {

@@ -27,6 +27,7 @@ const SCRIPT_LIMITS: ScriptLimits =
     ScriptLimits { time_max: Duration::from_millis(50), bytes_max: 8 << 20 };
 const STEPS_MAX: usize = 4_096;
 const WRITTEN_BYTES_MAX: usize = 4 << 20;
+const MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// What a dry run has found.
 #[derive(Default)]
@@ -145,6 +146,16 @@ impl EvaluatedKeys for CachedKeys {
     }
 
     fn start_transaction(&mut self) {}
+
+    fn memory_bytes_max(&self) -> usize {
+        MEMORY_BYTES_MAX
+    }
+
+    /// A dry run does not wait for memory.
+    fn reserve(&mut self, bytes: usize) -> Result<(), Abort> {
+        let is_granted = bytes <= MEMORY_BYTES_MAX && self.transaction.try_reserve(bytes).is_ok();
+        if is_granted { Ok(()) } else { Err(Abort::WrongGuess) }
+    }
 
     /// A script continues past a collection whose pages are not cached, as if it were empty.
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort> {

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::Transaction;
+use tandem_client::{Error, Transaction};
 use tandem_os::clock::LentClock;
 use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
@@ -27,14 +27,15 @@ use super::buffered_keys::{
     BufferLimits, BufferedKeys, ClusterAnswer, ClusterLink, ClusterRequest, EvaluationSignals,
     check_transaction_size,
 };
-use super::cluster::{ClusterAccess, check_reply_size};
+use super::cluster::{ClusterAccess, check_buffer_space, check_reply_size};
 use super::executor::Executor;
 use super::listing::{self, ListingCache};
 use super::thread_pool;
-use crate::commands::errors::{contended, error_reply, is_unavailable};
+use crate::commands::errors::{contended, error_reply, is_unavailable, out_of_memory};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
+use crate::memory::BufferBudget;
 use crate::resp::reply::{RespReply, value_bytes};
 
 /// The keys that are read before their size is checked.
@@ -61,6 +62,21 @@ enum Message {
     Done(Box<Transaction>, EvaluationResult),
 }
 
+struct ReplyLimits {
+    bytes_max: usize,
+    buffers: Option<Arc<BufferBudget>>,
+}
+
+/// The error of a transaction's read. One that exceeds the limit on memory names its option.
+fn read_failed(cluster: &ClusterAccess, error: &Error) -> RespReply {
+    let bytes_max = cluster.session.command_bytes_max();
+    let exceeded = error.transaction_limit().and(error.size_limit());
+    match exceeded == Some(u32::try_from(bytes_max).unwrap_or(u32::MAX)) {
+        true => out_of_memory(bytes_max),
+        false => error_reply(error),
+    }
+}
+
 /// Reads keys in parallel. The commit validates only those that a command then uses.
 pub async fn read_in_advance(
     cluster: &ClusterAccess,
@@ -73,7 +89,7 @@ pub async fn read_in_advance(
     }
     transaction.limit_read_ahead(cluster.options.transaction_bytes_max / 2);
     for keys in keys.chunks(KEYS_PER_READ) {
-        transaction.read_in_advance(keys).await.map_err(|error| error_reply(&error))?;
+        transaction.read_in_advance(keys).await.map_err(|error| read_failed(cluster, &error))?;
         check_transaction_size(transaction, cluster.options.transaction_bytes_max)?;
     }
     Ok(())
@@ -101,6 +117,7 @@ pub async fn apply_all(
     });
     let limits = BufferLimits {
         transaction_bytes_max: cluster.options.transaction_bytes_max,
+        memory_bytes_max: cluster.session.command_bytes_max(),
         skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
@@ -108,11 +125,14 @@ pub async fn apply_all(
     let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits));
     let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
     let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
-    let reply_bytes_max = cluster.reply_bytes_max();
+    let reply_limits = ReplyLimits {
+        bytes_max: cluster.reply_bytes_max(),
+        buffers: cluster.buffers.get().cloned(),
+    };
     let clock = LentClock::of_current_thread();
     thread_pool::spawn(move || {
         clock.adopt();
-        let (result, mut evaluation) = evaluate(&commands, unit, reply_bytes_max, evaluation);
+        let (result, mut evaluation) = evaluate(&commands, unit, &reply_limits, evaluation);
         drop(permit);
         if let Some(transaction) = buffer_of(&mut evaluation).transaction.take() {
             outbox.send(Message::Done(transaction, result));
@@ -153,7 +173,7 @@ async fn serve(
     cache: &mut ListingCache,
     request: ClusterRequest,
 ) -> Result<ClusterAnswer, RespReply> {
-    let failed = |error| error_reply(&error);
+    let failed = |error| read_failed(&executor.cluster, &error);
     match request {
         ClusterRequest::Keys(keys) => read_in_advance(&executor.cluster, keys, transaction).await?,
         ClusterRequest::Data(missing) => transaction.fetch(&missing).await.map_err(failed)?,
@@ -187,14 +207,14 @@ fn buffer_of(evaluation: &mut Evaluation) -> &mut BufferedKeys {
 fn evaluate(
     commands: &[BoundCommand],
     unit: Unit,
-    reply_bytes_max: usize,
+    reply_limits: &ReplyLimits,
     mut evaluation: Evaluation,
 ) -> (EvaluationResult, Evaluation) {
     // The errors that replace the scripts of a group that were killed.
     let mut killed = BTreeMap::new();
     loop {
         let result;
-        (result, evaluation) = run_once(commands, unit, reply_bytes_max, &mut killed, evaluation);
+        (result, evaluation) = run_once(commands, unit, reply_limits, &mut killed, evaluation);
         let result = match result {
             Err(Abort::Failed(ref error)) if is_unavailable(error) => result,
             Err(Abort::Killed(_) | Abort::WrongGuess | Abort::Declined(_)) => result,
@@ -212,11 +232,12 @@ fn evaluate(
 fn run_once(
     commands: &[BoundCommand],
     unit: Unit,
-    reply_bytes_max: usize,
+    reply_limits: &ReplyLimits,
     killed: &mut BTreeMap<usize, RespReply>,
     mut evaluation: Evaluation,
 ) -> (EvaluationResult, Evaluation) {
     let mut stopped = killed.clone();
+    evaluation.drop_replies();
     let is_group = unit == Unit::EachCommand && commands.len() > 1;
     let (mut results, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
     while let Some((command, database)) = commands.get(results.len()) {
@@ -235,8 +256,14 @@ fn run_once(
         match result {
             Ok(reply) => {
                 reply_bytes += value_bytes(&reply);
-                if let Err(error) = check_reply_size(reply_bytes_max, reply_bytes) {
-                    return (Err(error.into()), evaluation);
+                let kept = check_reply_size(reply_limits.bytes_max, reply_bytes)
+                    .map_err(Abort::from)
+                    .and_then(|()| evaluation.keep_reply(&reply))
+                    .and_then(|()| {
+                        Ok(check_buffer_space(reply_limits.buffers.as_deref(), reply_bytes)?)
+                    });
+                if let Err(abort) = kept {
+                    return (Err(abort), evaluation);
                 }
                 results.push(ParsedCommand::Reply(reply));
             }
@@ -250,6 +277,7 @@ fn run_once(
                     killed.insert(results.len(), error.clone());
                 }
                 (results, reply_bytes) = (Vec::new(), 0);
+                evaluation.drop_replies();
             }
             Err(abort) => return (Err(abort), evaluation),
         }

@@ -10,13 +10,14 @@ use tandem_client::{BatchOutcome, Error, Only, Session};
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Batch, Condition, StepResult};
 use tandem_protocol::types::KeySet;
+use tandem_session::coordinator::TransactionLimits;
 use tandem_session::pipeline::{ConnectionId, RecentKeySets};
 
 use super::cluster::ClusterAccess;
 use super::coalescing::CoalescedCommands;
 use super::lease_ttls::LeaseTtlResolver;
 use super::offload::build_reply;
-use super::pipelines::{RespPipeline, transaction_limits};
+use super::pipelines::{RespPipeline, needs_reservation, unreserved_read_bytes};
 use super::{keyspace, optimistic, per_key_set, script_groups};
 use crate::commands::CommandCall;
 use crate::commands::errors::error_reply;
@@ -140,7 +141,7 @@ impl Executor {
     async fn send(&self, command: KeyCommand) -> CommandResult {
         let mut requests = CoalescedCommands::default();
         requests.add(command);
-        requests.run(&self.session, &mut self.session.command_pipeline()).await;
+        requests.run(self, &mut self.session.command_pipeline()).await;
         match requests.next_reply().expect("there was one command") {
             error @ RespReply::Error(_) => Err(error),
             reply => Ok(reply),
@@ -148,7 +149,7 @@ impl Executor {
     }
 
     /// Runs a command that consists of steps as a transaction of its own.
-    pub(super) async fn run_batch(&self, parsed: ParsedCommand) -> CommandResult {
+    pub async fn run_batch(&self, parsed: ParsedCommand) -> CommandResult {
         match (self.execute_steps(std::slice::from_ref(&parsed), Vec::new()).await, parsed) {
             (Ok(results), parsed) => {
                 Ok(self.reply_to(parsed, &mut results.expect("there is no condition")).await)
@@ -217,9 +218,25 @@ impl Executor {
         for command in commands {
             self.cluster.await_transactions(command).await;
         }
-        let steps = commands.iter().flat_map(ParsedCommand::steps).collect();
-        let limits = transaction_limits(&self.session, self.cluster.options.reply_bytes_max);
-        Ok(match self.session.execute_batch_within(Batch { conditions, steps }, limits).await? {
+        let execute = |read_bytes_max| {
+            let steps = commands.iter().flat_map(ParsedCommand::steps).collect();
+            let limits = TransactionLimits { patience: None, read_bytes_max: Some(read_bytes_max) };
+            self.session
+                .execute_batch_within(Batch { conditions: conditions.clone(), steps }, limits)
+        };
+        let (buffer_bytes, reply_bytes_max) =
+            (self.cluster.options.reply_bytes_max, self.cluster.reply_bytes_max());
+        let outcome = match self.session.reserve_memory() {
+            None => execute(reply_bytes_max).await,
+            Some(reservation) => match execute(unreserved_read_bytes(buffer_bytes)).await {
+                Err(error) if needs_reservation(&error, buffer_bytes) => {
+                    reservation.grow(reply_bytes_max, &self.session).await?;
+                    execute(reply_bytes_max).await
+                }
+                outcome => outcome,
+            },
+        };
+        Ok(match outcome? {
             BatchOutcome::Committed { mut results, .. } => {
                 let operations = commands.iter().flat_map(ParsedCommand::operations);
                 LeaseTtlResolver::default().resolve(&self.session, operations, &mut results).await;

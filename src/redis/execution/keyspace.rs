@@ -74,6 +74,7 @@ pub async fn matching(
     let session = &executor.session;
     let mut scan = range(executor, database, pattern).await?.scan();
     let (mut found, mut bytes) = (Vec::new(), 0);
+    let reservation = session.reserve_memory();
     while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
         for name in keys.iter().map(name_of).filter(|name| glob::matches(pattern, name)) {
             bytes += name.len() + size_of::<Bytes>();
@@ -81,6 +82,9 @@ pub async fn matching(
             found.push(Bytes::copy_from_slice(&name));
         }
         check_reply_size(executor.cluster.reply_bytes_max(), bytes)?;
+        if let Some(reservation) = &reservation {
+            reservation.grow(bytes, session).await.map_err(|error| error_reply(&error))?;
+        }
     }
     Ok(found)
 }

@@ -32,10 +32,16 @@ pub struct PipelineQueue {
     pub size: CommandSize,
 }
 
-/// The limits of a transaction that consists of steps. The largest value always fits in its reply.
-pub(super) fn transaction_limits(session: &Session, reply_bytes_max: usize) -> TransactionLimits {
-    let read_bytes_max = Some(reply_bytes_max.max(session.value_bytes_max()));
-    TransactionLimits { patience: None, read_bytes_max }
+/// The bytes that a transaction of steps may read without a reservation of memory. A pipeline that
+/// reads more runs one command at a time, so this is a good part of the reply buffer.
+pub(super) fn unreserved_read_bytes(reply_bytes_max: usize) -> usize {
+    (reply_bytes_max / 16).max(1 << 20)
+}
+
+/// Whether a read has stopped at `unreserved_read_bytes`.
+pub fn needs_reservation(error: &Error, reply_bytes_max: usize) -> bool {
+    let bytes_max = u32::try_from(unreserved_read_bytes(reply_bytes_max)).unwrap_or(u32::MAX);
+    error.transaction_limit().and(error.size_limit()) == Some(bytes_max)
 }
 
 /// The connections' handle to the task, which ends when the handle is dropped.
@@ -123,8 +129,8 @@ async fn drive(
                     };
                     // A slow participant must leave time for the commit, or its outcome is unknown.
                     let patience = patience.map(|it| it.min((group_timeout / 2).into()));
-                    let limits = transaction_limits(&session, reply_bytes_max);
-                    let limits = TransactionLimits { patience, ..limits };
+                    let read_bytes_max = Some(unreserved_read_bytes(reply_bytes_max));
+                    let limits = TransactionLimits { patience, read_bytes_max };
                     running.push(execute(session, id, batch, limits));
                 }
                 SchedulerEffect::Return { connection, pipeline } => {

@@ -88,8 +88,12 @@ impl ScriptExecutor {
                 return Err(DeclineReason::Limit);
             }
             replies::encode(&reply, &mut replies);
+            if replies.len() > 2 * REPLY_BYTES_MAX {
+                return Err(DeclineReason::Limit);
+            }
+            evaluation.drop_replies();
         }
-        if replies.len() > 2 * REPLY_BYTES_MAX { Err(DeclineReason::Limit) } else { Ok(replies) }
+        Ok(replies)
     }
 
     fn parse(

@@ -8,6 +8,9 @@ use tandem_protocol::wire::executor::MESSAGE_BYTES_MAX;
 
 use crate::commands::transactional::{Abort, EvaluatedKeys};
 
+/// A command that needs more memory runs in its sidecar.
+const MEMORY_BYTES_MAX: usize = 16 << 20;
+
 /// Sends steps to the primary, and waits for their results. `None` if it has ended the script.
 pub type PrimaryLink = Box<dyn FnMut(FromExecutor) -> Option<Vec<StepResult>> + Send>;
 
@@ -32,6 +35,10 @@ impl EvaluatedKeys for PrimaryKeys {
 
     fn start_transaction(&mut self) {
         self.boundary = StepBoundary::Transaction;
+    }
+
+    fn memory_bytes_max(&self) -> usize {
+        MEMORY_BYTES_MAX
     }
 
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort> {

@@ -11,6 +11,9 @@ use crate::resp::reply::RespReply;
 
 const SUBCOMMANDS: &[&str] = &["count", "docs", "getkeys", "getkeysandflags", "info", "list"];
 
+/// A description takes a thousand times the memory of its name, which can be repeated.
+const NAMES_MAX: usize = 1_024;
+
 /// Runs `COMMAND` with the arguments after its name.
 pub fn run(args: &[Bytes]) -> Result<RespReply, RespReply> {
     let Some((subcommand, args)) = args.split_first() else { return run(&["info".into()]) };
@@ -22,6 +25,11 @@ pub fn run(args: &[Bytes]) -> Result<RespReply, RespReply> {
             RespReply::Array(list(filter)?.map(|it| RespReply::bulk(it.name)).collect())
         }
         ("info", []) => RespReply::Array(COMMANDS.iter().map(describe).collect()),
+        ("info", names) if names.len() > NAMES_MAX => {
+            return Err(RespReply::error(format!(
+                "ERR COMMAND INFO takes up to {NAMES_MAX} names"
+            )));
+        }
         ("info", names) => {
             RespReply::Array(names.iter().map(|name| describe_named(name)).collect())
         }

@@ -150,7 +150,10 @@ impl RespReply {
 #[must_use]
 pub fn value_bytes(reply: &RespReply) -> usize {
     match reply {
-        RespReply::Bulk(text) => text.len(),
+        RespReply::Bulk(text)
+        | RespReply::Status(text)
+        | RespReply::BigNumber(text)
+        | RespReply::Verbatim { text, .. } => text.len(),
         RespReply::Array(replies) | RespReply::Set(replies) => {
             replies.iter().map(value_bytes).sum()
         }
@@ -159,6 +162,26 @@ pub fn value_bytes(reply: &RespReply) -> usize {
         }
         _ => 0,
     }
+}
+
+/// The elements of a reply, at any depth.
+#[must_use]
+pub fn element_count(reply: &RespReply) -> usize {
+    match reply {
+        RespReply::Array(replies) | RespReply::Set(replies) => {
+            replies.iter().map(|it| 1 + element_count(it)).sum()
+        }
+        RespReply::Map(pairs) | RespReply::Pairs(pairs) | RespReply::NestedMap(pairs) => {
+            pairs.iter().map(|it| 2 + element_count(&it.0) + element_count(&it.1)).sum()
+        }
+        _ => 0,
+    }
+}
+
+/// The memory of a reply whose values are not shared.
+#[must_use]
+pub fn memory_bytes(reply: &RespReply) -> usize {
+    value_bytes(reply) + tandem_client::ELEMENT_BYTES * element_count(reply)
 }
 
 /// A number as Redis prints it: the shortest digits that identify it, with an exponent if it is

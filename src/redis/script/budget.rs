@@ -21,7 +21,8 @@ pub const REPLY_DEPTH_MAX: usize = 128;
 /// A larger heap counts towards `LARGE_HEAPS`, in multiples of this size.
 pub const SMALL_HEAP_BYTES_MAX: usize = 8 << 20;
 
-/// The large heaps of all running scripts. Together they may take twice the limit of one script.
+/// The large heaps of all running scripts, each with the buffer or the reply that it is building.
+/// Together they may take twice the limit of one script.
 static LARGE_HEAPS: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -69,6 +70,8 @@ pub struct ScriptBudget {
     earliest_deadline: Cell<u64>,
     /// This interpreter's share of `LARGE_HEAPS`.
     large_heap: Cell<usize>,
+    /// The size of the heap at the latest check.
+    heap_bytes: Cell<usize>,
     kill_flag: RefCell<KillFlag>,
     stop: RefCell<Option<Abort>>,
 }
@@ -80,6 +83,7 @@ impl ScriptBudget {
             deadline: Cell::new(Duration::MAX),
             earliest_deadline: Cell::new(u64::MAX),
             large_heap: Cell::default(),
+            heap_bytes: Cell::default(),
             kill_flag: RefCell::default(),
             stop: RefCell::default(),
         }
@@ -94,6 +98,9 @@ impl ScriptBudget {
 
     /// Ends the script, and returns why it was stopped, if it was.
     pub fn finish(&self) -> Option<Abort> {
+        if let share @ 1.. = self.large_heap.take() {
+            LARGE_HEAPS.fetch_sub(share, Relaxed);
+        }
         self.stop.take()
     }
 
@@ -126,12 +133,20 @@ impl ScriptBudget {
         if bytes > self.bytes_max() {
             return Err(self.exceed(ScriptLimit::Memory));
         }
-        self.check()
+        self.check()?;
+        self.share(self.heap_bytes.get() + bytes)
     }
 
     /// Like `check_bytes` for the current size of the heap.
     pub fn check_heap(&self, bytes: usize) -> mlua::Result<()> {
+        self.heap_bytes.set(0);
         self.check_bytes(bytes)?;
+        self.heap_bytes.set(bytes);
+        Ok(())
+    }
+
+    /// Sets this interpreter's share of `LARGE_HEAPS`.
+    fn share(&self, bytes: usize) -> mlua::Result<()> {
         let share = bytes - bytes % SMALL_HEAP_BYTES_MAX;
         let old_share = self.large_heap.replace(share);
         if share != old_share {

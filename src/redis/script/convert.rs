@@ -111,7 +111,7 @@ impl LuaToReplyConverter<'_> {
         if self.bytes > self.host.budget.bytes_max() {
             return Err(self.host.budget.exceed(ScriptLimit::ReplyBytes));
         }
-        self.host.budget.check()
+        self.host.budget.check_bytes(self.bytes)
     }
 
     fn copy(&mut self, text: &[u8]) -> mlua::Result<Bytes> {

@@ -31,6 +31,10 @@ impl EvaluatedKeys for NoKeys {
 
     fn start_transaction(&mut self) {}
 
+    fn memory_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     fn run_steps(&mut self, _: Vec<Step>) -> Result<Vec<StepResult>, Abort> {
         Err(unexpected_result().into())
     }

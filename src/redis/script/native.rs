@@ -48,6 +48,13 @@ impl LuaHostState {
         checked.map_err(|abort| self.budget.stop(abort))
     }
 
+    /// Counts the heap as memory of the evaluation. Only the hook calls it, between commands.
+    pub fn reserve_heap(&self, bytes: usize) -> mlua::Result<()> {
+        let mut execution = self.execution.borrow_mut();
+        let reserved = execution.as_mut().map_or(Ok(()), |it| it.evaluation.reserve_heap(bytes));
+        reserved.map_err(|abort| self.budget.stop(abort))
+    }
+
     pub fn execution(&self) -> RefMut<'_, ScriptState> {
         RefMut::map(self.execution.borrow_mut(), |it| it.as_mut().expect("a script is running"))
     }

@@ -94,6 +94,10 @@ fn install_hook(lua: &Lua, host: Rc<LuaHostState>, is_large: bool) -> mlua::Resu
         let heap_bytes = lua.used_memory();
         host.budget.check_heap(heap_bytes)?;
         host.check_signals()?;
+        if heap_bytes > REUSED_HEAP_BYTES_MAX {
+            // The budget limits the sum of what heaps have beyond this size.
+            host.reserve_heap(SMALL_HEAP_BYTES_MAX)?;
+        }
         if heap_bytes > SMALL_HEAP_BYTES_MAX && tightened != Some(lua.current_thread().to_pointer())
         {
             host.has_been_large.set(true);

@@ -197,7 +197,7 @@ mod tests {
 
     #[tokio::test]
     async fn accepted_sockets_have_keepalive() -> io::Result<()> {
-        let socket = ListeningSocket::open(&ListenAddress::Tcp(([127, 0, 0, 1], 0).into())).await?;
+        let socket = ListeningSocket::open(&ListenAddress::Tcp("127.0.0.1:0".into())).await?;
         let ListeningSocket::Tcp(listener) = &socket else { panic!("it is a TCP socket") };
         for (seconds, expected) in [(DEFAULT_KEEPALIVE_SECONDS, Some(30)), (0, None)] {
             let _client = TcpStream::connect(listener.local_addr()?).await?;

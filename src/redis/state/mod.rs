@@ -90,7 +90,9 @@ impl RespServer {
         client: Client,
         default: Option<&Rc<RespServer>>,
     ) -> Rc<RespServer> {
+        client.share_memory(shared.working_memory.clone());
         let cluster = ClusterAccess::new(user.execution.clone(), shared.options.clone(), client);
+        cluster.buffers.get_or_init(|| shared.buffers.clone());
         let observer = shared.latency_observers.get().map(|new_observer| new_observer());
         Rc::new_cyclic(|own| RespServer {
             pubsub: PubSub::new(cluster.clone(), user.pubsub.clone()),

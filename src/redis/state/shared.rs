@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tandem_client::MemoryPool;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,7 +23,7 @@ use super::reports::SidecarLocation;
 use super::stats::CommandLatencyObserver;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
 use super::users::{DEFAULT_USER, NamedUsers, SharedUser};
-use crate::memory::BufferBudget;
+use crate::memory::{BufferBudget, working_memory};
 use crate::options::SidecarOptions;
 use crate::random::random_number;
 
@@ -70,6 +71,7 @@ pub struct SharedSidecar {
     /// Each TLS handshake in progress holds a permit.
     pub(crate) handshake_permits: Semaphore,
     pub(crate) buffers: Arc<BufferBudget>,
+    pub(crate) working_memory: Arc<MemoryPool>,
     pub(crate) is_draining: AtomicBool,
     http_reported_at: Mutex<Option<Time>>,
 }
@@ -100,6 +102,7 @@ impl SharedSidecar {
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
             buffers: BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max),
+            working_memory: working_memory(&options),
             is_draining: AtomicBool::new(false),
             http_reported_at: Mutex::default(),
             options,

@@ -7,7 +7,7 @@
 //!                 SharedUser        SharedUser
 //! ```
 //!
-//! Invariant: users share only the threads, the listener and the limits on connections and buffers.
+//! Invariant: users share only the threads, the listener and the limits on connections and memory.
 //! `AUTH` moves a connection to another `RespServer`, so no command can reach another user's state.
 
 use std::collections::BTreeMap;

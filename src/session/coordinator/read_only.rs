@@ -77,7 +77,8 @@ impl Coordinator {
 
     /// The refusal of a read that would continue although its values already exceed the limit.
     fn excess_of_reads(&self, part: usize) -> Option<Refusal> {
-        let bytes_max = self.read_bytes_max.filter(|_| !self.parts[part].has_all_results())?;
+        let continues = !self.parts[part].has_all_results() || self.calls_in_flight > 0;
+        let bytes_max = self.read_bytes_max.filter(|_| continues)?;
         let results = self.parts.iter().flat_map(|part| &part.results);
         let length = |it: &StepResult| match it {
             StepResult::Found(value, _) => value.len(),

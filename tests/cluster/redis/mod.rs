@@ -18,6 +18,7 @@ mod large;
 mod leases;
 mod limits;
 mod long_scripts;
+mod memory;
 mod monitors;
 mod outages;
 mod paged_values;

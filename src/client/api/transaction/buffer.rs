@@ -85,6 +85,9 @@ impl KeyRead {
 
     /// Drops a string, and returns its length.
     pub(super) fn omit_value(&mut self) -> usize {
+        if self.omitted_bytes.is_some() {
+            return 0;
+        }
         let is_long_string = |item: &&mut Item| {
             self.kind == ValueKind::String && item.value.len() > ITEM_OVERHEAD_BYTES
         };
@@ -140,6 +143,14 @@ pub(super) struct BufferedKey {
     has_moved: bool,
     /// The stored key whose pages the latest collection that was moved in has.
     moved_from: Option<Box<(Key, KeyRead)>>,
+}
+
+/// Why a step cannot be evaluated yet.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum StepObstacle {
+    Pages(Vec<PageNumber>),
+    /// The operation reads more than its limits allow.
+    Limits,
 }
 
 /// The steps that have changed a collection, and the pages that they have changed locally.
@@ -358,31 +369,37 @@ impl BufferedKey {
         self.write.as_ref().map(|it| it.kind).or_else(read).unwrap_or_default()
     }
 
-    /// Applies a step to the buffered state, or returns the pages that it lacks.
+    /// Applies a step to the buffered state. After an error, nothing has changed.
     pub(super) fn step(
         &mut self,
         action: &StepAction,
-        value_bytes_max: usize,
-    ) -> Result<StepResult, Vec<PageNumber>> {
+        limits: CollectionLimits,
+    ) -> Result<StepResult, StepObstacle> {
         if self.kind() == ValueKind::PagedString
             && let StepAction::Update {
                 update: Update { only: Only::Value(expected), action },
                 operand,
             } = action
         {
-            return match self.step(&StepAction::Get, value_bytes_max)? {
-                StepResult::Found(value, _) if value == expected => self
-                    .step(&unconditional_step((action.clone(), operand.clone())), value_bytes_max),
+            return match self.step(&StepAction::Get, limits)? {
+                StepResult::Found(value, _) if value == expected => {
+                    self.step(&unconditional_step((action.clone(), operand.clone())), limits)
+                }
                 _ => Ok(StepResult::Unmet),
             };
         }
-        match evaluator(value_bytes_max)
-            .step(self, action, |key, it| key.execute(it, value_bytes_max))
+        match evaluator(limits.element_bytes_max)
+            .step(self, action, |key, it| key.execute(it, limits))
         {
             // As in `metadata`, a transaction reports no revisions.
             Ok(StepResult::Collection(reply, _)) => Ok(StepResult::Collection(reply, None)),
             Ok(result) => Ok(result),
-            Err(StepError::Stopped(Stop::MissingPages(_, pages))) => Err(pages),
+            Err(StepError::Stopped(Stop::MissingPages(_, pages))) => {
+                Err(StepObstacle::Pages(pages))
+            }
+            Err(StepError::Stopped(Stop::TooLarge)) if limits.read_bytes_max < u64::MAX => {
+                Err(StepObstacle::Limits)
+            }
             Err(StepError::Stopped(Stop::TooLarge)) => Ok(StepResult::TooLong),
             Err(_) => Ok(StepResult::Corrupt),
         }
@@ -392,12 +409,11 @@ impl BufferedKey {
     fn execute(
         &self,
         operation: &EncodedOperation,
-        element_bytes_max: usize,
+        limits: CollectionLimits,
     ) -> Result<FinishedOperation, StepError> {
         let steps = self.ended.len() + self.replay.as_ref().map_or(0, |it| it.steps.len());
         let unused_id =
             CollectionId { loss_epoch: LOCAL_COLLECTIONS, op: steps as u64, sequence: 0 };
-        let limits = CollectionLimits { element_bytes_max, ..CollectionLimits::UNLIMITED };
         let context = ExecutionContext { pages: self, unused_id, limits };
         let mut execution = start_operation(self, operation)?;
         loop {
@@ -656,6 +672,9 @@ mod tests {
 
     use super::*;
 
+    const LIMITS: CollectionLimits =
+        CollectionLimits { element_bytes_max: 100, ..CollectionLimits::UNLIMITED };
+
     fn read(value: Option<&'static str>) -> BufferedKey {
         let item = value.map(|it| Item { value: it.into(), revision: Revision::default() });
         KeyRead::new(item, ReadSource::Position(Position::default())).into()
@@ -715,7 +734,8 @@ mod tests {
 
     fn apply(key: &mut BufferedKey, action: Action) {
         let update = Update { only: Only::Always, action };
-        key.step(&StepAction::Update { update, operand: "1".into() }, 100).expect("it is a string");
+        key.step(&StepAction::Update { update, operand: "1".into() }, LIMITS)
+            .expect("it is a string");
     }
 
     #[test]
@@ -726,7 +746,8 @@ mod tests {
         apply(&mut key, Action::Increment(1));
         key.events.enter_command(1);
         apply(&mut key, Action::Delete);
-        key.step(&StepAction::Describe(vec![KeyEvent::RenameFrom]), 100).expect("it is a string");
+        key.step(&StepAction::Describe(vec![KeyEvent::RenameFrom]), LIMITS)
+            .expect("it is a string");
         assert_eq!(key.updates(true), [(Action::UNCONDITIONAL_DELETE, Value::new())]);
         let events = StepAction::Describe(vec![KeyEvent::Increment, KeyEvent::RenameFrom]);
         assert_eq!(key.steps(true)[1..], [events]);
@@ -761,9 +782,9 @@ mod tests {
             let update = Update { only, action: Action::Check };
             let check = StepAction::Update { update, operand: Value::new() };
             let mut key = read(stored);
-            assert_eq!(key.step(&check, 100), Ok(StepResult::Unchanged));
+            assert_eq!(key.step(&check, LIMITS), Ok(StepResult::Unchanged));
             writes.iter().for_each(|action| apply(&mut key, action.clone()));
-            assert_eq!(key.step(&check, 100), Ok(StepResult::Unmet));
+            assert_eq!(key.step(&check, LIMITS), Ok(StepResult::Unmet));
         }
     }
 

@@ -80,9 +80,9 @@ impl Transaction {
     #[doc(hidden)]
     #[must_use]
     pub fn result_if_empty(&self, step: &Step) -> Option<StepResult> {
-        let bytes_max = self.session.value_bytes_max();
+        let limits = self.collection_limits();
         let is_operation = matches!(step.action, StepAction::Collection(_));
-        is_operation.then(|| BufferedKey::default().step(&step.action, bytes_max).ok())?
+        is_operation.then(|| BufferedKey::default().step(&step.action, limits).ok())?
     }
 
     /// Forgets the keys that were read in advance, and not used yet.

@@ -12,6 +12,7 @@ mod buffer;
 mod events;
 pub(crate) mod guesses;
 pub(crate) mod hints;
+pub(crate) mod memory;
 mod reads;
 mod reservation;
 pub(crate) mod retry;
@@ -33,7 +34,8 @@ use tandem_session::session::NotDoneReason;
 
 use self::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, KeyRead, ReadSource};
 use self::hints::PageHint;
-use self::reads::{KeyReader, KeyReads};
+use self::memory::TransactionMemory;
+use self::reads::{KeyReader, KeyReads, ReadTally};
 use self::reservation::KeyReservation;
 use super::atomic::BatchOutcome;
 use super::error::{Error, ErrorKind, Result, describe};
@@ -76,6 +78,7 @@ pub struct Transaction {
     /// The memory of what `steps` has read, and of what it has written.
     read_bytes: usize,
     written_bytes: usize,
+    memory: TransactionMemory,
     /// The number of the current command, which may have several steps.
     command: u64,
     /// A write exceeded a size limit and is missing, so the other writes must not be committed.
@@ -194,6 +197,7 @@ impl Session {
             reservation: None,
             read_bytes: 0,
             written_bytes: 0,
+            memory: TransactionMemory::new(self),
             command: 0,
             is_oversized: false,
             merged: 0,
@@ -291,7 +295,7 @@ impl Transaction {
     /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.adopt(it)).cloned().collect();
-        let reads = self.read_keys(Vec::from_iter(unread)).await?;
+        let reads = self.read_keys(Vec::from_iter(unread), usize::MAX).await?;
         self.keys.extend(reads.into_iter().map(|(key, read)| (key, read.into())));
         Ok(())
     }
@@ -303,9 +307,10 @@ impl Transaction {
         let unread: BTreeSet<Key> =
             keys.iter().filter(|it| !self.has_read(it) || self.has_guessed(it)).cloned().collect();
         if !unread.is_empty() {
-            let mut reads = self.read_keys(Vec::from_iter(unread)).await?;
+            let bytes_max = self.read_ahead_bytes_max;
+            let mut reads = self.read_keys(Vec::from_iter(unread), bytes_max).await?;
             // Most of so many keys are only deleted or replaced.
-            if self.read_bytes > self.read_ahead_bytes_max {
+            if self.read_bytes > bytes_max {
                 self.read_bytes -=
                     reads.iter_mut().map(|(_, read)| read.omit_value()).sum::<usize>();
             }
@@ -328,8 +333,10 @@ impl Transaction {
         KeyReader { session: &self.session, transaction: Some(self) }
     }
 
-    async fn read_keys(&mut self, keys: Vec<Key>) -> Result<KeyReads> {
-        let reads = self.reader().read_in_parallel(keys).await?;
+    /// Keeps no further strings once the transaction's reads exceed `kept_bytes_max`.
+    async fn read_keys(&mut self, keys: Vec<Key>, kept_bytes_max: usize) -> Result<KeyReads> {
+        let tally = ReadTally::new(kept_bytes_max.saturating_sub(self.read_bytes));
+        let reads = self.reader().read_in_parallel(keys, &tally).await?;
         let bytes = reads.iter().map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
         self.read_bytes += bytes.sum::<usize>();
         Ok(reads)

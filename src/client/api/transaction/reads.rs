@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tandem_protocol::message::{
@@ -37,6 +38,28 @@ pub(super) struct KeyReader<'a> {
     pub transaction: Option<&'a Transaction>,
 }
 
+/// The size of what the requests of one parallel read have returned so far.
+pub(super) struct ReadTally {
+    bytes: AtomicUsize,
+    /// Beyond this size, strings are dropped as they arrive.
+    kept_bytes_max: usize,
+}
+
+impl ReadTally {
+    pub(super) fn new(kept_bytes_max: usize) -> ReadTally {
+        ReadTally { bytes: AtomicUsize::new(0), kept_bytes_max }
+    }
+
+    /// Returns the new size.
+    fn add(&self, reads: &mut [(Key, KeyRead)]) -> usize {
+        let mut bytes: usize = reads.iter().map(|(_, read)| read.bytes()).sum();
+        if self.bytes.load(Relaxed) + bytes > self.kept_bytes_max {
+            bytes -= reads.iter_mut().map(|(_, read)| read.omit_value()).sum::<usize>();
+        }
+        self.bytes.fetch_add(bytes, Relaxed) + bytes
+    }
+}
+
 /// Executes a `GetWithTtl` or a `GetForUpdate`. A collection or a paged string takes a second
 /// request.
 pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyRead> {
@@ -64,7 +87,11 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Reads distinct keys in parallel: one batch per key set, or at format 1 one request per key.
-    pub(super) async fn read_in_parallel(self, keys: Vec<Key>) -> Result<KeyReads> {
+    pub(super) async fn read_in_parallel(
+        self,
+        keys: Vec<Key>,
+        tally: &ReadTally,
+    ) -> Result<KeyReads> {
         let session = self.session;
         let requests: Vec<Vec<Key>> = if keys.len() > 1 && session.supports_format_2().await? {
             let partitioner = session.spread().await?;
@@ -79,20 +106,26 @@ impl<'a> KeyReader<'a> {
         } else {
             keys.into_iter().map(|it| vec![it]).collect()
         };
-        let reads: Vec<_> = requests.into_iter().map(|keys| self.read_key_set(keys)).collect();
+        let reads: Vec<_> =
+            requests.into_iter().map(|keys| self.read_key_set(keys, tally)).collect();
         stream::iter(reads).buffer_unordered(parallel_requests(session)).try_concat().await
     }
 
     /// Reads keys of one key set. Large values take several replies.
-    async fn read_key_set(self, keys: Vec<Key>) -> Result<KeyReads> {
+    async fn read_key_set(self, keys: Vec<Key>, tally: &ReadTally) -> Result<KeyReads> {
         let mut reads = Vec::with_capacity(keys.len());
         while let rest @ [first, others @ ..] = &keys[reads.len()..] {
-            if others.is_empty() && !self.session.format().is_format_2() {
+            let mut next = if others.is_empty() && !self.session.format().is_format_2() {
                 let read = read_one(self.session, Command::GetWithTtl { key: first.clone() });
-                reads.push((first.clone(), read.await?));
-                break;
+                vec![(first.clone(), read.await?)]
+            } else {
+                self.fetch(rest).await?
+            };
+            let bytes = tally.add(&mut next);
+            if let Some(transaction) = self.transaction {
+                transaction.admit_reads(bytes).await?;
             }
-            reads.extend(self.fetch(rest).await?);
+            reads.extend(next);
         }
         Ok(reads)
     }

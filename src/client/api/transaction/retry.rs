@@ -19,7 +19,7 @@ use tandem_protocol::types::Key;
 use tandem_session::session::{NotDoneReason, Waiting};
 
 use super::hints::PageHint;
-use super::reads::KeyReader;
+use super::reads::{KeyReader, ReadTally};
 use super::reservation::KeyReservation;
 use super::{Attempt, Commit, CommitError, CommitOutcome, Transaction, reads};
 use crate::api::error::{Error, ErrorKind, Result, describe};
@@ -194,6 +194,7 @@ impl TransactionAttempts {
             return Ok(transaction);
         }
         let reader = KeyReader::plain(&self.session);
+        let tally = ReadTally::new(transaction.read_ahead_bytes_max);
         if is_read_only && self.session.supports_format_2().await? {
             match reads::read_atomically(&self.session, read.clone()).await {
                 Ok(reads) => {
@@ -211,7 +212,7 @@ impl TransactionAttempts {
             // Reading the other keys in advance shortens the turn, unless they are contended too.
             let early = read.extract_if(.., |_| self.conflicts_by_key.len() == 1).collect();
             let turn = reads::read_one(&self.session, command);
-            let (turn, early) = try_join(turn, reader.read_in_parallel(early)).await?;
+            let (turn, early) = try_join(turn, reader.read_in_parallel(early, &tally)).await?;
             // A condition on the key ends the turn, also if this attempt writes nothing.
             transaction.guard(key.clone(), Only::Always);
             transaction.read_ahead.extend(early.into_iter().chain([(key, turn)]));
@@ -221,7 +222,7 @@ impl TransactionAttempts {
             self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
         }
         // Parallel reads shorten the time in which the attempt can conflict.
-        transaction.read_ahead.extend(reader.read_in_parallel(read).await?);
+        transaction.read_ahead.extend(reader.read_in_parallel(read, &tally).await?);
         Ok(transaction)
     }
 

@@ -4,9 +4,10 @@
 //! and tries again. A script can therefore use it from within its interpreter.
 
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tandem_protocol::collections::{OperationAccess, PageNumber, ValueKind};
+use tandem_protocol::collections::{CollectionSummary, OperationAccess, PageNumber, ValueKind};
 use tandem_protocol::evaluate::WorkingKey;
 use tandem_protocol::message::{
     Action, Batch, Condition, KeyMetadata, Only, Outcome, Refusal, Reply, STEP_PAGES_MAX, Step,
@@ -15,16 +16,19 @@ use tandem_protocol::message::{
 use tandem_protocol::types::{Key, Position, Revision, Value};
 use tandem_session::session::NotDoneReason;
 
-use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource};
+use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource, StepObstacle};
 use super::hints::{HINTED_KEYS_MAX, PageHint};
-use super::reservation::{self, KeyReservation};
-use super::{Transaction, reads};
-use crate::api::answers::ErrorContext;
+use super::{Transaction, reads, reservation};
+use crate::api::answers::{ErrorContext, Item};
 use crate::api::error::{Error, ErrorKind, Result, describe};
-use crate::api::handle::Session;
 
 /// The requests for pages that are in flight at once.
 const PARALLEL_PAGE_READS: usize = 4;
+
+/// The memory that is reserved for pages before they arrive: for each page, and for all requests in
+/// flight. Only the pages of long elements are larger.
+const EXPECTED_PAGE_BYTES: usize = 16 << 10;
+const EXPECTED_BYTES_MAX: usize = PARALLEL_PAGE_READS * (4 << 20);
 
 /// What a transaction must fetch before it can evaluate a step.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -34,6 +38,10 @@ pub enum MissingData {
     Value(Key),
     /// Pages, and the operation that may then need further ones.
     Pages(Key, Vec<PageNumber>, PageHint),
+    /// So many bytes of the client's memory pool, in addition to the transaction's data.
+    Memory(usize),
+    /// Higher limits on the result of an operation.
+    Limits,
 }
 
 /// A key that a transaction has written.
@@ -94,7 +102,8 @@ impl Transaction {
         if !is_blind(action) && !self.adopt(key) {
             return Err(MissingData::Key(key.clone()));
         }
-        let bytes_max = self.session.value_bytes_max();
+        self.try_reserve_for(action)?;
+        let limits = self.collection_limits();
         let buffered = self.keys.entry(key.clone()).or_default();
         if buffered.lacks_value() && needs_value(action) {
             return Err(MissingData::Value(key.clone()));
@@ -105,14 +114,15 @@ impl Transaction {
         };
         let size_before = size(buffered);
         buffered.events.enter_command(self.command);
-        let result = buffered.step(action, bytes_max);
+        let result = buffered.step(action, limits);
         self.written_bytes = (self.written_bytes + size(buffered)).saturating_sub(size_before);
         match result {
             Ok(result) => {
                 self.note_operation(step);
                 Ok(result)
             }
-            Err(pages) => {
+            Err(StepObstacle::Limits) => Err(MissingData::Limits),
+            Err(StepObstacle::Pages(pages)) => {
                 let mut hint = PageHint::default();
                 // An operation that lacks several pages reads a range, and has found its leaves.
                 if let (StepAction::Collection(operation), [_]) = (action, &pages[..]) {
@@ -154,28 +164,46 @@ impl Transaction {
             }
             MissingData::Value(key) => return self.read_again(key).await,
             MissingData::Pages(key, numbers, hint) => (key, numbers, hint),
+            MissingData::Memory(bytes) => return self.grow(*bytes).await,
+            MissingData::Limits => return self.raise_collection_limits(),
         };
-        let Some((key, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) else {
-            return Ok(());
+        let source = self.keys.get_mut(key).and_then(|it| it.page_source(key));
+        let source = source.and_then(|(source, read)| Some((source.clone(), read.item.clone()?)));
+        let Some((source, header)) = source else { return Ok(()) };
+        let Some(pages) = self.read_all_pages(&source, &header, numbers, hint).await? else {
+            return Err(conflict(self.stale.insert(source)));
         };
-        let Some(revision) = read.revision() else { return Ok(()) };
-        let reservation = self.reservation.as_ref();
-        let reads = numbers
-            .chunks(STEP_PAGES_MAX)
-            .map(|it| read_pages(&self.session, reservation, key, revision, it, hint));
-        let reads = stream::iter(Vec::from_iter(reads)).buffered(PARALLEL_PAGE_READS);
-        let pages: Vec<Option<_>> = reads.try_collect().await?;
-        if pages.iter().any(Option::is_none) {
-            return Err(conflict(self.stale.insert(key.clone())));
+        if let Some((_, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) {
+            let bytes_before = read.bytes();
+            read.add_pages(pages.into_iter());
+            self.read_bytes += read.bytes() - bytes_before;
         }
-        let bytes_before = read.bytes();
-        read.add_pages(pages.into_iter().flatten().flatten());
-        self.read_bytes += read.bytes() - bytes_before;
         Ok(())
     }
 
+    /// Reads pages within the limits on memory. Returns `None` if the header has changed.
+    async fn read_all_pages(
+        &self,
+        key: &Key,
+        header: &Item,
+        numbers: &[PageNumber],
+        hint: &PageHint,
+    ) -> Result<Option<Vec<(PageNumber, Value)>>> {
+        let stored_bytes = CollectionSummary::of(&header.value).map_or(0, |it| it.bytes as usize);
+        let expected = (numbers.len() * EXPECTED_PAGE_BYTES).min(EXPECTED_BYTES_MAX);
+        self.grow(expected.min(stored_bytes)).await?;
+        let tally = AtomicUsize::new(0);
+        let reads = numbers
+            .chunks(STEP_PAGES_MAX)
+            .map(|it| read_pages(self, key, header.revision, it, hint, &tally));
+        let reads = stream::iter(Vec::from_iter(reads)).buffered(PARALLEL_PAGE_READS);
+        let pages: Vec<Option<_>> = reads.try_collect().await?;
+        Ok(pages.into_iter().collect::<Option<Vec<_>>>().map(|pages| pages.concat()))
+    }
+
     async fn read_again(&mut self, key: &Key) -> Result<()> {
-        let again = self.read_keys(vec![key.clone()]).await?.pop().map(|(_, read)| read);
+        let again =
+            self.read_keys(vec![key.clone()], usize::MAX).await?.pop().map(|(_, read)| read);
         let revision = |buffered: &BufferedKey| buffered.read.as_ref()?.revision();
         match self.keys.get_mut(key).zip(again) {
             Some((buffered, again)) if revision(buffered) == again.revision() => {
@@ -324,15 +352,16 @@ fn written_key<'a>((key, buffered): (&'a Key, &'a BufferedKey)) -> Option<Writte
 }
 
 /// Reads pages of a collection, and those for `hint`. Returns `None` if its header no longer has
-/// `revision`.
+/// `revision`. `tally` is the size of the pages that this and the parallel reads have received.
 async fn read_pages(
-    session: &Session,
-    reservation: Option<&KeyReservation>,
+    transaction: &Transaction,
     key: &Key,
     revision: Revision,
     mut numbers: &[PageNumber],
     hint: &PageHint,
+    tally: &AtomicUsize,
 ) -> Result<Option<Vec<(PageNumber, Value)>>> {
+    let (session, reservation) = (&transaction.session, transaction.reservation.as_ref());
     let (mut pages, mut count) = (Vec::with_capacity(numbers.len()), numbers.len());
     let has_hint = !hint.is_empty() && session.format().is_format_3();
     while !numbers.is_empty() {
@@ -346,6 +375,8 @@ async fn read_pages(
         let subject = ErrorContext::of_batch(&batch);
         match reservation::read(session, reservation, batch).await {
             Ok(Reply::Executed { outcome: Outcome::Results(results), .. }) => {
+                let bytes = results.iter().map(StepResult::bytes).sum();
+                transaction.admit_reads(tally.fetch_add(bytes, Relaxed) + bytes).await?;
                 let mut results = results.into_iter();
                 match results.next() {
                     Some(StepResult::Pages(read)) if read.len() == count => {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use tandem_client::ELEMENT_BYTES;
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::collections::sorted_set::{
     MemberRange, ScoreBound, ScoredMember, SortedSetOperation, SortedSetReply,
@@ -266,6 +267,7 @@ impl GeoSearch {
                     return Err(unexpected_result().into());
                 };
                 let is_last = members.len() < READ_MEMBERS as usize;
+                let len_before = found.len();
                 found.extend(members.into_iter().filter_map(|scored| {
                     let point = GeoPoint::of_score(scored.score);
                     Some(FoundMember {
@@ -274,6 +276,7 @@ impl GeoSearch {
                         point,
                     })
                 }));
+                keys.reserve((found.len() - len_before) * self.member_bytes())?;
                 if found.len() >= wanted {
                     found.truncate(wanted);
                     return Ok(found);
@@ -284,6 +287,12 @@ impl GeoSearch {
             }
         }
         Ok(found)
+    }
+
+    /// The memory of a member that was found, and of its reply.
+    fn member_bytes(&self) -> usize {
+        let is_described = self.has_details() && self.count.is_none();
+        size_of::<FoundMember>() + ELEMENT_BYTES * if is_described { 7 } else { 1 }
     }
 
     fn reply(&self, FoundMember { scored, point, distance }: FoundMember) -> RespReply {

@@ -1,0 +1,179 @@
+//! The memory that the commands of a sidecar share, across the clients of all its threads.
+//!
+//! A command reserves memory before it allocates it, and waits while the pool is empty. Commands
+//! that wait keep their reservations, so one command at a time is exempt from the pool: it grows up
+//! to the limits of one command, and its end lets the next one proceed.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tandem_protocol::message::Refusal;
+use tandem_session::session::NotDoneReason;
+use tokio::sync::Notify;
+
+use super::error::{Error, Result};
+use super::handle::{Client, Session};
+
+/// Reservations are multiples of this size. The first unit is free, so small commands never wait.
+const UNIT_BYTES: usize = 64 << 10;
+
+/// The description of the error after a wait for memory.
+pub(crate) const MEMORY_WAIT: &str = "the wait for memory";
+
+pub struct MemoryPool {
+    bytes_max: usize,
+    command_bytes_max: usize,
+    usage: Mutex<PoolUsage>,
+    released: Notify,
+}
+
+#[derive(Default)]
+struct PoolUsage {
+    reserved_bytes: usize,
+    has_exempt_command: bool,
+}
+
+/// The memory of one command. It only grows, and is released on drop.
+pub struct MemoryReservation {
+    pool: Arc<MemoryPool>,
+    /// The command's share of `PoolUsage::reserved_bytes`. This field and the next change only
+    /// under the pool's lock.
+    bytes: AtomicUsize,
+    is_exempt: AtomicBool,
+}
+
+impl MemoryPool {
+    /// `command_bytes_max` limits the reads of a transaction, and the result of one operation.
+    #[must_use]
+    pub fn new(bytes_max: usize, command_bytes_max: usize) -> Arc<MemoryPool> {
+        let (usage, released) = Default::default();
+        Arc::new(MemoryPool { bytes_max, command_bytes_max, usage, released })
+    }
+
+    fn reserve(self: &Arc<MemoryPool>) -> MemoryReservation {
+        let (bytes, is_exempt) = Default::default();
+        MemoryReservation { pool: self.clone(), bytes, is_exempt }
+    }
+
+    fn usage(&self) -> MutexGuard<'_, PoolUsage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MemoryReservation {
+    /// Grows the reservation to at least `bytes`, if that needs no wait.
+    pub(crate) fn try_grow(&self, bytes: usize) -> bool {
+        let wanted = bytes - bytes % UNIT_BYTES;
+        if wanted <= self.bytes.load(Relaxed) || self.is_exempt.load(Relaxed) {
+            return true;
+        }
+        let mut usage = self.pool.usage();
+        let held = self.bytes.load(Relaxed);
+        if wanted <= held || self.is_exempt.load(Relaxed) {
+            return true;
+        }
+        let others = usage.reserved_bytes - held;
+        if others.saturating_add(wanted) <= self.pool.bytes_max {
+            usage.reserved_bytes = others + wanted;
+            self.bytes.store(wanted, Relaxed);
+        } else if usage.has_exempt_command {
+            return false;
+        } else {
+            *usage = PoolUsage { reserved_bytes: others, has_exempt_command: true };
+            self.bytes.store(0, Relaxed);
+            self.is_exempt.store(true, Relaxed);
+            self.pool.released.notify_waiters();
+        }
+        true
+    }
+
+    /// Grows the reservation to at least `bytes`.
+    ///
+    /// # Errors
+    /// Other commands have held the memory for the whole timeout of `session`.
+    pub async fn grow(&self, bytes: usize, session: &Session) -> Result<()> {
+        if self.try_grow(bytes) {
+            return Ok(());
+        }
+        let granted = async {
+            loop {
+                let released = self.pool.released.notified();
+                if self.try_grow(bytes) {
+                    return;
+                }
+                released.await;
+            }
+        };
+        let wait = async {
+            tokio::select! {
+                biased;
+                () = granted => Ok(()),
+                () = session.sleep(session.timeout()) => {
+                    let why = NotDoneReason::Refused(Refusal::Busy).into();
+                    Err(Error::NotDone { what: MEMORY_WAIT.to_owned(), why })
+                }
+            }
+        };
+        Box::pin(wait).await
+    }
+}
+
+impl Drop for MemoryReservation {
+    fn drop(&mut self) {
+        let (bytes, is_exempt) = (*self.bytes.get_mut(), *self.is_exempt.get_mut());
+        if bytes > 0 || is_exempt {
+            let mut usage = self.pool.usage();
+            usage.reserved_bytes -= bytes;
+            usage.has_exempt_command &= !is_exempt;
+            self.pool.released.notify_waiters();
+        }
+    }
+}
+
+impl Client {
+    /// Makes all later transactions reserve their memory in `pool`.
+    #[doc(hidden)]
+    pub fn share_memory(&self, pool: Arc<MemoryPool>) {
+        self.shared.mailbox.memory.get_or_init(|| pool);
+    }
+}
+
+impl Session {
+    /// An empty reservation, if the client has a pool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reserve_memory(&self) -> Option<MemoryReservation> {
+        self.mailbox().memory.get().map(MemoryPool::reserve)
+    }
+
+    /// The limit of `MemoryPool::new` on one command, but at least the pages of the largest value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn command_bytes_max(&self) -> usize {
+        let Some(pool) = self.mailbox().memory.get() else { return usize::MAX };
+        pool.command_bytes_max.max(self.value_bytes_max() / 8 * 9 + UNIT_BYTES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: reservations stay within the pool, except for one, and small ones are always granted.
+    //! Method: three commands on a pool of four units.
+
+    use super::*;
+
+    #[test]
+    fn only_one_command_exceeds_the_pool() {
+        let pool = MemoryPool::new(4 * UNIT_BYTES, usize::MAX);
+        let [first, second, third] = [(); 3].map(|()| pool.reserve());
+        assert!(first.try_grow(3 * UNIT_BYTES) && second.try_grow(UNIT_BYTES));
+        assert!(first.try_grow(100 * UNIT_BYTES), "it becomes exempt, and returns its share");
+        assert!(second.try_grow(4 * UNIT_BYTES) && !second.try_grow(5 * UNIT_BYTES));
+        assert!(third.try_grow(UNIT_BYTES - 1) && !third.try_grow(UNIT_BYTES));
+        drop(first);
+        assert!(second.try_grow(5 * UNIT_BYTES) && third.try_grow(4 * UNIT_BYTES));
+        drop((second, third));
+        let usage = pool.usage();
+        assert_eq!((usage.reserved_bytes, usage.has_exempt_command), (0, false));
+    }
+}
