@@ -2,8 +2,9 @@
 //!
 //! Goal: every later version opens it without loss, and keeps it through a finalization.
 //! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
-//! the state of a metaserver and three durable servers after a graceful stop, a backup, and since
-//! 0.1.1 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
+//! the state of the metaservers and three durable servers after a graceful stop, a backup, and
+//! since 0.1.1 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,9 +12,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem::client::{Commit, Ttl, block_on};
+use tandem_local::resp::OwnedFrame;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
 use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
+use crate::cluster::harness::sidecar::Sidecar;
 use crate::cluster::harness::{TestCluster, client, finalize_format, until_healthy, wait};
 
 const D42ED80_SETTINGS: &[&str] = &["checkpoint_log = \"256KiB\"", "hash_tags = true"];
@@ -278,4 +281,69 @@ fn state_stored_by_43ec37f3_opens_without_loss_and_its_archive_continues() {
     assert_restores_43ec37f3(&archive, &[], export(&cluster));
     let last_moment = ["--at", before["to"].as_str().expect("a time")];
     assert_restores_43ec37f3(&archive, &last_moment, expected("43ec37f3"));
+}
+
+/// The data of 86ef5544 has long keys and paged values.
+const LIMITS_OF_86EF5544: &str =
+    "[limits]\nkey_bytes_max = '63KiB'\nvalue_bytes_max = '64MiB'\ninline_bytes_max = '1MiB'";
+
+/// Compares all records, with their TTLs, and uses the lease and the function library.
+fn assert_has_86ef5544(cluster: &TestCluster, normalize: fn(Vec<Value>) -> Vec<Value>) {
+    let without_time = |mut records: Vec<Value>| {
+        let ttls = records.iter_mut().filter_map(|record| record.get_mut("ttl_ms"));
+        ttls.for_each(|ttl| *ttl = json!(ttl.as_u64() > Some(365 * 86_400_000)));
+        normalize(records)
+    };
+    let mut export = cluster.client(CLIENT);
+    let found = json_lines(&output(export.args(["--timeout", "120s", "export", "-o", "json"])));
+    assert_same(&without_time(found), &without_time(expected("86ef5544")));
+    let lease = block_on(client(cluster).session().lease("worker")).expect("the cluster serves");
+    assert!(lease.expect("the lease exists").keys().eq(["svc/1"]));
+    let sidecar = Sidecar::start(cluster, &["--timeout", "60s"]);
+    assert_eq!(sidecar.connect().ask(&["FCALL", "twice", "0", "21"]), OwnedFrame::Integer(42));
+}
+
+#[test]
+fn state_stored_by_86ef5544_opens_without_loss() {
+    let rules = "[[keys]]\nprefix = 'cache/'\nack = 'primary'\n\
+                 [access]\napp = { write = [''], stored = '1GiB' }\n\
+                 [[cache]]\nprefix = 'page:'\nsize = '100MiB'";
+    let settings = [D42ED80_SETTINGS, &[LIMITS_OF_86EF5544, rules]].concat();
+    let settings = settings.into_iter().map(str::to_owned).collect();
+    let name = "kept".to_owned();
+    let plan = ClusterSpec { name, settings, spawn: false, standbys: 2, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::create(&plan);
+    unpack("86ef5544", cluster.directory(), &["state"]);
+    cluster.start_all().expect("the binary starts");
+    for standby in [2, 3] {
+        cluster.start_metaserver(standby, None).expect("the binary starts");
+    }
+    until_healthy(&client(&cluster));
+    assert_has_86ef5544(&cluster, |records| records);
+}
+
+fn assert_restores_86ef5544(source: &str) {
+    let settings = vec![LIMITS_OF_86EF5544.to_owned()];
+    let plan =
+        ClusterSpec { servers: 1, replicas: 1, key_sets: 4, settings, ..ClusterSpec::default() };
+    let target = TestCluster::start(&plan);
+    unpack("86ef5544", target.directory(), &[source]);
+    until_healthy(&client(&target));
+    let mut restore = target.client(ADMIN);
+    output(
+        restore
+            .args(["--timeout", "120s", "admin", "restore"])
+            .arg(target.directory().join(source)),
+    );
+    assert_has_86ef5544(&target, content);
+}
+
+#[test]
+fn the_backup_of_86ef5544_restores_completely() {
+    assert_restores_86ef5544("backup");
+}
+
+#[test]
+fn the_archive_of_86ef5544_restores_completely() {
+    assert_restores_86ef5544("archive");
 }
