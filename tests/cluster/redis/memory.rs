@@ -44,7 +44,7 @@ fn restore_of_zeros(redis: &mut Redis) -> OwnedFrame {
     payload.extend((1 + 264 * REFERENCES).to_be_bytes());
     payload.extend([0, 0].into_iter().chain([0xe0, 0xff, 0].repeat(REFERENCES as usize)));
     payload.extend(9_u16.to_le_bytes());
-    let crc_step = |crc: u64, _| crc >> 1 ^ if crc & 1 == 1 { 0x95ac_9329_ac4b_c9b5 } else { 0 };
+    let crc_step = |crc: u64, _| (crc >> 1) ^ if crc & 1 == 1 { 0x95ac_9329_ac4b_c9b5 } else { 0 };
     let crc = payload.iter().fold(0, |crc, &byte| (0..8).fold(crc ^ u64::from(byte), crc_step));
     payload.extend(crc.to_le_bytes());
     let head = format!("*4\r\n$7\r\nRESTORE\r\n$1\r\nr\r\n$1\r\n0\r\n${}\r\n", payload.len());
