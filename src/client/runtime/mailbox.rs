@@ -1,7 +1,7 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
 use tandem_protocol::message::{
@@ -17,10 +17,12 @@ use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::handle::{ReadFrom, WriteTo};
+use crate::api::memory::MemoryPool;
 use crate::api::pipeline::PipelineBatch;
 use crate::compat::format::FormatCache;
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
+use crate::runtime::slots::{SlotAllocator, VacantSlot};
 
 /// The consistency options of a session handle.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -58,7 +60,7 @@ pub(crate) enum SessionPurpose {
 /// A command from a handle to the loop.
 pub(crate) enum EventLoopMessage {
     Open {
-        slot: SessionSlot,
+        vacant: VacantSlot,
         settings: SessionSettings,
         used_for: SessionPurpose,
     },
@@ -146,6 +148,8 @@ pub(crate) struct EventLoopMailbox {
     commands: Mutex<Option<Vec<EventLoopMessage>>>,
     pub(crate) notify: Notify,
     on_close: Notify,
+    /// Handles take slots, and the event loop releases them.
+    slots: Mutex<SlotAllocator>,
     /// Why the last dial failed.
     failure: Mutex<Option<String>>,
     /// Why the cluster refuses this client, if a dial was refused and none has succeeded since.
@@ -154,6 +158,8 @@ pub(crate) struct EventLoopMailbox {
     /// From the first view. It never changes.
     pub(crate) partitioner: OnceLock<Partitioner>,
     pub(crate) format: FormatCache,
+    /// See `Client::share_memory`.
+    pub(crate) memory: OnceLock<Arc<MemoryPool>>,
     /// No later reservation of this client is older (rule 62).
     pub(crate) newest_reservation_us: AtomicU64,
     /// See `Client::take_two_phase_commits`.
@@ -171,11 +177,13 @@ impl Default for EventLoopMailbox {
             commands: Mutex::new(Some(Vec::new())),
             notify: Notify::new(),
             on_close: Notify::new(),
+            slots: Mutex::default(),
             failure: Mutex::default(),
             revocation: Mutex::default(),
             metaserver_certificate: Mutex::default(),
             partitioner: OnceLock::new(),
             format: FormatCache::default(),
+            memory: OnceLock::new(),
             key_bytes_max: AtomicU32::new(0),
             value_bytes_max: AtomicU32::new(0),
             paged_bytes_max: AtomicU32::new(0),
@@ -215,6 +223,10 @@ impl EventLoopMailbox {
             self.notify.notify_one();
         }
         queue.push(command);
+    }
+
+    pub(crate) fn slots(&self) -> MutexGuard<'_, SlotAllocator> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

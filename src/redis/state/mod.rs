@@ -69,8 +69,7 @@ pub struct RespServer {
     pub(crate) key_counters: RefCell<KeyCounters>,
     /// Only the first thread's cache is used.
     usage: ClusterUsageCache,
-    /// Sessions of closed connections, reused because a cluster client can open only a limited
-    /// number.
+    /// Sessions of closed connections, reused because servers keep a deduplication record for each.
     pub(crate) sessions: RefCell<Vec<Session>>,
     buffer: RefCell<Box<[u8]>>,
     spares: RefCell<Vec<SpareBuffers>>,
@@ -91,7 +90,9 @@ impl RespServer {
         client: Client,
         default: Option<&Rc<RespServer>>,
     ) -> Rc<RespServer> {
+        client.share_memory(shared.working_memory.clone());
         let cluster = ClusterAccess::new(user.execution.clone(), shared.options.clone(), client);
+        cluster.buffers.get_or_init(|| shared.buffers.clone());
         let observer = shared.latency_observers.get().map(|new_observer| new_observer());
         Rc::new_cyclic(|own| RespServer {
             pubsub: PubSub::new(cluster.clone(), user.pubsub.clone()),

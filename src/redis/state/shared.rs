@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tandem_client::MemoryPool;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,7 +23,7 @@ use super::reports::SidecarLocation;
 use super::stats::CommandLatencyObserver;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
 use super::users::{DEFAULT_USER, NamedUsers, SharedUser};
-use crate::memory::BufferBudget;
+use crate::memory::{BufferBudget, working_memory};
 use crate::options::SidecarOptions;
 use crate::random::random_number;
 
@@ -38,6 +39,10 @@ pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
 
 /// The values of the tuning parameters that were set.
 pub type TuningParameters = BTreeMap<&'static str, String>;
+
+/// The initial `tcp-keepalive`. Redis has 300, but a dead client that is blocked takes an element
+/// as long as its connection exists.
+pub const DEFAULT_KEEPALIVE_SECONDS: u32 = 15;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
@@ -58,12 +63,15 @@ pub struct SharedSidecar {
     pub(crate) run_id: u64,
     /// The TCP port, or 0.
     pub(crate) port: AtomicU16,
+    /// The idle time before the first keepalive probe of a new connection, or 0 for no probes.
+    pub(crate) keepalive_seconds: AtomicU32,
     pub(crate) last_client_id: AtomicU64,
     /// Each connection holds a permit, also after it was killed and until it has ended.
     pub(crate) connection_permits: Arc<Semaphore>,
     /// Each TLS handshake in progress holds a permit.
     pub(crate) handshake_permits: Semaphore,
     pub(crate) buffers: Arc<BufferBudget>,
+    pub(crate) working_memory: Arc<MemoryPool>,
     pub(crate) is_draining: AtomicBool,
     http_reported_at: Mutex<Option<Time>>,
 }
@@ -89,10 +97,12 @@ impl SharedSidecar {
             since: clock::now(),
             run_id: random_number(),
             port: AtomicU16::new(0),
+            keepalive_seconds: AtomicU32::new(DEFAULT_KEEPALIVE_SECONDS),
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
             buffers: BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max),
+            working_memory: working_memory(&options),
             is_draining: AtomicBool::new(false),
             http_reported_at: Mutex::default(),
             options,
