@@ -299,7 +299,8 @@ fn open_file(path: &Path) -> Result<Database, MetaStoreError> {
         let detail = "the file is empty".to_owned();
         return Err(MetaStoreError::Corrupt { path: path.to_owned(), detail });
     }
-    let file = PreallocatedFile::open(path).and_then(|file| {
+    let content = fs::read(path).map_err(|error| read_error(path, &error))?;
+    let file = PreallocatedFile::open(path, &content).and_then(|file| {
         // An interrupted start may have left the file's name unsynced.
         persist::sync_directory(persist::parent(path))?;
         Ok(file)
@@ -396,6 +397,14 @@ pub(crate) fn io_error(path: &Path, error: &io::Error) -> MetaStoreError {
         return MetaStoreError::Full { path: path.to_owned() };
     }
     MetaStoreError::Io { path: path.to_owned(), detail: error.to_string() }
+}
+
+/// An unreadable sector is damage, like a wrong checksum.
+pub(crate) fn read_error(path: &Path, error: &io::Error) -> MetaStoreError {
+    match persist::is_media_error(error) {
+        true => MetaStoreError::Corrupt { path: path.to_owned(), detail: error.to_string() },
+        false => io_error(path, error),
+    }
 }
 
 /// Classifies a `redb` error by the action that an operator has to take.

@@ -1,7 +1,8 @@
 //! The durable state of a metaserver that commits by majority (rule 64).
 //!
-//! The file has a header line, the postcard encoding of a `VoterDisk`, and a checksum of both. It
-//! is small, so every write replaces it atomically. The rows of a snapshot are encoded here too.
+//! `voter_encoding` defines the bytes. The file is small, so every write replaces it atomically.
+//! The file that holds the space for the next write is its mirror. The rows of a snapshot are
+//! encoded here too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,56 +12,67 @@ use bytes::Bytes;
 use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 use tandem_protocol::majority::{VoterDisk, VoterDiskId};
 use tandem_protocol::records::MetaRecord;
-use xxhash_rust::xxh3::xxh3_128;
+use tandem_protocol::voter_encoding::{self, VoterDecodeError, later_state_in_mirror};
 
-use crate::journal::{MetaStoreError, io_error, keep_reserve, release_reserve, row_error};
+use crate::journal::{
+    MetaStoreError, io_error, keep_reserve, read_error, release_reserve, row_error,
+};
 use crate::rows::{decode, encode, row};
 
 const FILE: &str = "majority";
 const FILE_CORRUPT: &str = "majority.corrupt";
-const HEADER: &[u8] = b"tandem majority 1\n";
 
 /// The file in a state directory whose lock the caller holds.
 #[derive(Debug)]
 pub struct VoterFile {
     directory: PathBuf,
     path: PathBuf,
+    /// Tests replace it to inject read errors.
+    read_file: fn(&Path) -> io::Result<Vec<u8>>,
 }
 
 impl VoterFile {
-    /// Opens the file. If it is missing or corrupt, the result is an empty disk with `new_id`,
-    /// which has no vote (rule 66).
+    /// Opens the file. If it is missing, corrupt or unreadable, the result is an empty disk with
+    /// `new_id`, which has no vote (rule 66).
     ///
     /// # Errors
-    /// An I/O error, or a later version has written the file.
+    /// An I/O error other than damage, or a later version has written the file.
     pub fn open(
         directory: &Path,
         new_id: VoterDiskId,
     ) -> Result<(VoterFile, VoterDisk), MetaStoreError> {
-        let file = VoterFile::at(directory);
-        let failed = |error| io_error(&file.path, &error);
+        VoterFile::at(directory).recover(new_id)
+    }
+
+    fn recover(self, new_id: VoterDiskId) -> Result<(VoterFile, VoterDisk), MetaStoreError> {
+        let failed = |error| io_error(&self.path, &error);
         // The previous process may have exited before it synced the directory.
-        persist::sync_directory(directory).map_err(failed)?;
-        let found = match file.read() {
-            Err(MetaStoreError::Corrupt { .. }) => {
-                let aside = directory.join(FILE_CORRUPT);
+        persist::sync_directory(&self.directory).map_err(failed)?;
+        let found = match self.read() {
+            Err(MetaStoreError::Corrupt { detail, .. }) => {
+                let aside = self.directory.join(FILE_CORRUPT);
                 tracing::error!(
-                    "{} is corrupt: moving it to {}, and copying the state from the other \
-                     metaservers",
-                    file.path.display(),
+                    "{} is corrupt ({detail}): moving it to {}, and copying the state from the \
+                     other metaservers",
+                    self.path.display(),
                     aside.display()
                 );
-                fs::rename(&file.path, aside).map_err(failed)?;
+                fs::rename(&self.path, aside).map_err(failed)?;
                 None
             }
             found => found?,
         };
-        let disk = match found {
-            Some(disk) => disk,
-            None => file.write(&VoterDisk::empty(new_id)).map(|()| VoterDisk::empty(new_id))?,
+        // Only one file is assumed to be damaged, so an unreadable mirror proves nothing.
+        let mirror = (self.read_file)(&persist::spare(&self.path)).unwrap_or_default();
+        let disk = match &found {
+            Some(disk) => later_state_in_mirror(disk, &mirror).unwrap_or_else(|| disk.clone()),
+            None => VoterDisk::empty(new_id),
         };
-        keep_reserve(directory);
-        Ok((file, disk))
+        if found.as_ref() != Some(&disk) {
+            self.write(&disk)?;
+        }
+        keep_reserve(&self.directory);
+        Ok((self, disk))
     }
 
     /// Whether `directory` has a file with rows, or one that cannot be read.
@@ -72,25 +84,25 @@ impl VoterFile {
     }
 
     fn at(directory: &Path) -> VoterFile {
-        VoterFile { directory: directory.to_owned(), path: directory.join(FILE) }
+        let (directory, path) = (directory.to_owned(), directory.join(FILE));
+        VoterFile { directory, path, read_file: persist::read_uncached }
     }
 
     fn read(&self) -> Result<Option<VoterDisk>, MetaStoreError> {
         let path = self.path.clone();
-        let content = match fs::read(&path) {
+        // The second attempt keeps a transient error from costing the vote.
+        let content = match (self.read_file)(&path).or_else(|_| (self.read_file)(&path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| io_error(&path, &error))?,
+            read => read.map_err(|error| read_error(&path, &error))?,
         };
-        let checked = content.split_last_chunk();
-        let Some((content, _)) =
-            checked.filter(|(data, sum)| xxh3_128(data).to_le_bytes() == **sum)
-        else {
-            return Err(MetaStoreError::Corrupt { path, detail: "wrong checksum".to_owned() });
-        };
-        match content.strip_prefix(HEADER).map(postcard::take_from_bytes) {
-            Some(Ok((disk, []))) => Ok(Some(disk)),
-            _ => Err(MetaStoreError::Unknown { path, detail: "unknown format".to_owned() }),
-        }
+        voter_encoding::decode(&content).map(Some).map_err(|error| match error {
+            VoterDecodeError::WrongChecksum => {
+                MetaStoreError::Corrupt { path, detail: "wrong checksum".to_owned() }
+            }
+            VoterDecodeError::UnknownFormat => {
+                MetaStoreError::Unknown { path, detail: "unknown format".to_owned() }
+            }
+        })
     }
 
     /// Makes `disk` durable. On a full disk, this uses the reserved space.
@@ -98,9 +110,7 @@ impl VoterFile {
     /// # Errors
     /// After `Full`, the call can be retried.
     pub fn write(&self, disk: &VoterDisk) -> Result<(), MetaStoreError> {
-        let mut content =
-            postcard::to_extend(disk, HEADER.to_vec()).expect("encoding into memory cannot fail");
-        content.extend(xxh3_128(&content).to_le_bytes());
+        let content = voter_encoding::encode(disk);
         let replace = || {
             persist::replace(&self.path, &content, FileReadPermission::All, SyncPolicy::Durable)
                 .map_err(|error| io_error(&self.path, &error))
@@ -110,10 +120,26 @@ impl VoterFile {
                 if release_reserve(&self.directory).unwrap_or(false) =>
             {
                 tracing::error!("the disk is full: continuing with the reserved space");
-                replace()
+                replace()?;
             }
-            outcome => outcome.inspect(|()| keep_reserve(&self.directory)),
+            outcome => outcome.map(|()| keep_reserve(&self.directory))?,
         }
+        // Without the mirror, only the startup check detects a lost write.
+        let _ = persist::write_spare(&self.path, &content, FileReadPermission::All);
+        Ok(())
+    }
+
+    /// Reads the file from the disk, and rewrites it unless it has `synced`, the state of the last
+    /// write. An idle cluster writes nothing, so damage could otherwise accumulate on all hosts.
+    ///
+    /// # Errors
+    /// As for `write`.
+    pub fn scrub(&self, synced: &VoterDisk) -> Result<(), MetaStoreError> {
+        if self.read().is_ok_and(|found| found.as_ref() == Some(synced)) {
+            return Ok(());
+        }
+        tracing::error!("{} is damaged: rewriting it; check the disk", self.path.display());
+        self.write(synced)
     }
 
     /// The file, for messages.
@@ -161,8 +187,9 @@ impl SnapshotRows {
 #[cfg(test)]
 mod tests {
     //! Goal: a file keeps its vote only while it is intact, and rows survive their encoding.
-    //! Method: a file that is reopened, and damaged at every byte.
+    //! Method: a file that is reopened, after damage at every byte, a read error, or a lost write.
 
+    use rustix::io::Errno;
     use tandem_protocol::majority::Term;
     use tandem_protocol::types::RecoveryId;
 
@@ -187,6 +214,54 @@ mod tests {
         }
         assert_eq!(open(3).1, VoterDisk::empty(VoterDiskId(3)));
         assert!(directory.path().join(FILE_CORRUPT).exists());
+    }
+
+    /// A file with a promise of round 2, and its bytes at round 1.
+    fn written_twice(directory: &Path) -> (VoterFile, VoterDisk, Vec<u8>) {
+        let (file, mut disk) = VoterFile::open(directory, VoterDiskId(1)).expect("it opens");
+        let mut earlier = Vec::new();
+        for round in [1, 2] {
+            earlier = fs::read(file.path()).expect("it exists");
+            disk.promise.round = round;
+            file.write(&disk).expect("it can be written");
+        }
+        (file, disk, earlier)
+    }
+
+    #[test]
+    fn an_unreadable_file_gets_a_new_disk_id_only_if_the_disk_reports_damage() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        written_twice(directory.path());
+        let open = |read_file| {
+            VoterFile { read_file, ..VoterFile::at(directory.path()) }.recover(VoterDiskId(2))
+        };
+        assert!(matches!(open(|_| Err(Errno::ACCESS.into())), Err(MetaStoreError::Io { .. })));
+        let (_, disk) = open(|_| Err(Errno::IO.into())).expect("it opens");
+        assert_eq!(disk, VoterDisk::empty(VoterDiskId(2)));
+    }
+
+    #[test]
+    fn a_lost_write_does_not_revoke_a_promise() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (file, disk, earlier) = written_twice(directory.path());
+        let open = || VoterFile::open(directory.path(), VoterDiskId(2)).expect("it opens").1;
+        fs::write(file.path(), &earlier).expect("it can be written");
+        assert_eq!(open(), disk);
+        for mirror in [&earlier[..], b"damaged"] {
+            fs::write(persist::spare(file.path()), mirror).expect("it can be written");
+            assert_eq!(open(), disk);
+        }
+    }
+
+    #[test]
+    fn a_scrub_repairs_the_file_and_keeps_the_vote() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (file, disk, earlier) = written_twice(directory.path());
+        for damaged in [&earlier[..], &[0; 512]] {
+            fs::write(file.path(), damaged).expect("it can be written");
+            file.scrub(&disk).expect("it can be written");
+            assert_eq!(file.read().expect("it is intact"), Some(disk.clone()));
+        }
     }
 
     #[test]

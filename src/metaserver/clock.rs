@@ -3,10 +3,12 @@
 //! Readings bypass the outbox: they reveal no durable state, and waiting for the disk would make
 //! them stale.
 //!
-//! Invariant: the relay follows the oldest server process, and never reads its own wall clock.
+//! Invariant: the relay follows the oldest server process. Wall clocks matter only while no process
+//! has the TTL clock (rule 78).
 
 use tandem_protocol::message::ToServer;
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{Expiry, Incarnation, LinkId, Member};
 
@@ -16,7 +18,7 @@ use crate::state::Ledger;
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct TtlClockRelay {
-    /// `None` until a server reports the clock.
+    /// `None` until a server reports the clock, or a new clock starts.
     followed: Option<ReferenceTtlClock>,
     /// The last incarnation that was issued before this metaserver started.
     incarnation_at_start: Incarnation,
@@ -38,6 +40,18 @@ impl TtlClockRelay {
     /// Keeps following the clock of the relay that this one replaces.
     pub(crate) fn take_over(&mut self, previous: TtlClockRelay) {
         self.followed = previous.followed;
+    }
+
+    pub(crate) fn has_clock(&self) -> bool {
+        self.followed.is_some()
+    }
+
+    /// Starts a new clock at `time`. Its origin is `source`, which is about to be registered.
+    pub(crate) fn start(&mut self, now: Time, time: Expiry, source: Member) {
+        assert!(!self.has_clock());
+        let (mut clock, origin) = (TtlClock::default(), source.incarnation);
+        clock.follow(now, time, origin);
+        self.followed = Some(ReferenceTtlClock { clock, origin, source });
     }
 
     /// Handles a worker's reading, and replies with the relay's own.

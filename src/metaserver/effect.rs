@@ -50,6 +50,10 @@ pub enum MetaInput {
     },
     /// The disk has space again.
     DiskWritable,
+    /// The wall clock is now this far ahead of the monotonic clock.
+    WallClock {
+        ahead_ms: u64,
+    },
     /// The content of `cluster.toml`, or why it is unusable: before the first `Tick`, and after
     /// every change.
     SettingsFile(Result<Box<SettingsFile>, String>),
@@ -254,6 +258,13 @@ pub enum MetaEvent {
     Delayed {
         server: ServerId,
         delay: RegistrationDelayReason,
+    },
+    /// Registrations wait for at most `limit`, because no second wall clock confirms the time.
+    SecondClockAwaited {
+        limit: tandem_protocol::time::Span,
+    },
+    ClockSkewed {
+        skew: tandem_protocol::message::ClockSkew,
     },
     RolledBack {
         member: Member,

@@ -11,9 +11,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tandem_protocol::Machine;
 use tandem_protocol::limits::CONCURRENT_COPIES_MAX;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, Membership, ProbeReport, ReconfigurationId, ReconfigurationKind,
-    ReconfigurationRefusal, Registration, ReplicaActivity, ReplicaHeartbeat, ReplicaStateReport,
-    ToMeta, ToServer, WorkerStateReport,
+    ClusterAnswer, ClusterRequest, Membership, ProbeReport, ProcessNonce, ProcessReport,
+    ReconfigurationId, ReconfigurationKind, ReconfigurationRefusal, Registration, ReplicaActivity,
+    ReplicaHeartbeat, ReplicaStateReport, ToMeta, ToServer, WorkerStateReport,
 };
 use tandem_protocol::records::{MetaRecord, Recovery, RecoveryStep};
 use tandem_protocol::row::FormatVersion;
@@ -277,6 +277,25 @@ impl MetaHarness {
 
     /// Starts a process whose first message is `registers`.
     pub fn start_with(&mut self, server: ServerId, process: u32, registers: ToMeta) {
+        self.start_sending(server, process, vec![registers]);
+    }
+
+    /// Like `start_with`, for a process that first reports its nonce and its wall clock, which is
+    /// `skew_ms` ahead of the true time.
+    pub fn start_reporting(
+        &mut self,
+        server: ServerId,
+        process: u32,
+        skew_ms: i64,
+        registers: ToMeta,
+    ) {
+        let nonce = ProcessNonce(u128::from(process).to_le_bytes());
+        let unix_ms = self.settings.unix_ms(self.now).saturating_add_signed(skew_ms);
+        let report = ToMeta::Process(ProcessReport { nonce, unix_ms });
+        self.start_sending(server, process, vec![report, registers]);
+    }
+
+    fn start_sending(&mut self, server: ServerId, process: u32, messages: Vec<ToMeta>) {
         let member = Member::unregistered(server);
         let link = self.new_link();
         let fake = FakeServer {
@@ -300,7 +319,9 @@ impl MetaHarness {
         };
         self.servers.insert(server, fake);
         self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-        self.input(MetaInput::FromServer { link, message: registers });
+        for message in messages {
+            self.input(MetaInput::FromServer { link, message });
+        }
         self.connect_other_workers(server);
     }
 

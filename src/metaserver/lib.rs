@@ -28,6 +28,7 @@
 //! | `settings` | `SettingsSync` | versioned cluster settings and revocations |
 //! | `format` | `FormatGate` | when the format version is raised |
 //! | `clock` | `TtlClockRelay` | the TTL clock |
+//! | `wall_clocks` | `WallClocks` | the skew of the hosts' clocks, and the start of the TTL clock |
 //! | `raise` | `RevisionRaise` | raising revisions before a restore |
 //! | `catch_up` | `OutdatedStateCatchUp` | recovering outdated state |
 //! | `rebuild/` | `RebuildRound` | recovering lost state |
@@ -64,6 +65,7 @@ mod spawner;
 mod state;
 mod status;
 mod stop;
+mod wall_clocks;
 
 #[cfg(test)]
 mod tests;

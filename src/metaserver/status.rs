@@ -21,6 +21,7 @@ use crate::format::FormatGate;
 use crate::placement::Placement;
 use crate::repair::Repair;
 use crate::settings::SettingsSync;
+use crate::wall_clocks::WallClocks;
 
 /// Read-only access to everything that a status reply shows.
 pub(crate) struct StatusReporter<'a> {
@@ -29,6 +30,7 @@ pub(crate) struct StatusReporter<'a> {
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
     pub(crate) format: &'a FormatGate,
+    pub(crate) wall_clocks: &'a WallClocks,
 }
 
 impl StatusReporter<'_> {
@@ -50,7 +52,7 @@ impl StatusReporter<'_> {
 
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
-        let StatusReporter { state, placement, repair, settings, format } = *self;
+        let StatusReporter { state, placement, repair, settings, format, wall_clocks } = *self;
         let status = self.status();
         let replicas = state.ledger.cluster().replicas;
         let min_write_copies = crate::replication::write_floor(state.options, state.ledger);
@@ -80,6 +82,7 @@ impl StatusReporter<'_> {
             causes: Some(crate::repair::causes_report(state)),
             settings: settings.confirmed_status(state),
             format: format.status(state, settings),
+            clock_skews: wall_clocks.skews(state),
             ..Overview::default()
         }
     }

@@ -16,7 +16,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FallocateFlags, RenameFlags, SeekFrom, fallocate, renameat_with, seek};
+use rustix::fs::{
+    Advice, CWD, FallocateFlags, RenameFlags, SeekFrom, fadvise, fallocate, renameat_with, seek,
+};
 use rustix::io::{Errno, retry_on_intr};
 
 /// Bytes that are read or written at a time.
@@ -134,7 +136,14 @@ pub fn replace(
         return Err(io::ErrorKind::IsADirectory.into());
     }
     let new = spare(path);
-    write(&new, content.as_ref(), access, lasting)?;
+    match write(&new, content.as_ref(), access, lasting) {
+        // A bad sector of the kept file would otherwise fail every replacement.
+        Err(error) if is_media_error(&error) => {
+            fs::remove_file(&new).map_err(|_| error)?;
+            write(&new, content.as_ref(), access, lasting)?;
+        }
+        written => written?,
+    }
     let is_kept = match renameat_with(CWD, new.as_path(), CWD, path, RenameFlags::EXCHANGE) {
         Ok(()) => true,
         // There is no old file, or the file system cannot exchange two files.
@@ -154,6 +163,34 @@ pub fn replace(
     Ok(())
 }
 
+/// Whether the disk or the file system reports damage. ext4 and XFS report a wrong checksum as
+/// `EBADMSG`, and a corrupt structure as `EUCLEAN`.
+#[must_use]
+pub fn is_media_error(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+/// Reads a synced file from the disk instead of the page cache, where the kernel allows that.
+///
+/// # Errors
+/// An I/O error.
+pub fn read_uncached(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    // Without the advice, the read only checks the cached content.
+    let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    let mut content = Vec::new();
+    file.read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// Overwrites the file that `replace` has kept with `content`, without a sync.
+///
+/// # Errors
+/// An I/O error. `path` is unchanged.
+pub fn write_spare(path: &Path, content: &[u8], access: FileReadPermission) -> io::Result<()> {
+    write(&spare(path), content, access, SyncPolicy::Unsynced)
+}
+
 /// Whether `replace` has ever written `path`, even if the content is now corrupt.
 #[must_use]
 pub fn was_replaced(path: &Path) -> bool {
@@ -161,7 +198,8 @@ pub fn was_replaced(path: &Path) -> bool {
 }
 
 /// The file that holds the space for the next replacement of `path`.
-fn spare(path: &Path) -> PathBuf {
+#[must_use]
+pub fn spare(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");

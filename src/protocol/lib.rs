@@ -37,6 +37,7 @@ pub mod token;
 pub mod ttl_clock;
 pub mod types;
 pub mod view;
+pub mod voter_encoding;
 pub mod wire;
 
 use time::Time;

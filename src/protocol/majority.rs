@@ -24,8 +24,8 @@ impl fmt::Display for MetaserverId {
     }
 }
 
-/// A random number that is created with a metaserver's state. Votes count by this ID, so a
-/// metaserver that has lost its state has lost its vote.
+/// A random number that is created with a metaserver's state. A vote counts for one pair of
+/// metaserver ID and disk ID, so a metaserver with an empty or a copied state has no vote.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct VoterDiskId(pub u64);
 
@@ -59,6 +59,12 @@ pub struct VotersVersion {
 /// The metaservers that vote, each with the disk that has its vote.
 pub type VoterList = BTreeMap<MetaserverId, VoterDiskId>;
 
+/// Whether a vote of one pair counts for the other pair (rule 64).
+#[must_use]
+pub fn is_same_voter(one: (MetaserverId, VoterDiskId), other: (MetaserverId, VoterDiskId)) -> bool {
+    one.1 == other.1 && (one.0 == other.0 || planted(Mutant::CloneVotesTwice))
+}
+
 /// The voters of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Voters {
@@ -75,8 +81,8 @@ impl Voters {
     }
 
     #[must_use]
-    pub fn includes(&self, disk: VoterDiskId) -> bool {
-        self.all().any(|(_, listed)| listed == disk)
+    pub fn includes(&self, id: MetaserverId, disk: VoterDiskId) -> bool {
+        self.all().any(|voter| is_same_voter(voter, (id, disk)))
     }
 
     /// Whether `agrees` holds for a majority of each list.

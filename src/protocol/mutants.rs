@@ -452,6 +452,18 @@ mutants! {
         "a new metaserver process compares its disk with only the voters that it knows";
     EmptyDiskVotes "empty-disk-votes"
         "a metaserver that has lost its disk keeps its vote";
+    CloneVotesTwice "clone-votes-twice"
+        "a copy of a metaserver's disk keeps its disk ID, and votes for every voter with that ID";
+    VoterChecksumIgnored "voter-checksum-ignored"
+        "a metaserver votes from a file with a wrong checksum";
+    VoterMirrorIgnored "voter-mirror-ignored"
+        "a metaserver votes from a file whose last write the disk has lost";
+    RegistersTwice "registers-twice"
+        "a process that repeats its registration gets another incarnation";
+    CreatesBeforeHeartbeat "creates-before-heartbeat"
+        "key sets are created on an incarnation that its process may never learn";
+    FirstWallClockWins "first-wall-clock-wins"
+        "the TTL clock starts from the wall clock of the first server that registers";
     VotesBeforeSync "votes-before-sync"
         "a metaserver reports a promise or a snapshot that it has not synced";
     PreVoteSkipped "pre-vote-skipped"

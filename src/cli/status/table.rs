@@ -11,7 +11,9 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
-use tandem_server::status::{CertificateStatusReport, is_in_etcd, resource, set_state, step};
+use tandem_server::status::{
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, resource, set_state, step,
+};
 
 use super::{
     certificates, cluster, data_size, format, losses, metaservers, planned, servers, settings,
@@ -47,6 +49,9 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     unknown_lines(&mut text, overview);
     text.extend(overview.settings.as_ref().map(settings::table));
     timeout_lines(&mut text, &overview.failure_timeouts);
+    for skew in overview.clock_skews.iter().filter(|skew| skew.is_excessive()) {
+        let _ = writeln!(text, "clock skew: {skew}. {CLOCK_SKEW_REMEDY}");
+    }
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
     if lost > 0 {

@@ -38,10 +38,10 @@ impl PreallocatedFile {
         Ok(PreallocatedFile(options.read(true).write(true).create_new(true).open(path)?))
     }
 
-    /// Opens an existing file and makes its content durable.
-    pub(super) fn open(path: &Path) -> io::Result<PreallocatedFile> {
+    /// Opens an existing file and makes its `content` durable.
+    pub(super) fn open(path: &Path, content: &[u8]) -> io::Result<PreallocatedFile> {
         let file = File::options().read(true).write(true).open(path)?;
-        renew(&file, &fs::read(path)?)?;
+        renew(&file, content)?;
         Ok(PreallocatedFile(file))
     }
 }

@@ -52,6 +52,10 @@ impl MetaServer {
                 self.ledger.on_disk_writable();
                 true
             }
+            MetaInput::WallClock { ahead_ms } => {
+                self.wall_clocks.on_own_clock(ahead_ms);
+                false
+            }
             MetaInput::SettingsFile(_) | MetaInput::Refused { .. } if is_stopping => false,
             MetaInput::SettingsFile(file) => {
                 self.settings.on_file(&mut context!(self, now), file);
@@ -94,6 +98,12 @@ impl MetaServer {
                 self.settings.on_report(&mut context!(self, now), link, held.map(|it| *it));
                 self.apply_changed_settings();
                 true
+            }
+            ToMeta::Process(report) if self.registry.peer(link).is_some() => {
+                self.registry.on_nonce(link, report.nonce);
+                self.wall_clocks.on_report(now, link, report.unix_ms);
+                self.wall_clocks.log_skews(&mut context!(self, now));
+                false
             }
             ToMeta::Location(location) => {
                 let Some(peer) = self.registry.peer(link) else { return false };
@@ -232,6 +242,7 @@ impl MetaServer {
             | ToMeta::Clock { .. }
             | ToMeta::Settings(_)
             | ToMeta::Location(_)
+            | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
             | ToMeta::StateReport(_) => false,
             // These belong to a stop that an earlier metaserver process started.
@@ -266,6 +277,7 @@ impl MetaServer {
         heartbeat: HeartbeatHeader,
         reports: &[ReplicaHeartbeat],
     ) -> bool {
+        self.registry.confirm_incarnation(heartbeat.member.server);
         match self.detector.on_heartbeat(now, &self.ledger, &mut self.outbox, heartbeat) {
             HeartbeatOutcome::Ignored => return false,
             HeartbeatOutcome::EndedPause => self.scheduler.wake(),

@@ -39,6 +39,7 @@ impl MetaServer {
     pub(super) fn on_link_down(&mut self, now: Time, link: LinkId) {
         self.settings.on_link_down(link);
         self.format.on_link_down(link);
+        self.wall_clocks.on_link_down(link);
         if let Some(stop) = &mut self.stop {
             stop.on_link_down(now);
         }
@@ -150,10 +151,13 @@ impl MetaServer {
         false
     }
 
-    /// Repeats the reply to a process that has already registered on `link`. Returns whether it
-    /// has.
+    /// Repeats the reply to a process that has already registered, on `link` or on an earlier one.
+    /// Returns whether it has.
     fn repeat_registered(&mut self, link: LinkId) -> bool {
-        let Some(member) = self.registry.sender(&self.ledger, link) else { return false };
+        let member = (self.registry.sender(&self.ledger, link))
+            .or_else(|| self.registry.bind_repeated(&self.ledger, &mut self.outbox, link));
+        let Some(member) = member else { return false };
+        self.on_reconnected(member.server);
         self.outbox.view_delta().new_links.insert(link, InitialViewMessage::Registered(member));
         true
     }
@@ -167,6 +171,12 @@ impl MetaServer {
         {
             return;
         }
+        let needs_clock = !self.clock.has_clock() && !planted(Mutant::FirstWallClockWins);
+        if needs_clock && self.wall_clocks.awaits_second_clock(&mut context!(self, now)) {
+            return;
+        }
+        let state = self.state(now);
+        let mut ttl_time = needs_clock.then(|| self.wall_clocks.median_time(state)).flatten();
         let may_still_serve = |member| self.repair.may_still_serve(state, member);
         for (link, admission) in self.registry.decide_admissions(state, may_still_serve) {
             if let RegistrationDecision::Delayed(delay) = admission {
@@ -176,14 +186,23 @@ impl MetaServer {
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
                 }
-                self.register(now, link, admitted.registration, has_data);
+                let member = self.register(now, link, admitted.registration, has_data);
+                if let Some(time) = ttl_time.take() {
+                    self.clock.start(now, time, member);
+                }
             }
         }
     }
 
     /// Gives a process its incarnation. `has_data` is whether it has recovered the data of the
     /// server's previous incarnation, which is dead from now on.
-    fn register(&mut self, now: Time, link: LinkId, registration: Registration, has_data: bool) {
+    fn register(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        registration: Registration,
+        has_data: bool,
+    ) -> Member {
         if let Some(format) = self.format.initial_format(self.state(now)) {
             let cx = &mut context!(self, now);
             self.settings.raise_format(cx, format, SettingsChangeSource::Creation);
@@ -205,6 +224,7 @@ impl MetaServer {
         self.registry.bind(&mut self.outbox, link, member);
         self.on_reconnected(server);
         self.outbox.view_delta().new_links.insert(link, InitialViewMessage::Registered(member));
+        member
     }
 
     fn supersede(&mut self, now: Time, previous: &ServerRow, successor: Member, has_data: bool) {

@@ -56,6 +56,7 @@ use crate::settings::{SettingsSync, TopologySettings};
 use crate::spawner::SpawnScheduler;
 use crate::state::{Ledger, Outbox};
 use crate::stop::ClusterStop;
+use crate::wall_clocks::WallClocks;
 use crate::{MetaOptions, repair};
 
 /// The metaserver's state machine.
@@ -78,6 +79,7 @@ pub struct MetaServer {
     settings: SettingsSync,
     format: FormatGate,
     clock: TtlClockRelay,
+    wall_clocks: WallClocks,
     raise: RevisionRaise,
     /// Set while the ledger is known to be outdated.
     catch_up: Option<Box<OutdatedStateCatchUp>>,
@@ -107,6 +109,7 @@ impl MetaServer {
             settings: SettingsSync::default(),
             format: FormatGate::default(),
             clock: TtlClockRelay::new(&ledger),
+            wall_clocks: WallClocks::new(options.wall_ahead_ms),
             raise: RevisionRaise::default(),
             catch_up: None,
             stop: None,
@@ -255,6 +258,7 @@ impl MetaServer {
         }
         self.repair.take_over(old.repair);
         self.clock.take_over(old.clock);
+        self.wall_clocks = old.wall_clocks;
         let links = self.registry.take_over(old.registry);
         self.outbox.log(MetaEvent::CaughtUp { servers: rebuilt.servers });
         let view = self.outbox.refresh_client_view(&self.ledger);

@@ -243,6 +243,7 @@ impl MetaServer {
             repair: &self.repair,
             settings: &self.settings,
             format: &self.format,
+            wall_clocks: &self.wall_clocks,
         }
     }
 }

@@ -10,6 +10,7 @@
 //! [`Register`] has the rules on which safety depends. This module adds the timers: it decides when
 //! to start a term, when to give one up, and what to send. The rows are opaque to both.
 
+mod clones;
 mod peers;
 mod register;
 
@@ -18,11 +19,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tandem_protocol::Machine;
 use tandem_protocol::majority::{
-    ElectionRole, MetaserverId, Term, Vote, VoterDisk, VoterList, VoterProcess, VoterReport, Voters,
+    ElectionRole, MetaserverId, Term, Vote, VoterDisk, VoterDiskId, VoterList, VoterProcess,
+    VoterReport, Voters,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 
+use self::clones::{needs_new_disk_id, shares_disk};
 pub use self::peers::can_vote;
 use self::peers::{Peers, is_quorum, next_voters};
 pub use self::register::{Register, TermEvent};
@@ -103,6 +106,8 @@ pub enum MajorityEffect {
     CheckTimedOut(BTreeSet<MetaserverId>),
     /// The state of this metaserver was created independently, and is ignored.
     ForeignState(MetaserverId),
+    /// Another metaserver has the same disk ID, so this one has taken a new one.
+    DiskIdReplaced,
 }
 
 /// Why the active metaserver has stepped down.
@@ -155,7 +160,7 @@ impl MajorityStore {
     #[must_use]
     pub fn new(options: MajorityOptions, disk: VoterDisk, now: Time) -> MajorityStore {
         let register = match options.is_disk_intact {
-            true => Register::intact(disk),
+            true => Register::intact(options.id, disk),
             false => Register::unchecked(options.id, disk, options.listed.clone()),
         };
         MajorityStore {
@@ -259,11 +264,33 @@ impl MajorityStore {
     }
 
     fn create(&mut self, now: Time, origin: u64, rows: Bytes) {
-        if self.options.id == MetaserverId::FIRST && self.are_all_empty(now) {
-            let reports = self.reports(now).into_iter();
-            let listed = reports.filter(|report| self.options.listed.contains(&report.from));
+        let reports = self.reports(now);
+        let has_clones = reports.iter().any(|report| shares_disk(report, None, reports.iter()));
+        if self.options.id == MetaserverId::FIRST && self.are_all_empty(now) && !has_clones {
+            let listed = reports.iter().filter(|report| self.options.listed.contains(&report.from));
             let voters: VoterList = listed.map(|report| (report.from, report.vote.disk)).collect();
             self.register.create(origin, voters, rows);
+        }
+    }
+
+    fn replace_disk_id_if_shared(&mut self, now: Time, effects: &mut Vec<MajorityEffect>) {
+        let (new_id, latest) = (VoterDiskId(self.options.random), self.register.latest());
+        if latest.id == new_id || self.register.own_term().is_some() {
+            return;
+        }
+        let (own, peers) = (self.report(now), Vec::from_iter(self.peers.reachable(now)));
+        let is_due = match latest.voters() {
+            Some(voters) => needs_new_disk_id(&own, voters, &peers),
+            // Metaserver 1 creates the first snapshot, so the others give way.
+            None => {
+                own.from != MetaserverId::FIRST
+                    && shares_disk(&own, None, peers.into_iter())
+                    && self.are_all_empty(now)
+            }
+        };
+        if is_due {
+            self.register.replace_disk_id(new_id);
+            effects.push(MajorityEffect::DiskIdReplaced);
         }
     }
 
@@ -283,7 +310,7 @@ impl MajorityStore {
         let searching =
             Vec::from_iter(self.peers.reachable(now).chain([&own]).filter(is_searching));
         let may_lead = |report: &VoterReport| {
-            let is_voter = |voters: &Voters| voters.includes(report.vote.disk);
+            let is_voter = |voters: &Voters| voters.includes(report.from, report.vote.disk);
             can_vote(report) && !report.process.is_witness && latest.voters().is_some_and(is_voter)
         };
         let has_support = |voters: &Voters| {
@@ -320,7 +347,7 @@ impl MajorityStore {
             ProcessState::Active { voters, .. } => voters,
             _ => voters,
         };
-        if !committed.includes(own.vote.disk) {
+        if !committed.includes(own.from, own.vote.disk) {
             Some(DepositionReason::Removed)
         } else if !is_quorum(voters, others().chain([&own])) {
             (!planted(Mutant::IsolatedStaysActive)).then_some(DepositionReason::NoQuorum)
@@ -433,6 +460,7 @@ impl Machine for MajorityStore {
             }
         }
         self.end_check_if_due(now, effects);
+        self.replace_disk_id_if_shared(now, effects);
         self.start_term_if_due(now);
         if let Some(event) = self.register.poll() {
             self.on_term_event(event, effects);
@@ -454,5 +482,7 @@ impl Machine for MajorityStore {
     }
 }
 
+#[cfg(test)]
+mod clone_tests;
 #[cfg(test)]
 mod tests;

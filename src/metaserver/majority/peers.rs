@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::majority::{
     ElectionRole, MetaserverId, Stamp, Term, VoterDiskId, VoterList, VoterReport, Voters,
+    is_same_voter,
 };
 use tandem_protocol::time::{Span, Time};
+
+use super::clones::shares_disk;
 
 /// A metaserver counts as unreachable after this much silence.
 pub const PEER_TIMEOUT: Span = Span::from_millis(1_000);
@@ -81,8 +84,8 @@ impl Peers {
 /// Whether the metaservers of `reports` are a quorum that can vote.
 pub fn is_quorum<'a>(voters: &Voters, reports: impl IntoIterator<Item = &'a VoterReport>) -> bool {
     let able = reports.into_iter().filter(|report| can_vote(report));
-    let disks: BTreeSet<VoterDiskId> = able.map(|report| report.vote.disk).collect();
-    voters.is_quorum(|_, disk| disks.contains(&disk))
+    let able: Vec<(MetaserverId, VoterDiskId)> = able.map(|it| (it.from, it.vote.disk)).collect();
+    voters.is_quorum(|id, disk| able.iter().any(|&voter| is_same_voter(voter, (id, disk))))
 }
 
 /// Whether the sender's vote counts, and its disk works.
@@ -100,7 +103,13 @@ pub fn next_voters(voters: &Voters, term: Term, reports: &[&VoterReport]) -> Opt
         is_quorum(voters, agreeing.copied())
     };
     let is_current = |report: &VoterReport| can_vote(report) && report.vote.stamp.term == term;
-    let current_report = |id| reports.iter().find(|it| it.from == id && is_current(it));
+    // A copy of another metaserver's disk joins only after it has taken a new disk ID.
+    let may_join = |report: &VoterReport| {
+        voters.includes(report.from, report.vote.disk)
+            || !shares_disk(report, Some(voters), reports.iter().copied())
+    };
+    let current_report =
+        |id| reports.iter().find(|it| it.from == id && is_current(it) && may_join(it));
     let with_disks = |ids: &BTreeSet<MetaserverId>| -> Option<VoterList> {
         let current_disk = |id| current_report(id).map(|report| report.vote.disk);
         let disk = |id| current_disk(id).or(voters.current.get(&id).copied());

@@ -17,13 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tandem_protocol::majority::{
     MetaserverId, RowSnapshot, Stamp, Term, Vote, VoterDisk, VoterDiskId, VoterList, Voters,
-    VotersVersion,
+    VotersVersion, is_same_voter,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 
 /// The register of one process.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Register {
+    id: MetaserverId,
     /// Includes the changes that are not synced yet.
     latest: VoterDisk,
     synced: SyncedState,
@@ -52,8 +53,8 @@ struct StartupCheck {
 struct OwnTerm {
     term: Term,
     phase: TermPhase,
-    /// The stamps of the other disks that have promised the term, as far as the phase needs them.
-    votes: BTreeMap<VoterDiskId, Stamp>,
+    /// The stamps of the others that have promised the term, as far as the phase needs them.
+    votes: BTreeMap<(MetaserverId, VoterDiskId), Stamp>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -77,9 +78,9 @@ pub enum TermEvent {
 impl Register {
     /// The register of a process whose disk is known to be intact.
     #[must_use]
-    pub fn intact(disk: VoterDisk) -> Register {
+    pub fn intact(id: MetaserverId, disk: VoterDisk) -> Register {
         let synced = SyncedState { disk: disk.clone(), is_checked: true };
-        Register { latest: disk, synced, syncing: None, check: None, own: None }
+        Register { id, latest: disk, synced, syncing: None, check: None, own: None }
     }
 
     /// The register of a new process, which does not vote until it has checked its disk.
@@ -89,7 +90,7 @@ impl Register {
         disk: VoterDisk,
         listed: BTreeSet<MetaserverId>,
     ) -> Register {
-        let mut register = Register::intact(disk);
+        let mut register = Register::intact(id, disk);
         if !planted(Mutant::NoStartupCheck) {
             register.synced.is_checked = false;
             register.check = Some(StartupCheck { listed, compared: [id].into() });
@@ -177,7 +178,7 @@ impl Register {
         let listed = || self.latest.voters()?.current.get(&from).copied();
         let disk = planted(Mutant::EmptyDiskVotes).then(listed).flatten().unwrap_or(vote.disk);
         if vote.counts && is_promised && is_needed {
-            own.votes.entry(disk).or_insert(vote.stamp);
+            own.votes.entry((from, disk)).or_insert(vote.stamp);
         }
     }
 
@@ -205,13 +206,20 @@ impl Register {
         self.check = None;
     }
 
+    /// Gives up the vote of the current disk ID. That is always safe: it equals an empty disk that
+    /// has merged this one's state.
+    pub fn replace_disk_id(&mut self, disk: VoterDiskId) {
+        assert!(self.own.is_none());
+        self.latest.id = disk;
+    }
+
     /// The state that must be synced now, if any. `on_synced` must follow.
     pub fn start_sync(&mut self) -> Option<VoterDisk> {
         if self.syncing.is_some() {
             return None;
         }
         let is_checked = self.check.is_none();
-        let version = |disk: &VoterDisk| (disk.promise, disk.stamp());
+        let version = |disk: &VoterDisk| (disk.id, disk.promise, disk.stamp());
         if version(&self.latest) == version(&self.synced.disk) {
             self.synced.is_checked = is_checked;
             return None;
@@ -315,10 +323,11 @@ impl Register {
     /// The quorum is that of the latest snapshot's voters, whether or not it has committed.
     fn has_quorum(&self, own: &OwnTerm) -> bool {
         let (latest, synced) = (self.latest.stamp(), self.synced());
-        let agrees = |disk| {
-            let stamp = match disk == synced.id {
+        let agrees = |id, disk| {
+            let is_voter = |voter| is_same_voter(voter, (id, disk));
+            let stamp = match is_voter((self.id, synced.id)) {
                 true => (synced.promise >= own.term).then(|| synced.stamp()),
-                false => own.votes.get(&disk).copied(),
+                false => own.votes.iter().find_map(|(&voter, &at)| is_voter(voter).then_some(at)),
             };
             stamp.is_some_and(|stamp| match own.phase {
                 TermPhase::Preparing => !is_later(stamp, latest) || planted(Mutant::KeepsOwnRows),
@@ -326,9 +335,9 @@ impl Register {
             })
         };
         if planted(Mutant::CommitsAlone) && own.phase == TermPhase::Writing {
-            return agrees(synced.id);
+            return agrees(self.id, synced.id);
         }
-        self.latest.voters().is_some_and(|voters| voters.is_quorum(|_, disk| agrees(disk)))
+        self.latest.voters().is_some_and(|voters| voters.is_quorum(agrees))
     }
 }
 

@@ -3,8 +3,6 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::majority::VoterDiskId;
-
 use super::*;
 
 fn elects_within_a_minute(sync: Span) -> bool {

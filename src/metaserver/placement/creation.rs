@@ -51,7 +51,10 @@ impl Placement {
     /// The servers of the initial placement, or `None` while it has to wait for more.
     fn initial_servers(&self, state: ClusterStateRef) -> Option<Vec<ServerId>> {
         let listed = state.registry.listed().len();
-        let available = state.registry.listed().filter(|&id| state.available(id).is_some());
+        // A process that has not learned its incarnation may register again (rule 11).
+        let is_confirmed = |member| !state.registry.is_unconfirmed(state, member);
+        let available =
+            state.registry.listed().filter(|&id| state.available(id).is_some_and(is_confirmed));
         let available: Vec<_> = available.collect();
         let first = state.registry.first_registration();
         let required = match first.is_some_and(|at| state.now.since(at) >= CREATION_WAIT) {

@@ -86,6 +86,7 @@ impl Registry {
     /// Forgets a closed link and its pending registration. Returns the link's peer.
     pub(crate) fn remove_link(&mut self, link: LinkId) -> Option<ControlLink> {
         self.pending.remove(&link);
+        self.processes.on_link_down(link);
         let peer = self.links.remove(&link)?;
         if let Some(links) = self.worker_links.get_mut(&peer.member.server)
             && links.get(&peer.worker) == Some(&link)

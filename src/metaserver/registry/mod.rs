@@ -6,6 +6,7 @@
 //! | `membership` | the server list | joining, removing and forbidding servers |
 //! | `links` | the control links | who sent a message, and how to reach a worker |
 //! | `registration` | | validating a registration, issuing an incarnation, recording a death |
+//! | `repeats` | the nonces of processes | giving a process the same incarnation again |
 //! | `admission` | the pending registrations | whether a restarted server still has its data |
 //!
 //! The registry is the only writer of the ledger's server, disk and membership rows.
@@ -17,6 +18,7 @@ mod admission;
 mod links;
 mod membership;
 mod registration;
+mod repeats;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +26,7 @@ use tandem_protocol::message::RegistrationRefusal;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
+use self::repeats::RegisteringProcesses;
 use crate::state::{Ledger, ServerMap};
 
 pub(crate) use admission::{
@@ -44,6 +47,7 @@ pub(crate) struct Registry {
     worker_links: ServerMap<BTreeMap<WorkerId, LinkId>>,
     /// The registrations that have not been answered yet.
     pending: BTreeMap<LinkId, PendingRegistration>,
+    processes: RegisteringProcesses,
     /// When this process first knew of a registered server.
     first_registration: Option<Time>,
     /// A server of an existing cluster was refused, because the ledger is empty.
@@ -59,6 +63,7 @@ impl Registry {
             links: BTreeMap::new(),
             worker_links: ServerMap::default(),
             pending: BTreeMap::new(),
+            processes: RegisteringProcesses::new(ledger),
             first_registration: ledger.servers().next().map(|_| now),
             has_refused_as_empty: false,
         }
@@ -68,6 +73,7 @@ impl Registry {
     /// links of that registry, which have to be added again.
     pub(crate) fn take_over(&mut self, previous: Registry) -> BTreeMap<LinkId, ControlLink> {
         self.pending = previous.pending;
+        self.processes.take_over(previous.processes);
         previous.links
     }
 

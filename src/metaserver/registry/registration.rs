@@ -85,6 +85,7 @@ impl Registry {
             refuse(outbox, stale, member.server, RegistrationRefusal::Superseded);
         }
         self.close_earlier_unregistered(outbox, link, member.server);
+        self.processes.on_issued(link, member);
         if let Some(peer) = self.links.get_mut(&link) {
             peer.member = member;
         }

@@ -59,9 +59,10 @@ pub(crate) struct InputSchedulingClass {
 impl InputSchedulingClass {
     pub(crate) fn of(input: &MetaInput) -> InputSchedulingClass {
         let (is_routine, is_targeted) = match input {
-            MetaInput::Tick | MetaInput::Persisted { .. } | MetaInput::Request { .. } => {
-                (true, false)
-            }
+            MetaInput::Tick
+            | MetaInput::WallClock { .. }
+            | MetaInput::Persisted { .. }
+            | MetaInput::Request { .. } => (true, false),
             MetaInput::FromServer { message, .. } => match message {
                 ToMeta::Heartbeat { .. } => (true, true),
                 ToMeta::Idle { .. }
@@ -69,6 +70,7 @@ impl InputSchedulingClass {
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }
+                | ToMeta::Process(_)
                 | ToMeta::LostWrite { .. }
                 | ToMeta::Space(_)
                 | ToMeta::DiskGeneration { .. } => (true, false),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Access, CertificateValidity, KeyRules, KeySetLoad, StoredKeySetReport, WorkerStateReport,
 };
-use super::{ActivityReport, ProcessLocation, TransactionReport};
+use super::{ActivityReport, ProcessLocation, ProcessReport, TransactionReport};
 use crate::majority::VotersVersion;
 use crate::settings::VersionedSettings;
 use crate::space::{DataSize, SpaceUsage};
@@ -253,6 +253,9 @@ pub enum ToMeta {
     /// The keys that this worker has evicted, when that has changed and on a new link. Requires
     /// `FEATURE_FORMAT_3`.
     EvictedKeys(u64),
+    /// From worker 0: on every new link before the registration, and then periodically. Requires
+    /// `FEATURE_PROCESS_REPORTS`.
+    Process(ProcessReport),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

@@ -172,6 +172,9 @@ pub const FEATURE_LOCATION: u64 = 1 << 42;
 /// A metaserver that accepts `ClusterRequest::Sidecar`.
 pub const FEATURE_SIDECARS: u64 = 1 << 43;
 
+/// A metaserver that accepts `ToMeta::Process`.
+pub const FEATURE_PROCESS_REPORTS: u64 = 1 << 45;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -213,6 +216,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_FORMAT_3
     | FEATURE_VOTERS
     | FEATURE_LOCATION
+    | FEATURE_PROCESS_REPORTS
     | FEATURE_SIDECARS
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;

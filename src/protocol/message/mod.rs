@@ -31,6 +31,7 @@ mod metaservers;
 mod outcome;
 mod overview;
 mod peer;
+mod process;
 mod reply;
 mod request;
 mod reservation;
@@ -71,11 +72,12 @@ pub use hello::{
     FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
     FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_HISTORIES, FEATURE_IDLE,
     FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES,
-    FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
-    FEATURE_READ_INDEX, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
-    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
-    FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
+    FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES,
+    FEATURE_PROCESS_REPORTS, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
+    FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
+    FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck,
+    LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -91,6 +93,7 @@ pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};
 pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
+pub use process::{CLOCK_SKEW_MS_MAX, ClockOwner, ClockSkew, ProcessNonce, ProcessReport};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, ReadConsistency, Request};
 pub use reservation::{Reservation, ReservationUse};

@@ -120,6 +120,8 @@ sections! {
     53 "evicted_keys" evicted_keys: u64,
     /// One entry for each user of each Redis sidecar.
     54 "sidecars" sidecars: Vec<super::SidecarStatus>,
+    /// The wall clocks of the connected servers that report theirs, and of the active metaserver.
+    56 "clock_skews" clock_skews: Vec<super::ClockSkew>,
 }
 
 /// A section that the reader could not get.

@@ -435,6 +435,10 @@ impl FrameHandler for ServerMessageReader {
             self.activity.on_report(clock::now(), self.link, (self.server, self.worker), &report);
             return Ok(());
         }
+        if let ToMeta::Process(_) = message {
+            // The report is compared with this host's wall clock, which may have been stepped.
+            self.driver.input(MetaInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
+        }
         if let ToMeta::Load(loads) = &message {
             self.activity.on_load(clock::now(), self.link, loads);
         }

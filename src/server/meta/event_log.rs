@@ -7,6 +7,7 @@ use tandem_protocol::types::Epoch;
 use tracing::Level;
 
 use super::settings::file_watcher;
+use crate::status::CLOCK_SKEW_REMEDY;
 use crate::summary;
 
 /// Logs one event at the level that its severity calls for.
@@ -163,6 +164,12 @@ pub fn log_note(note: MetaEvent) {
                  `tandem admin recover`"
             )
         }
+        MetaEvent::SecondClockAwaited { limit } => tracing::info!(
+            "registration delayed by up to {} s: TTLs depend on the time, and no second host's \
+             clock has confirmed it yet",
+            limit.as_millis() / 1_000
+        ),
+        MetaEvent::ClockSkewed { skew } => tracing::warn!("{skew}. {CLOCK_SKEW_REMEDY}"),
         MetaEvent::RolledBack { member } => tracing::error!(
             %member,
             "the server's disk was rolled back to an earlier state: the server must restart"

@@ -209,8 +209,13 @@ impl StateDir {
 
     /// Makes the files durable. An earlier process's writes may be only in the page cache.
     fn renew(&self) -> Result<(), StateDirError> {
-        let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
-            .map(|name| self.path.join(name));
+        // An unreadable seed is replaced where it is used.
+        if let Err(error) = persist::renew(&[self.path.join(RESET_SEED)])
+            && !persist::is_media_error(&error)
+        {
+            return Err(failed(&self.path, error));
+        }
+        let files = [AGE, CLUSTER, IDENTITY, WORKERS, SETTINGS].map(|name| self.path.join(name));
         persist::renew(&files).map_err(|error| failed(&self.path, error))?;
         persist::sync_directory(&self.path).map_err(|error| failed(&self.path, error))
     }
@@ -343,6 +348,7 @@ impl StateDir {
         match known {
             Ok(Some(seed)) => return Ok(seed),
             Ok(None) | Err(StateDirError::Corrupt { .. }) => {}
+            Err(StateDirError::Io { error, .. }) if persist::is_media_error(&error) => {}
             Err(error) => return Err(error),
         }
         let seed = random()?;

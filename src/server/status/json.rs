@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tandem_protocol::message::{
-    CausesReport, FormatBlocker, FormatStatus, MetaserverState, MetaserverStatus, Overview,
-    PlannedWork, ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, SidecarStatus,
+    CausesReport, ClockOwner, FormatBlocker, FormatStatus, MetaserverState, MetaserverStatus,
+    Overview, PlannedWork, ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, SidecarStatus,
     StaleReplica, TransactionReport,
 };
 use tandem_protocol::records::Recovery;
@@ -46,6 +46,7 @@ pub fn overview(overview: &Overview) -> Value {
                 "address": summary.address().map(|it| it.to_string()),
                 "host": server_host(overview, it.id),
                 "zone": summary.zone(),
+                "clock_skew_ms": clock_skew_ms(overview, ClockOwner::Server(it.id)),
                 "version": activity.map(|it| &it.version),
                 "uptime_seconds": activity.map(|it| it.uptime.as_millis() / 1_000),
                 "keys": summary.size.map(|it| it.keys),
@@ -109,6 +110,7 @@ pub fn overview(overview: &Overview) -> Value {
         "metaserver": overview.metaserver_space.as_ref().map(|own| json!({
             "space": space_json(&own.space),
             "directory": own.directory,
+            "clock_skew_ms": clock_skew_ms(overview, ClockOwner::ActiveMetaserver),
             "waits_for_room": own.waits,
             "etcd_full": own.waits && is_in_etcd(overview),
             "certificate": certificates.map(CertificateStatusReport::metaserver),
@@ -145,6 +147,10 @@ pub fn overview(overview: &Overview) -> Value {
 pub fn page(all: Overview) -> Value {
     let Overview { status, spaces, losses, causes, .. } = all;
     overview(&Overview { status, spaces, losses, causes, ..Overview::default() })
+}
+
+fn clock_skew_ms(overview: &Overview, owner: ClockOwner) -> Option<i64> {
+    overview.clock_skews.iter().find(|skew| skew.owner == owner).map(|skew| skew.ahead_ms)
 }
 
 fn sidecar(sidecar: &SidecarStatus, certificates: Option<&CertificateStatusReport>) -> Value {

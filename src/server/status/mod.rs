@@ -18,6 +18,10 @@ pub use self::certificates::{CertificateStatusReport, expiry_warning};
 pub use self::servers::{ServerCondition, ServerSummary};
 pub use self::tolerance::{DeploymentRisk, ToleratedFailures};
 
+/// The remedy for an excessive clock skew.
+pub const CLOCK_SKEW_REMEDY: &str = "Synchronize the hosts' clocks with NTP. After a restart of \
+                                     all processes, TTLs depend on them.";
+
 /// Whether every key set is available and fully replicated.
 pub fn is_ready(status: &Status) -> bool {
     let ready = |it: &SetStatus| it.state == SetState::Available && it.open && it.redundant;

@@ -352,6 +352,31 @@ fn metaservers_that_start_once_without_their_volumes_fence_no_server() {
 }
 
 #[test]
+fn a_copied_or_damaged_state_directory_votes_again_under_a_new_disk_id() {
+    let (mut cluster, client) = start_hosts();
+    let [original, copy] = [2, 3].map(|id| state_directory(&cluster, id));
+    cluster.kill_matching(|it| it == role(2) || it == role(3)).expect("the processes run");
+    for entry in fs::read_dir(&original).expect("it exists") {
+        let name = entry.expect("it can be read").file_name();
+        fs::copy(original.join(&name), copy.join(&name)).expect("it can be copied");
+    }
+    [2, 3].into_iter().try_for_each(|id| cluster.start_metaserver(id, None)).expect("they start");
+    until_logged(&cluster, "meta-3", "taking a new disk ID");
+    until_all_vote(&cluster);
+
+    cluster.kill(role(2)).expect("it runs");
+    for entry in fs::read_dir(&original).expect("it exists") {
+        fs::write(entry.expect("it can be read").path(), [0; 512]).expect("it can be written");
+    }
+    cluster.start_metaserver(2, None).expect("the process starts");
+    until_logged(&cluster, "meta-2", "is corrupt");
+    until_all_vote(&cluster);
+    until_healthy(&client);
+    let status = status(&cluster).expect("a status");
+    assert!(status["servers"][0]["clock_skew_ms"].is_number(), "{status}");
+}
+
+#[test]
 fn a_second_process_with_an_id_is_ignored() {
     let (cluster, _) = start_hosts();
     let standby = &cluster.config().standbys()[1].config;

@@ -14,11 +14,11 @@ use crate::message::{
     FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
     FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES,
     FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
-    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
-    FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_VOTERS,
-    FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal, SettingsRequest,
-    ToMeta, ToServer,
+    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_PROCESS_REPORTS, FEATURE_RAISE, FEATURE_READ_INDEX,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
+    FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS,
+    FEATURE_VOTERS, FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal,
+    SettingsRequest, ToMeta, ToServer,
 };
 use crate::row::FormatVersion;
 use crate::row::Row;
@@ -47,6 +47,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
         ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
         ToMeta::Location(_) if features & FEATURE_LOCATION == 0 => None,
+        ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::EvictedKeys(_) if features & FEATURE_FORMAT_3 == 0 => None,
         ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
         ToMeta::CopyCancelled { .. } if features & FEATURE_ABANDONED_COPIES == 0 => None,
@@ -324,7 +325,7 @@ mod tests {
     //! Method: the features of the last released version.
 
     use super::*;
-    use crate::message::{FEATURES, KeySetSeal};
+    use crate::message::{FEATURES, KeySetSeal, ProcessNonce, ProcessReport};
     use crate::types::{
         CopyRunId, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op, ServerId,
     };
@@ -333,6 +334,13 @@ mod tests {
     fn activity_goes_only_to_metaservers_that_know_it() {
         let message = ToMeta::Activity(Box::default());
         assert!(for_metaserver(FEATURES & !FEATURE_ACTIVITY, &message).is_none());
+        assert!(for_metaserver(FEATURES, &message).is_some());
+    }
+
+    #[test]
+    fn an_older_metaserver_gets_no_nonce_or_wall_clock() {
+        let message = ToMeta::Process(ProcessReport { nonce: ProcessNonce([1; 16]), unix_ms: 1 });
+        assert!(for_metaserver(FEATURES & !FEATURE_PROCESS_REPORTS, &message).is_none());
         assert!(for_metaserver(FEATURES, &message).is_some());
     }
 

@@ -157,6 +157,8 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
         | E::Moving { .. }
         | E::RecoveryStep { .. }
         | E::RecoveryDone { .. }
+        | E::SecondClockAwaited { .. }
+        | E::ClockSkewed { .. }
         | E::StopEntered { .. } => return None,
     };
     let detail = detail(event).map(|it| it.chars().take(DETAIL_CHARS_MAX).collect());

@@ -11,7 +11,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::rebuild::format_key_sets;
-use tandem_protocol::message::{MetaserverState, Overview, SetLoss, ShortageAction};
+use tandem_protocol::message::{
+    ClockOwner, ClockSkew, MetaserverState, Overview, SetLoss, ShortageAction,
+};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::SetState;
@@ -19,8 +21,9 @@ use tandem_protocol::view::SetState;
 use super::counted;
 use crate::safety::ETCD_REMEDY;
 use crate::status::{
-    CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY,
-    expiry_warning, is_in_etcd, is_state_lost, last_backup, read_only_sets, unavailable_sets,
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST,
+    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, read_only_sets,
+    unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -89,6 +92,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(blocked_transactions(overview));
     found.extend(standbys(overview));
     found.extend(certificates(overview, now));
+    found.extend(overview.clock_skews.iter().filter_map(clock_skew));
     found.extend(settings(overview));
     found.extend(old_backup(overview, now));
     found.extend(DeploymentRisk::find(overview).into_iter().map(|risk| Problem {
@@ -263,6 +267,15 @@ fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
         }
     };
     days_by_remedy.into_iter().map(problem).collect()
+}
+
+fn clock_skew(skew: &ClockSkew) -> Option<Problem> {
+    let id = match skew.owner {
+        ClockOwner::Server(server) => format!("clock-{}", server.0),
+        ClockOwner::ActiveMetaserver => "clock-metaserver".to_owned(),
+    };
+    let summary = format!("The clocks disagree: {skew}.");
+    skew.is_excessive().then(|| Problem::warning(id, summary, CLOCK_SKEW_REMEDY))
 }
 
 fn settings(overview: &Overview) -> Option<Problem> {

@@ -157,6 +157,16 @@ fn each_fault_has_its_remedy() {
 }
 
 #[test]
+fn only_a_large_clock_skew_is_a_problem() {
+    let skew = |id, ahead_ms| ClockSkew { owner: ClockOwner::Server(ServerId(id)), ahead_ms };
+    let clock_skews = vec![skew(1, 900), skew(2, -599_998)];
+    let found = find(&Overview { clock_skews, ..healthy() }, NOW);
+    let expected = "The clocks disagree: server 2 has a wall clock that is 600 s behind the \
+                    cluster's median.";
+    assert_eq!(Vec::from_iter(found.iter().map(|it| &it.summary)), [expected]);
+}
+
+#[test]
 fn a_backup_is_old_after_two_days() {
     let found = find(&Overview { cluster_details: backup(3), ..healthy() }, NOW);
     assert_eq!(found[0].summary, "The last backup is 3 days old.");

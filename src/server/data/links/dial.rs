@@ -36,6 +36,7 @@ use super::super::thread::WorkerDriver;
 use super::super::transaction_stats;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
+use super::process_report::ProcessReporter;
 
 /// The bounds of the exponential backoff between attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -116,6 +117,7 @@ pub async fn maintain_control_link(
     let (mut reported, mut reported_outdated) = (false, false);
     let mut reported_revocation = None;
     let mut registration_timeout = METASERVER_SILENCE;
+    let process_reporter = ProcessReporter::new(worker);
     loop {
         let (member, cluster) = driver.with(|_, runtime| (runtime.member, runtime.view.cluster));
         let from = member.unwrap_or(Member::unregistered(context.server.id));
@@ -139,6 +141,7 @@ pub async fn maintain_control_link(
                     let location = ToMeta::Location(context.location.clone());
                     driver.with(|_, runtime| runtime.send_meta(&location, false));
                 }
+                process_reporter.send(&driver);
                 driver.submit(WorkerInput::MetaUp);
                 transaction_stats::report_again(&driver);
                 activity::report_history(&driver);
@@ -154,6 +157,7 @@ pub async fn maintain_control_link(
                     biased;
                     reason = connection.clone().run(reader) => reason,
                     reason = report_credentials(&connection, &context, worker) => reason,
+                    reason = process_reporter.repeat(&driver) => reason,
                     () = until_silent(&driver, &heard, registration_timeout), if has_standbys => {
                         let doubled = registration_timeout.scaled(2, 1);
                         registration_timeout = doubled.min(REGISTRATION_TIMEOUT_MAX);

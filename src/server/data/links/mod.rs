@@ -13,3 +13,4 @@ pub mod calls;
 pub mod delivery_times;
 pub mod dial;
 mod failures;
+mod process_report;

@@ -154,7 +154,7 @@ impl MajorityNode {
         let path = file.path().to_owned();
         let (events, received_events) = mpsc::unbounded_channel();
         let (versions, voters) = watch::channel(None);
-        let (syncs, synced) = runtime::start_sync_thread(file)?;
+        let (syncs, synced) = runtime::start_sync_thread(file, disk.clone())?;
         let runtime = MajorityRuntime::new(syncs, events, versions);
         let driver = DriverHandle::new(MajorityStore::new(options, disk, clock::now()), runtime);
         spawn_local(driver.clone().run_timer());

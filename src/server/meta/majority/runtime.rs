@@ -1,7 +1,7 @@
 //! Performs the effects of the majority store.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::mpsc as std_mpsc;
+use std::sync::mpsc::{self as std_mpsc, RecvTimeoutError};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -19,6 +19,9 @@ use crate::driver::{DriverHandle, EffectRuntime, Tickable};
 
 /// The retry interval for a sync while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
+
+/// The file is read back after this long without a write.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
 
 pub type MajorityDriver = DriverHandle<MajorityStore, MajorityRuntime>;
 
@@ -110,6 +113,10 @@ impl EffectRuntime<MajorityStore> for MajorityRuntime {
                  do not respond: {}",
                 list(missing)
             ),
+            MajorityEffect::DiskIdReplaced => tracing::warn!(
+                "another metaserver has a copy of this state directory, or its original: taking a \
+                 new disk ID, with which this metaserver will vote"
+            ),
             MajorityEffect::ForeignState(id) => tracing::error!(
                 "ignoring metaserver {id}, whose state was created independently: stop the \
                  metaserver that has the outdated state, and empty its state directory"
@@ -122,22 +129,33 @@ pub fn list(ids: impl IntoIterator<Item = MetaserverId>) -> String {
     Vec::from_iter(ids.into_iter().map(|id| id.to_string())).join(", ")
 }
 
-/// Starts the thread that syncs the file. It retries while the disk is full, and exits on any other
-/// error.
+/// Starts the thread that syncs and scrubs the file, which has `synced`. It retries while the disk
+/// is full, and exits on any other error of a sync.
 pub fn start_sync_thread(
     file: VoterFile,
+    mut synced: VoterDisk,
 ) -> io::Result<(std_mpsc::Sender<VoterDisk>, SyncOutcomes)> {
     let (syncs, disks) = std_mpsc::channel::<VoterDisk>();
     let (outcomes, received) = mpsc::unbounded_channel();
     thread::Builder::new().name("journal".to_owned()).spawn(move || {
-        for disk in disks {
-            let mut outcome = file.write(&disk);
+        loop {
+            synced = match disks.recv_timeout(SCRUB_INTERVAL) {
+                Ok(disk) => disk,
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {
+                    if let Err(error) = file.scrub(&synced) {
+                        tracing::error!("{error}");
+                    }
+                    continue;
+                }
+            };
+            let mut outcome = file.write(&synced);
             if let Err(error @ MetaStoreError::Full { .. }) = &outcome {
                 tracing::error!("{error}; this metaserver cannot vote until space is available");
             }
             while let Err(MetaStoreError::Full { .. }) = outcome {
                 thread::sleep(FULL_RETRY);
-                outcome = file.write(&disk);
+                outcome = file.write(&synced);
             }
             let has_failed = outcome.is_err();
             if outcomes.send(outcome).is_err() || has_failed {

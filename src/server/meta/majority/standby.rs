@@ -66,7 +66,12 @@ fn describe_voters(store: &MajorityStore, now: Time) -> Option<String> {
     let states = voters.current.iter().map(|(id, disk)| {
         let state = match reports.iter().find(|report| report.from == *id) {
             None => "is unreachable",
-            Some(report) if report.vote.disk != *disk => "has lost its state",
+            Some(report) if report.vote.disk != *disk => {
+                match voters.all().any(|(_, listed)| listed == report.vote.disk) {
+                    true => "has the state directory of another metaserver",
+                    false => "has lost its state",
+                }
+            }
             Some(report) if report.role == ElectionRole::Stalled => "has a full or stalled disk",
             Some(report) if !can_vote(report) => "is starting",
             Some(_) => "can vote",

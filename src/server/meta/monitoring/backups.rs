@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use tandem_os::clock;
 use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::records::MetaRecord;
@@ -31,7 +32,9 @@ impl LastBackup {
     /// Loads the time that an earlier process stored.
     pub fn load(state: &Path) -> LastBackup {
         let path = state.join(NAME);
-        let newest = read(&path).unwrap_or(0);
+        // The file has no checksum, and a time in the future would hide every missing backup.
+        let now = u64::try_from(clock::wall_clock().unix_timestamp()).unwrap_or(0);
+        let newest = read(&path).filter(|&at| at <= now).unwrap_or(0);
         LastBackup { path, newest: Arc::new(newest.into()) }
     }
 

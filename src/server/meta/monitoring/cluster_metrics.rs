@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_protocol::message::{
-    CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
+    CausesReport, ClockOwner, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
 use tandem_protocol::records::{PlannedCause, Recovery};
 use tandem_protocol::space::DataSize;
@@ -93,6 +93,18 @@ fn add_tolerance(sheet: &mut MetricsSnapshot, overview: &Overview) {
     sheet.gauges("risk", "1 if the deployment has this weakness", risks);
 }
 
+fn add_clock_skews(sheet: &mut MetricsSnapshot, overview: &Overview) {
+    let skews = overview.clock_skews.iter().map(|skew| {
+        let process = match skew.owner {
+            ClockOwner::Server(server) => format!("server-{}", server.0),
+            ClockOwner::ActiveMetaserver => "metaserver".to_owned(),
+        };
+        (label("process", process), skew.ahead_ms as f64 / 1e3)
+    });
+    let help = "How far a process's wall clock is ahead of the cluster's median";
+    sheet.gauges("clock_skew_seconds", help, skews);
+}
+
 /// Adds the size of each server's replicas.
 fn add_server_sizes(sheet: &mut MetricsSnapshot, overview: &Overview) {
     let status = &overview.status;
@@ -139,6 +151,7 @@ impl MetricsSource for ClusterMetrics {
         let Some(mut overview) = self.ask_overview().await else { return sheet };
         self.facts.add_to(&mut overview);
         add_tolerance(&mut sheet, &overview);
+        add_clock_skews(&mut sheet, &overview);
         if let Some(settings) = &overview.settings {
             let help = "Version of the cluster settings";
             sheet.gauge("settings_version", help, settings.version as f64);

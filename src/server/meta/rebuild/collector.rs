@@ -169,6 +169,7 @@ impl RebuildReportCollector {
             | ToMeta::Transactions(_)
             | ToMeta::Activity(_)
             | ToMeta::Location(_)
+            | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }

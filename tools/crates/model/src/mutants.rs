@@ -208,6 +208,11 @@ pub fn reach(mutant: Mutant) -> Reach {
             Found("vote-rollback")
         }
         Mutant::CheckAsksOnlyVoters => Found("vote-back-change"),
+        Mutant::CloneVotesTwice => Found("vote-clone"),
+        Mutant::VoterChecksumIgnored | Mutant::VoterMirrorIgnored => Out("no file is damaged here"),
+        Mutant::RegistersTwice | Mutant::CreatesBeforeHeartbeat | Mutant::FirstWallClockWins => {
+            Out("no server reports its process here")
+        }
         Mutant::EmptyDiskVotes | Mutant::VotesBeforeSync => {
             Out("no metaserver's disk is lost or slow here")
         }

@@ -356,6 +356,7 @@ impl ModelWorld {
             | ToMeta::Transactions(_)
             | ToMeta::Activity(_)
             | ToMeta::Location(_)
+            | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

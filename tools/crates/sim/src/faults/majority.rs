@@ -1,7 +1,8 @@
 //! The faults that only metaservers with the majority store have, and their fault budget.
 //!
-//! At most one disk is lost or rolled back until the voters are repaired. Crashes, pauses and
-//! partitions are the ordinary faults of `Node::Metaserver`, and continue meanwhile.
+//! At most one disk is lost, damaged, overwritten or rolled back until the voters are repaired.
+//! Crashes, pauses and partitions are the ordinary faults of `Node::Metaserver`, and continue
+//! meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use tandem_protocol::majority::{MetaserverId, VoterDisk, VoterDiskId};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
+use super::voter_files::FileDamage;
 use crate::Node;
 use crate::majority::driver::MetaserverInput;
 use crate::majority::hosts::{HOSTS, Metaservers};
@@ -28,6 +30,13 @@ pub enum MajorityFault {
     IsolateHost(MetaserverId),
     /// Kills the process, and erases its disk.
     Wipe(MetaserverId),
+    /// Kills the process, and damages its file.
+    Damage(MetaserverId, FileDamage),
+    /// Kills the process of `to`, and replaces its disk by a copy of the disk of `from`.
+    CopyDisk {
+        from: MetaserverId,
+        to: MetaserverId,
+    },
     TakeImage(MetaserverId),
     /// Kills the process, and rolls its disk back to the last image.
     PutBack(MetaserverId),
@@ -59,7 +68,8 @@ impl World {
                 && (!metaservers.is_damaged || metaservers.is_repaired())
         };
         match fault {
-            MajorityFault::Wipe(id) => may_damage(id),
+            MajorityFault::Wipe(id) | MajorityFault::Damage(id, _) => may_damage(id),
+            MajorityFault::CopyDisk { from, to } => from != to && may_damage(to),
             MajorityFault::PutBack(id) => may_damage(id) && metaservers.hosts[&id].image.is_some(),
             // Metaservers that no file lists do not dial each other, so a majority must stay.
             MajorityFault::List(is_listed) => {
@@ -86,10 +96,16 @@ impl World {
             MajorityFault::IsolateHost(id) => {
                 self.isolate(&[Node::Metaserver(id), server_on_host(id)]);
             }
-            MajorityFault::Wipe(id) => {
-                let empty = VoterDisk::empty(VoterDiskId(self.rng.next_u64()));
-                self.replace_voter_disk(id, empty);
-                self.counts.add(Count::MetaserverDisksLost, 1);
+            MajorityFault::Wipe(id) => self.wipe_voter_disk(id),
+            MajorityFault::Damage(id, damage) => match self.damage_voter_file(id, damage) {
+                Some(disk) => self.replace_voter_disk(id, disk),
+                None => self.wipe_voter_disk(id),
+            },
+            MajorityFault::CopyDisk { from, to } => {
+                let Some(copy) = self.metaserver_host(from).map(|it| it.disk.clone()) else {
+                    return;
+                };
+                self.replace_voter_disk(to, copy);
             }
             MajorityFault::TakeImage(id) => {
                 if let Some(host) = self.metaserver_host(id) {
@@ -129,6 +145,12 @@ impl World {
         host.file.clone_from(listed);
         let input = MetaserverInput::Store(MajorityInput::Listed(listed.clone()));
         self.schedule_input(self.now(), id, Input::Metaserver(input));
+    }
+
+    fn wipe_voter_disk(&mut self, id: MetaserverId) {
+        let empty = VoterDisk::empty(VoterDiskId(self.rng.next_u64()));
+        self.replace_voter_disk(id, empty);
+        self.counts.add(Count::MetaserverDisksLost, 1);
     }
 
     fn replace_voter_disk(&mut self, id: MetaserverId, disk: VoterDisk) {

@@ -6,7 +6,9 @@
 pub(crate) mod clones;
 pub mod majority;
 pub(crate) mod rebuild;
+pub mod registration;
 mod takeover;
+pub mod voter_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -404,6 +406,7 @@ impl World {
         for server in Vec::from_iter(capacities.map(|it| *it.0)) {
             self.inject(Fault::ResyncCapacity(server, ResyncCapacity::Available(1)));
         }
+        self.end_lost_replies();
         self.complete_file_edits();
         self.inject(Fault::MendAll);
         self.end_clones();

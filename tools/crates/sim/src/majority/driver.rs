@@ -114,6 +114,8 @@ impl World {
             MajorityEffect::ForeignState(_) => {
                 self.violate(MAJORITY, "two first snapshots exist".to_owned());
             }
+            // The next sync stores the new ID.
+            MajorityEffect::DiskIdReplaced => {}
             // No simulated administrator stops the whole cluster.
             MajorityEffect::ClusterStopped => {}
         }
@@ -178,7 +180,7 @@ impl World {
         }
     }
 
-    pub(super) fn violate(&mut self, invariant: &'static str, message: String) {
+    pub(crate) fn violate(&mut self, invariant: &'static str, message: String) {
         let at = self.now();
         self.violation.get_or_insert(Violation { at, invariant, message });
     }

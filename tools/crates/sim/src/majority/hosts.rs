@@ -81,11 +81,12 @@ impl Metaservers {
             && self.hosts.values().all(|host| host.file == self.listed)
     }
 
-    /// Whether exactly the listed metaservers vote, each with its current and checked disk.
+    /// Whether exactly the listed metaservers vote, each with its own current and checked disk.
     pub fn is_repaired(&self) -> bool {
         let disks: VoterList = self.listed.iter().map(|id| (*id, self.hosts[id].disk.id)).collect();
         self.is_change_complete()
             && self.voters.as_ref().is_some_and(|voters| voters.current == disks)
+            && BTreeSet::from_iter(disks.values()).len() == disks.len()
             && self.hosts.values().all(|host| !host.is_rolled_back)
     }
 }

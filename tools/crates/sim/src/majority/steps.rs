@@ -37,6 +37,10 @@ pub struct MajoritySpec {
     faulty: &'static [u8],
     /// It keeps its disk, and may give up its startup check. Otherwise the disk is rolled back.
     is_intact: bool,
+    /// It restarts on a copy of this metaserver's disk instead, and may give up its check.
+    copy_of: Option<u8>,
+    /// Metaservers 1 and 2 start as voters with the same disk ID, as version 0.2.0 allowed.
+    has_repeated_disk: bool,
 }
 
 const BASE: MajoritySpec = MajoritySpec {
@@ -50,6 +54,8 @@ const BASE: MajoritySpec = MajoritySpec {
     targets: &[],
     faulty: &[],
     is_intact: false,
+    copy_of: None,
+    has_repeated_disk: false,
 };
 
 pub const WORLDS: &[MajoritySpec] = &[
@@ -114,6 +120,23 @@ pub const WORLDS: &[MajoritySpec] = &[
         ..BASE
     },
     MajoritySpec {
+        name: "vote-clone",
+        about: "a voter restarts on a copy of another one's disk, and joins; 2 terms, 3 batches",
+        terms: 2,
+        batches: 3,
+        targets: &[THREE],
+        faulty: &[2],
+        copy_of: Some(1),
+        ..BASE
+    },
+    MajoritySpec {
+        name: "vote-same-disk",
+        about: "2 of 3 voters have the same disk ID; 3 terms, 1 batch",
+        batches: 1,
+        has_repeated_disk: true,
+        ..BASE
+    },
+    MajoritySpec {
         name: "vote-four-terms",
         about: "3 voters, 4 terms, 1 batch",
         terms: 4,
@@ -168,25 +191,27 @@ fn term(round: u8) -> Term {
     Term { round: round.into(), process: 0 }
 }
 
-fn list(disks: &[u8]) -> VoterList {
-    disks.iter().map(|&disk| (MetaserverId(disk.into()), VoterDiskId(disk.into()))).collect()
+fn list(ids: &[u8], disk_of: impl Fn(u8) -> VoterDiskId) -> VoterList {
+    ids.iter().map(|&id| (MetaserverId(id.into()), disk_of(id))).collect()
 }
 
 impl RegisterWorld {
     #[must_use]
     pub fn begin(spec: &'static MajoritySpec) -> RegisterWorld {
         let version = VotersVersion { origin: 1, changes: 0 };
-        let voters = Voters { version, current: list(spec.voters), next: None };
+        let disk_of =
+            |id: u8| VoterDiskId(if spec.has_repeated_disk { id.min(1) } else { id }.into());
+        let voters = Voters { version, current: list(spec.voters, disk_of), next: None };
         let stamp = Stamp { term: Term::default(), batch: 1 };
         let snapshot = Some(RowSnapshot { stamp, voters, rows: Default::default() });
-        let empty = |disk: u8| VoterDisk::empty(VoterDiskId(disk.into()));
-        let disks = (0..spec.disks).map(|disk| VoterDisk {
-            snapshot: snapshot.clone().filter(|_| spec.voters.contains(&disk)),
-            ..empty(disk)
-        });
+        let register = |id: u8| {
+            let snapshot = snapshot.clone().filter(|_| spec.voters.contains(&id));
+            let disk = VoterDisk { snapshot, ..VoterDisk::empty(disk_of(id)) };
+            Rc::new(Register::intact(MetaserverId(id.into()), disk))
+        };
         let mut world = RegisterWorld {
             spec,
-            registers: disks.map(|disk| Rc::new(Register::intact(disk))).collect(),
+            registers: (0..spec.disks).map(register).collect(),
             snapshots: Rc::default(),
             started: BTreeSet::new(),
             batches_left: spec.batches,
@@ -215,6 +240,11 @@ impl RegisterWorld {
             && (self.has_restarted || self.spec.faulty.is_empty())
     }
 
+    /// These metaservers with the disks that they have now.
+    fn list(&self, ids: &[u8]) -> VoterList {
+        list(ids, |id| self.registers[usize::from(id)].latest().id)
+    }
+
     /// The steps that are possible. Some change nothing.
     #[must_use]
     pub fn enabled(&self) -> Vec<VoterStep> {
@@ -241,15 +271,17 @@ impl RegisterWorld {
             {
                 let targets = (0..).zip(self.spec.targets);
                 let changes =
-                    targets.filter(|it| voters.next.is_none() && list(it.1) != voters.current);
+                    targets.filter(|it| voters.next.is_none() && self.list(it.1) != voters.current);
                 steps.extend(changes.map(|(target, _)| VoterStep::Propose(index, Some(target))));
-                let is_plain_batch_needed = self.spec.targets.is_empty() || voters.next.is_some();
+                let is_plain_batch_needed = self.spec.targets.is_empty()
+                    || self.spec.copy_of.is_some()
+                    || voters.next.is_some();
                 steps.extend(is_plain_batch_needed.then_some(VoterStep::Propose(index, None)));
             }
             if self.spec.faulty.contains(&index) && !self.has_restarted {
                 steps.push(VoterStep::Restart(index));
             }
-            if self.spec.is_intact && !vote.counts {
+            if (self.spec.is_intact || self.spec.copy_of.is_some()) && !vote.counts {
                 steps.push(VoterStep::GiveUpCheck(index));
             }
         }
@@ -290,15 +322,16 @@ impl RegisterWorld {
                 let rows = append(&disk.snapshot.as_ref().expect("it is active").rows, term);
                 register.propose(
                     rows.into(),
-                    target.map(|it| list(self.spec.targets[usize::from(it)])),
+                    target.map(|it| self.list(self.spec.targets[usize::from(it)])),
                 );
             }
             Restart(_) => {
                 self.has_restarted = true;
                 // The oldest image is the worst one, because the check only takes maxima.
-                let image = match self.spec.is_intact {
-                    true => register.latest().clone(),
-                    false => RegisterWorld::begin(self.spec).registers[usize::from(index)]
+                let image = match self.spec.copy_of {
+                    Some(other) => self.registers[usize::from(other)].latest().clone(),
+                    None if self.spec.is_intact => register.latest().clone(),
+                    None => RegisterWorld::begin(self.spec).registers[usize::from(index)]
                         .latest()
                         .clone(),
                 };

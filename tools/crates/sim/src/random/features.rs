@@ -37,6 +37,10 @@ pub const FIRST_CACHE_SEED: u64 = 700;
 /// Lower seeds never draw `Feature::Users` or `Feature::Draining`, for the same reason.
 pub const FIRST_USER_SEED: u64 = 740;
 
+/// Lower seeds have no faults of registrations, and no damaged or copied disks of metaservers, for
+/// the same reason.
+pub const FIRST_REGISTRATION_SEED: u64 = 820;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {

@@ -8,10 +8,12 @@ use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::time::{Span, Time};
 
 use super::driver::RandomDriver;
+use super::features::FIRST_REGISTRATION_SEED;
 use super::options::one_of;
 use crate::Node;
 use crate::faults::Fault;
 use crate::faults::majority::{MajorityFault, server_on_host};
+use crate::faults::voter_files::FileDamage;
 use crate::majority::hosts::HOSTS;
 use crate::rng::Rng;
 use crate::world::World;
@@ -22,6 +24,9 @@ const BURST_GAP_MAX: Span = Span::from_millis(1_500);
 /// The longest time until the operator has edited all files.
 const EDITS_MAX: Span = Span::from_millis(2_000);
 
+/// The share of the faults that damage or copy a disk.
+const DAMAGE_PPM: u64 = 250_000;
+
 /// When the next fault is due.
 #[derive(Clone, Debug)]
 pub(super) struct MajorityFaults {
@@ -29,6 +34,8 @@ pub(super) struct MajorityFaults {
     /// The longest pause between two bursts.
     gap_max: Span,
     next: Time,
+    /// Draws damaged and copied disks. Lower seeds have none, so that their runs stay the same.
+    damage: Option<Rng>,
 }
 
 impl MajorityFaults {
@@ -38,7 +45,8 @@ impl MajorityFaults {
         let witness = rng.chance(300_000).then_some(MetaserverId(3));
         world.use_majority_store(one_of(&mut rng, [3, 3, 3, 5]), witness);
         let gap_max = Span::from_millis(one_of(&mut rng, [3_000, 6_000, 15_000]));
-        MajorityFaults { rng, gap_max, next: Time(0) }
+        let damage = (seed >= FIRST_REGISTRATION_SEED).then(|| Rng::new(rng.clone().next_u64()));
+        MajorityFaults { rng, gap_max, next: Time(0), damage }
     }
 }
 
@@ -59,6 +67,11 @@ impl RandomDriver<'_> {
         let (node, server) = (Node::Metaserver(id), server_on_host(id));
         let longest = Span::from_millis(one_of(&mut rng, [300, 3_000, 3_000, 7_000]));
         let span = rng.span(Span::ZERO, longest);
+        if let Some(damage) = &mut faults.damage
+            && damage.chance(DAMAGE_PPM)
+        {
+            return self.damage_disk(&mut rng, id, &listed, span);
+        }
         match rng.below(14) {
             0 => self.crash_for(&[node], span),
             1 => self.crash_for(&[node, server], span),
@@ -93,6 +106,38 @@ impl RandomDriver<'_> {
                 self.crash_for(&[node], late + span);
             }
             _ => self.change_list(&mut rng),
+        }
+    }
+
+    fn damage_disk(
+        &mut self,
+        rng: &mut Rng,
+        id: MetaserverId,
+        listed: &[MetaserverId],
+        span: Span,
+    ) {
+        use FileDamage::{
+            FlippedBit, LostTail, LostWrite, MisdirectedSector, Unreadable, ZeroedSector,
+        };
+        let at = rng.next_u64() as u32;
+        if rng.chance(600_000) {
+            let kinds = [
+                FlippedBit(at),
+                ZeroedSector(at),
+                MisdirectedSector(at),
+                LostTail(at),
+                LostWrite,
+                Unreadable,
+            ];
+            return self
+                .world
+                .inject(Fault::Majority(MajorityFault::Damage(id, one_of(rng, kinds))));
+        }
+        let Some(&from) = rng.pick(listed) else { return };
+        self.world.inject(Fault::Majority(MajorityFault::CopyDisk { from, to: id }));
+        // The copy is cut off for so long that it trusts its disk.
+        if rng.chance(400_000) {
+            self.cut_for(Fault::Majority(MajorityFault::IsolateHost(id)), CHECK_TIMEOUT + span);
         }
     }
 

@@ -46,7 +46,7 @@ use super::network::NetworkSettings;
 use super::rng::Rng;
 use super::trace::Trace;
 use super::world::World;
-use crate::random::features::{Feature, Features};
+use crate::random::features::{FIRST_REGISTRATION_SEED, Feature, Features};
 use crate::stats::counts::{Count, Counts};
 use crate::stats::coverage::Coverage;
 use application::ApplicationFactory;
@@ -161,6 +161,9 @@ pub fn simulate_with(
     if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) {
         world.use_cluster_settings();
     }
+    if seed >= FIRST_REGISTRATION_SEED {
+        world.use_registration_faults(seed);
+    }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
     let backpressure =
@@ -233,6 +236,7 @@ impl RandomDriver<'_> {
             self.world.start_all();
         }
         self.wait(Span::from_millis(30_000), healed::obstacle);
+        self.world.end_start_faults();
         self.add_clients();
     }
 

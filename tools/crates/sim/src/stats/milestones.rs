@@ -64,6 +64,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::Transactions(_)
         | ToMeta::Activity(_)
         | ToMeta::Location(_)
+        | ToMeta::Process(_)
         | ToMeta::EvictedKeys(_)
         | ToMeta::CopyCancelled { .. }
         | ToMeta::LostWrite { .. }

@@ -139,6 +139,7 @@ impl World {
                     self.note_seal(seal);
                 }
                 if let Some(link) = self.meta_link(server) {
+                    self.report_process(link, process, &message);
                     self.send(link, node, Channel::Control, Payload::ToMeta(message));
                 }
             }
@@ -161,6 +162,7 @@ impl World {
                     running.member = Some(member);
                 }
                 self.record(Fact::Registered { process, member });
+                self.check_ttl_clock(server);
                 self.view_changed(server, process, view);
             }
             WorkerEffect::ViewChanged { view } => self.view_changed(server, process, view),
@@ -416,7 +418,7 @@ impl World {
             });
         }
         for effect in effects {
-            if self.reaches_crash_point(node, process) {
+            if self.reaches_crash_point(node, process) || self.crashes_before_reply(node, &effect) {
                 return self.kill(node);
             }
             self.trace.log(now, || format!("    {node} {effect:?}"));
@@ -446,9 +448,13 @@ impl World {
                 self.milestones.push(Milestone::at("persisting", &[node]));
             }
             MetaEffect::Send { link, message } => {
-                if !self.is_for_clone(link, &message) {
-                    self.send(link, node, Channel::Control, Payload::ToServer(message));
+                if self.is_for_clone(link, &message) {
+                    return;
                 }
+                if self.loses_reply(&message) {
+                    return self.close(link, node);
+                }
+                self.send(link, node, Channel::Control, Payload::ToServer(message));
             }
             MetaEffect::SendDatagram { link, message } => {
                 self.send_datagram(link, node, Payload::ToServer(message));
@@ -486,7 +492,7 @@ impl World {
     }
 
     pub(crate) fn meta_disk_latency(&mut self) -> Span {
-        self.rng.span(self.settings.disk_min, self.settings.disk_max)
+        self.rng.span(self.settings.disk_min, self.settings.disk_max) + self.slow_sync_delay()
     }
 
     fn meta_noted(&mut self, process: Process, note: MetaEvent) {
@@ -507,6 +513,8 @@ impl World {
             | MetaEvent::Unfit { .. }
             | MetaEvent::NeverIssued { .. }
             | MetaEvent::Delayed { .. }
+            | MetaEvent::SecondClockAwaited { .. }
+            | MetaEvent::ClockSkewed { .. }
             | MetaEvent::RolledBack { .. }
             | MetaEvent::TakenBack { .. }
             | MetaEvent::Raised { .. }

@@ -44,6 +44,7 @@ use crate::clients::watchers::WatchClient;
 use crate::clients::workload::Workload;
 use crate::faults::clones::ClonedServer;
 use crate::faults::rebuild::LostState;
+use crate::faults::registration::RegistrationFaults;
 use crate::majority::driver::MetaserverInput;
 use crate::majority::hosts::Metaservers;
 use crate::network::calls::Caller;
@@ -211,6 +212,7 @@ pub struct World {
     pub deposed: Option<MetaNode>,
     /// Set if the metaservers commit by majority, instead of sharing the disk of `meta`.
     pub metaservers: Option<Metaservers>,
+    pub(crate) registration_faults: Option<RegistrationFaults>,
     pub servers: BTreeMap<ServerId, ServerNode>,
     pub clients: BTreeMap<ClientId, ClientNode>,
     /// The watches of some of these clients.
@@ -287,6 +289,7 @@ impl World {
             meta,
             deposed: None,
             metaservers: None,
+            registration_faults: None,
             servers,
             clients: BTreeMap::new(),
             watchers: BTreeMap::new(),

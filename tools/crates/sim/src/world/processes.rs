@@ -70,7 +70,9 @@ impl World {
         let timing = self.settings.timing;
         let (key_sets, durable) = (self.settings.key_sets, self.settings.durable);
         let at = self.events.now();
+        let workers = vec![self.registered_address(server)];
         let Some(node) = self.servers.get_mut(&server) else { return };
+        let reading = node.host.clock.read(at);
         if durable {
             node.server_disk.get_or_insert_with(|| ServerDisk::new(key_sets, &limits));
         }
@@ -82,7 +84,7 @@ impl World {
         let server_disk = node.server_disk.as_ref().filter(|it| it.incarnation.is_some());
         let registration = Registration {
             server,
-            workers: vec![address(server)],
+            workers,
             cluster: node.directory.cluster,
             highest_epoch: node.directory.highest_epoch,
             inherits: server_disk.and_then(|it| it.incarnation),
@@ -107,7 +109,7 @@ impl World {
         };
         node.running = Some(ServerProcess {
             number,
-            worker: Worker::new(settings, node.host.clock.read(at)),
+            worker: Worker::new(settings, reading),
             engine: engine
                 .unwrap_or_else(|| MemoryEngine::with_change_log(key_sets, TRAIL_BYTES_MAX)),
             member: None,
@@ -131,8 +133,7 @@ impl World {
             self.record(Fact::Inherited { process: number, set, applied, newest, log: &log });
         }
         self.want(Node::Server(server), Target::Meta);
-        // Wall clocks differ. Only the time of an expiry depends on them.
-        let ahead_ms = WALL_AHEAD_MS + 40 * u64::from(server.0);
+        let ahead_ms = self.wall_ahead_ms(Node::Server(server), reading);
         let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
         self.deliver_input(Node::Server(server), number, input);
         self.restore_format(server);
@@ -177,6 +178,8 @@ impl World {
         timing: Timing,
         records: Vec<MetaRecord>,
     ) -> Option<MetaProcess> {
+        let clock = self.host_mut(node)?.clock;
+        let now = clock.read(self.now());
         let servers = self.servers.keys().map(|&server| (server, self.settings.spawn)).collect();
         let settings = MetaOptions {
             timing,
@@ -193,10 +196,8 @@ impl World {
             replace_after: self.settings.replace_after,
             new_cluster: self.cluster,
             new_format: self.settings.format,
-            wall_ahead_ms: WALL_AHEAD_MS,
+            wall_ahead_ms: self.wall_ahead_ms(node, now),
         };
-        let clock = self.host_mut(node)?.clock;
-        let now = clock.read(self.now());
         Some(MetaProcess {
             number,
             machine: MetaServer::new(settings, records, now),

@@ -9,7 +9,7 @@ use tandem_protocol::majority::{MetaserverId, Stamp, Term, Vote, VoterDisk, Vote
 use tandem_protocol::time::Time;
 use tandem_sim::majority::steps::RegisterWorld;
 use tandem_sim::majority::steps::VoterStep::*;
-use tandem_sim::random::features::{Feature, Features};
+use tandem_sim::random::features::{FIRST_REGISTRATION_SEED, Feature, Features};
 use tandem_sim::{SimulationOptions, simulate};
 
 /// The seeds of `random_worlds`.
@@ -17,6 +17,15 @@ const SEEDS: u64 = 8;
 
 /// Short runs of servers, clients and metaservers that commit by majority.
 pub fn random_worlds() -> Result<(), String> {
+    worlds_from(0)
+}
+
+/// The same, with damaged and copied disks.
+pub fn random_worlds_with_damage() -> Result<(), String> {
+    worlds_from(FIRST_REGISTRATION_SEED)
+}
+
+fn worlds_from(first: u64) -> Result<(), String> {
     let options = SimulationOptions {
         failovers: 20,
         with: Feature::Majority.into(),
@@ -24,13 +33,13 @@ pub fn random_worlds() -> Result<(), String> {
         hash: false,
         ..SimulationOptions::default()
     };
-    let violation = (0..SEEDS).find_map(|seed| simulate(seed, options).violation);
+    let violation = (first..first + SEEDS).find_map(|seed| simulate(seed, options).violation);
     violation.map_or(Ok(()), |violation| Err(violation.to_string()))
 }
 
 /// Metaserver 2 may have had a committed batch on its lost disk, so its promise proves nothing.
 pub fn promise_of_an_empty_disk() -> Result<(), String> {
-    let mut register = Register::intact(VoterDisk::empty(VoterDiskId(1)));
+    let mut register = Register::intact(MetaserverId(1), VoterDisk::empty(VoterDiskId(1)));
     let voters = [1, 2, 3].map(|id| (MetaserverId(id), VoterDiskId(id.into())));
     register.create(1, voters.into(), Default::default());
     let promise = Term { round: 1, process: 0 };
@@ -63,6 +72,14 @@ pub fn first_starts_alone() -> Result<(), String> {
         true => Err("metaserver 1 would create a snapshot without the others".to_owned()),
         false => Ok(()),
     }
+}
+
+/// The copy is a quorum by itself, and the original with metaserver 0.
+pub fn clone_votes_twice() -> Result<(), String> {
+    RegisterWorld::replay(
+        "vote-same-disk",
+        &[Propose(0, None), StartTerm(2, 2), Poll(2), HearSnapshot(1, 1, 3), HearVote(0, 1)],
+    )
 }
 
 pub fn commits_alone() -> Result<(), String> {

@@ -18,6 +18,7 @@ mod moves;
 mod outcomes;
 mod paged_values;
 mod pipelines;
+mod registration;
 mod replication;
 mod reservations;
 mod revisions;
@@ -120,6 +121,36 @@ pub const ALL: &[Case] = &[
         against: Mutant::CheckAsksOnlyVoters,
         check: "commits-kept",
         run: majority::check_asks_only_voters,
+    },
+    Case {
+        name: "clone-votes-twice",
+        against: Mutant::CloneVotesTwice,
+        check: "commits-kept",
+        run: majority::clone_votes_twice,
+    },
+    Case {
+        name: "voter-file-is-damaged",
+        against: Mutant::VoterChecksumIgnored,
+        check: "majority",
+        run: majority::random_worlds_with_damage,
+    },
+    Case {
+        name: "voter-write-is-lost",
+        against: Mutant::VoterMirrorIgnored,
+        check: "majority",
+        run: majority::random_worlds_with_damage,
+    },
+    Case {
+        name: "wall-clock-is-fast",
+        against: Mutant::FirstWallClockWins,
+        check: "ttl-clock",
+        run: clock::power_cuts,
+    },
+    Case {
+        name: "reply-is-lost",
+        against: Mutant::RegistersTwice,
+        check: "registration",
+        run: registration::reply_is_lost,
     },
     Case {
         name: "voter-loses-its-disk",
