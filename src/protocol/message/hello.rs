@@ -175,6 +175,9 @@ pub const FEATURE_SIDECARS: u64 = 1 << 43;
 /// A server that accepts `PeerMessage::Repair`; a client that accepts `Refusal::Damaged`.
 pub const FEATURE_REPAIR: u64 = 1 << 44;
 
+/// A metaserver that accepts `ToMeta::Process`.
+pub const FEATURE_PROCESS_REPORTS: u64 = 1 << 45;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -217,6 +220,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_VOTERS
     | FEATURE_LOCATION
     | FEATURE_REPAIR
+    | FEATURE_PROCESS_REPORTS
     | FEATURE_SIDECARS
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
