@@ -12,7 +12,7 @@ use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
 };
-use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind, length_of};
+use tandem_protocol::row::{Expiration, RowChange, ScannedKey, StoredValue, ValueKind, length_of};
 use tandem_protocol::system::{
     Intent, PageKey, ResidentKey, ResidentRow, is_notification, is_system,
 };
@@ -80,9 +80,8 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
             | Command::Stat { key },
             Reply::Absent { .. },
         ) => !state.keys.contains_key(key),
-        (Command::Scan { prefix, after, .. }, Reply::Page { records, more, .. }) => {
-            let records: Vec<Record> = records.iter().map(|it| it.clone().into_record()).collect();
-            is_page(state, prefix, after.as_ref(), &records, *more)
+        (Command::Scan { prefix, after, keys_only, .. }, Reply::Page { records, more, .. }) => {
+            is_page(state, prefix, after.as_ref(), *keys_only, records, *more)
         }
         (Command::ScanRows { after: None, .. }, Reply::Rows { rows, more, .. }) => {
             are_first_rows(state, rows, *more)
@@ -360,13 +359,20 @@ fn is_page(
     state: &State,
     prefix: &Key,
     after: Option<&Key>,
-    records: &[Record],
+    keys_only: bool,
+    records: &[ScannedKey],
     more: bool,
 ) -> bool {
     let inside = |key: &Key| key.starts_with(prefix) && after.is_none_or(|after| after < key);
     let rows = state.keys.iter().filter(|(key, _)| inside(key));
-    let mut there = rows.map(|(key, it)| (key, visible_value(it.kind, &it.value), it.revision));
-    let same = records.iter().all(|it| there.next() == Some((&it.key, &it.value, it.revision)));
+    let mut there = rows.map(|(key, row)| {
+        let (value, kind) = match keys_only {
+            true => (Value::new(), row.kind.visible()),
+            false => (visible_value(row.kind, &row.value).clone(), row.kind),
+        };
+        ScannedKey { key: key.clone(), value, revision: row.revision, kind }
+    });
+    let same = records.iter().all(|record| there.next().as_ref() == Some(record));
     same && more == there.next().is_some()
 }
 
