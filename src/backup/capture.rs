@@ -356,7 +356,7 @@ impl<'a> Capture<'a> {
         let capture = &mut self.sets[usize::from(set.0)];
         let expects_changes = capture.poll.take().is_some_and(|it| it.expects_changes);
         let (position, events) = match result {
-            Ok(Reply::Events { position, events }) => (position, events),
+            Ok(Reply::Events { position, events, .. }) => (position, events),
             Ok(_) => return Err(CaptureError::of_read(set, unexpected_reply())),
             Err(error) if error.kind() == ErrorKind::TimedOut && !expects_changes => return Ok(()),
             Err(error) => return Err(CaptureError::of_read(set, error)),

@@ -312,6 +312,12 @@ mutants! {
         "a sidecar does not send its subscriber counts to a metaserver that has lost them";
     DrainsWithoutLimit "drains-without-limit"
         "the consumers of queues may add data to a server that has no space left";
+    FollowerSpaceIgnored "follower-space-ignored"
+        "a primary admits a large transaction that does not fit on a secondary";
+    IntentsClaimNoSpace "intents-claim-no-space"
+        "large transactions are admitted to the space that other intents will need";
+    ScanSkipsKeySet "scan-skips-key-set"
+        "a SCAN whose cursor is from another sidecar omits the rest of its key set";
     EvictsProtectedKey "evicts-protected-key"
         "eviction takes every key of the TTL index, also outside the caches";
     EvictsLeasedKey "evicts-leased-key"
@@ -372,6 +378,10 @@ mutants! {
         "an intent does not lock its channels, so a later message is delivered first";
     MergedWritesOneEvent "merged-writes-one-event"
         "a watch gets only the last of the writes of a key that share a commit";
+    WatchSplitsTransaction "watch-splits-transaction"
+        "a watch gets each part of a large transaction as a transaction of its own";
+    WatchStartsInTransaction "watch-starts-in-transaction"
+        "a watch starts between two parts of a large transaction";
     MessageEvictedSilently "message-evicted-silently"
         "a subscription continues past messages that were evicted from the history";
     MessagesNotBackfilled "messages-not-backfilled"

@@ -110,6 +110,38 @@ impl SpaceUsage {
     }
 }
 
+/// The bytes that a server can still store (rule 79).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct FreeSpace {
+    /// Up to the hard threshold.
+    pub for_writes: u64,
+    /// Up to the usage at which the server is exhausted.
+    pub with_reserve: u64,
+}
+
+impl FreeSpace {
+    #[must_use]
+    pub fn of(usage: &SpaceUsage, thresholds: SpaceThresholds) -> FreeSpace {
+        let below =
+            |per_mille: u64| (usage.capacity / 1_000 * per_mille).saturating_sub(usage.used);
+        let hard = 10 * u64::from(thresholds.hard);
+        FreeSpace { for_writes: below(hard), with_reserve: below(hard.max(EXHAUSTED_PER_MILLE)) }
+    }
+
+    /// Applies `change` to both amounts.
+    #[must_use]
+    #[inline]
+    pub fn map(self, change: impl Fn(u64) -> u64) -> FreeSpace {
+        FreeSpace { for_writes: change(self.for_writes), with_reserve: change(self.with_reserve) }
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn less(self, bytes: u64) -> FreeSpace {
+        self.map(|free| free.saturating_sub(bytes))
+    }
+}
+
 /// An allowance for an engine's overhead per key: the revision and the index entries.
 const KEY_OVERHEAD_BYTES: u64 = 64;
 

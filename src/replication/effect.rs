@@ -15,7 +15,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::row::{FormatVersion, Row, StoredValue};
 use tandem_protocol::settings::{CacheRules, EvictionRequest};
-use tandem_protocol::space::{DataSize, SpaceUsage};
+use tandem_protocol::space::{DataSize, FreeSpace, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
@@ -222,6 +222,9 @@ pub enum WorkerInput {
     Space {
         space: SpaceUsage,
     },
+    /// The limit on `SpaceClaims::total` of this worker (rule 79). It follows each measurement, and
+    /// each change of another worker's claims.
+    SpaceBudget(FreeSpace),
     /// A store with limited memory reports this at startup, and whenever it changes.
     ResyncCapacity(ResyncCapacity),
     /// The sizes of this worker's replicas, where the engine knows them.

@@ -12,5 +12,6 @@ pub mod members;
 pub mod outcomes;
 pub mod recovered_replica;
 pub mod replica;
+pub mod space_claims;
 pub mod stats;
 pub mod worker;

@@ -39,6 +39,12 @@ pub trait EffectRuntime<M: Machine> {
     /// arrive later through the `DriverHandle`.
     fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
 
+    /// Is called after the machine has handled some inputs, and before it flushes their output. The
+    /// machine handles the result next.
+    fn follow_up(&mut self, _machine: &M) -> Option<M::Input> {
+        None
+    }
+
     /// Whether this turn's effects have buffered work for `settle`.
     fn is_due(&self) -> bool {
         false
@@ -90,7 +96,11 @@ impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
     fn process(&mut self, inputs: impl IntoIterator<Item = M::Input>) {
         self.read_clock();
         inputs.into_iter().for_each(|input| self.handle(input));
-        while !self.inputs.is_empty() {
+        loop {
+            self.inputs.extend(self.runtime.follow_up(&self.machine));
+            if self.inputs.is_empty() {
+                return;
+            }
             self.read_clock();
             for _ in 0..self.inputs.len() {
                 let Some(completion) = self.inputs.pop_front() else { break };

@@ -377,8 +377,9 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::Malformed => f.write_str("the server rejected the request as malformed"),
         Refusal::Full { server } => write!(
             f,
-            "server {} is full and refuses writes that add data; delete keys or increase its \
-             capacity (`tandem status` shows each server's usage)",
+            "server {} is full and refuses writes that add data, or has no space for a transaction \
+             of this size; delete keys or increase its capacity (`tandem status` shows each \
+             server's usage)",
             server.0
         ),
     }

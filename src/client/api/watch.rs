@@ -289,7 +289,9 @@ impl Watch {
         self.watcher.position()
     }
 
-    /// Returns true if the next event belongs to the same transaction as the last event.
+    /// Returns true while further changes of a transaction in the last event's key set follow. Once
+    /// it is false, the delivered events include no part of a key set's transaction without the
+    /// rest. Other writes of that key set can arrive between the changes of a large transaction.
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
         self.watcher.is_in_transaction()

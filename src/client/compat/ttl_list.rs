@@ -46,7 +46,7 @@ async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option
     }
     let Some(end) = watch(None).await?.position() else { return Ok(None) };
     while replayed.revision() < end.revision() {
-        let Reply::Events { position, events } = watch(Some(replayed)).await? else {
+        let Reply::Events { position, events, .. } = watch(Some(replayed)).await? else {
             return Ok(None);
         };
         replayed = position;

@@ -172,6 +172,10 @@ pub const FEATURE_LOCATION: u64 = 1 << 42;
 /// A metaserver that accepts `ClusterRequest::Sidecar`.
 pub const FEATURE_SIDECARS: u64 = 1 << 43;
 
+/// A server that accepts `PeerMessage::FreeSpace`; a client that accepts `Reply::Events` with
+/// `continued` ops.
+pub const FEATURE_LARGE_TRANSACTIONS: u64 = 1 << 46;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -209,6 +213,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_OUTCOMES
     | FEATURE_ABANDONED_COPIES
     | FEATURE_MERGED_WRITES
+    | FEATURE_LARGE_TRANSACTIONS
     | FEATURE_FORMAT_2
     | FEATURE_FORMAT_3
     | FEATURE_VOTERS

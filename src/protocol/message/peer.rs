@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{ChangeEvent, OutcomeRelease, RecordedOutcome};
 use crate::row::Row;
-use crate::space::SpaceLevel;
+use crate::space::{FreeSpace, SpaceLevel};
 use crate::time::{Span, Time};
 use crate::types::{
     Configuration, CopyRunId, Epoch, Expiry, Incarnation, Key, KeySet, LogEntryId, Member, Op,
@@ -177,6 +177,9 @@ pub enum PeerMessage {
     Evict { set: KeySet, bytes: u64 },
     /// A follower's server has used up the space for consumers, or has some again (rule 16).
     Exhausted { set: KeySet, is_exhausted: bool },
+    /// The space that a follower's server has for further intents (rule 79). Like `Space`, it
+    /// precedes the acknowledgements, and is resent after each change.
+    FreeSpace { set: KeySet, free: FreeSpace },
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -214,6 +217,7 @@ impl PeerMessage {
             | PeerMessage::LegacyCopyChanges { set, .. }
             | PeerMessage::RunExpiries { set, .. }
             | PeerMessage::Space { set, .. }
+            | PeerMessage::FreeSpace { set, .. }
             | PeerMessage::Evict { set, .. }
             | PeerMessage::Exhausted { set, .. }
             | PeerMessage::Behind { set, .. }
@@ -258,6 +262,7 @@ impl PeerMessage {
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
+            | PeerMessage::FreeSpace { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }

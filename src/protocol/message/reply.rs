@@ -52,8 +52,10 @@ pub enum Reply {
     /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
     /// below the position's op.
     Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
-    /// The changes that match a watch, in log order, up to and including `position`.
-    Events { position: Position, events: Vec<ChangeEvent> },
+    /// The changes that match a watch, in log order, up to and including `position`. `continued`
+    /// has, in order, the ops of the events after which the watch gets further changes of a large
+    /// transaction that has begun (rule 24).
+    Events { position: Position, events: Vec<ChangeEvent>, continued: Vec<Op> },
     /// The outcome of a command of format 2. If that wrote an entry, `position` is the entry's.
     Executed { position: Position, outcome: Outcome },
     /// One page of `Command::ScanRows`: each row as the event that would create it. Intents and
@@ -164,6 +166,12 @@ impl Reply {
     #[inline]
     pub fn committed(position: Position, written: Written) -> Reply {
         Reply::Written { position, written, ack_level: AckLevel::Every }
+    }
+
+    /// Returns the reply to a watch whose events leave no transaction unfinished.
+    #[must_use]
+    pub fn events(position: Position, events: Vec<ChangeEvent>) -> Reply {
+        Reply::Events { position, events, continued: Vec::new() }
     }
 
     /// Returns the name of the outcome in logs and metrics.

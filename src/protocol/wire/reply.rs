@@ -100,6 +100,11 @@ enum ReplyHeader<'a> {
         position: Position,
         keys: u64,
     },
+    ContinuedEvents {
+        position: Position,
+        events: Vec<ChangeEventHeader<'a>>,
+        continued: Vec<Op>,
+    },
 }
 
 /// Appends the frame of the reply to request `id`.
@@ -191,8 +196,13 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
             let deleted = deleted.iter().map(|key| BorrowedBytes(key)).collect();
             Header::Changes { position, ends, records: record_headers(records), deleted }
         }
-        Reply::Events { position, ref events } => {
-            Header::Events { position, events: events.iter().map(ChangeEventHeader::of).collect() }
+        Reply::Events { position, ref events, ref continued } => {
+            let events = events.iter().map(ChangeEventHeader::of).collect();
+            if continued.is_empty() {
+                Header::Events { position, events }
+            } else {
+                Header::ContinuedEvents { position, events, continued: continued.clone() }
+            }
         }
         Reply::Executed { position, ref outcome } => {
             Header::Executed { position, outcome: Cow::Borrowed(outcome) }
@@ -247,8 +257,12 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
             let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
             Reply::Changes { position, ends, records: records_of(records, frame), deleted }
         }
-        Header::Events { position, events } => Reply::Events {
+        Header::Events { position, events } => {
+            Reply::events(position, events.into_iter().map(|it| it.share(frame)).collect())
+        }
+        Header::ContinuedEvents { position, events, continued } => Reply::Events {
             position,
+            continued,
             events: events.into_iter().map(|it| it.share(frame)).collect(),
         },
         Header::Executed { position, outcome } => {

@@ -146,7 +146,7 @@ impl Feed {
         result: Result<Reply, Error>,
     ) -> Option<Position> {
         let next = match result {
-            Ok(Reply::Events { position, events }) => {
+            Ok(Reply::Events { position, events, .. }) => {
                 self.deliver_page(pubsub, set, &events);
                 Ok(position)
             }

@@ -150,7 +150,7 @@ impl KeySetWatch {
                 bytes_max: PAGE_BYTES_MAX,
             };
             match self.session.execute(poll).await {
-                Ok(Reply::Events { position, events }) => {
+                Ok(Reply::Events { position, events, .. }) => {
                     // A no-op entry deletes the empty key. A slice would keep the page in memory.
                     let keys = events
                         .iter()

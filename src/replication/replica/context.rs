@@ -8,7 +8,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::CacheRules;
-use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
@@ -23,6 +23,7 @@ use super::scan_scheduler::ScanScheduler;
 use super::slice_scheduler::SliceScheduler;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
+use crate::space_claims::SpaceClaims;
 use crate::stats::TransactionCounters;
 
 /// The worker's state as a replica sees it while it handles one input.
@@ -40,6 +41,8 @@ pub struct ReplicaContext<'a> {
     /// How full this server is, or `None` if that is not measured.
     pub level: Option<SpaceLevel>,
     pub is_exhausted: bool,
+    /// See `WorkerInput::SpaceBudget`.
+    pub space_budget: Option<&'a FreeSpace>,
     /// The total of all replicas of this worker, before this input.
     pub memory: MemoryUsage,
     /// Whether flow control admits another write (`worker::write_window`).
@@ -82,6 +85,8 @@ pub struct MemoryUsage {
     pub watch_history: usize,
     /// The large transactions and the reservations at primaries (rules 61 and 62).
     pub large_transactions: usize,
+    /// The space that intents will still take in the store (rule 79).
+    pub claimed_space: usize,
 }
 
 impl MemoryUsage {
@@ -92,6 +97,7 @@ impl MemoryUsage {
         self.primary_writes = self.primary_writes + after.primary_writes - before.primary_writes;
         self.queued = self.queued + after.queued - before.queued;
         self.watch_history = self.watch_history + after.watch_history - before.watch_history;
+        self.claimed_space = self.claimed_space + after.claimed_space - before.claimed_space;
         self.large_transactions =
             self.large_transactions + after.large_transactions - before.large_transactions;
     }
@@ -111,6 +117,8 @@ pub struct WorkerCounters {
     pub loss_epochs: u64,
     /// The total of the bytes that were ever added to watch histories.
     pub watch_bytes: u64,
+    /// The total of the bytes that were ever written for intents that claim space (rule 79).
+    pub written_intent_bytes: u64,
 }
 
 impl WorkerCounters {
@@ -187,6 +195,12 @@ impl PendingWork {
 }
 
 impl ReplicaContext<'_> {
+    /// The space that this server has for further intents, if that is measured (rule 79).
+    #[inline]
+    pub(super) fn free_space(&self) -> Option<FreeSpace> {
+        Some(SpaceClaims::of(self.memory, self.counters).free_of(*self.space_budget?))
+    }
+
     /// Whether values that exceed a row are stored in pages (rule 63).
     pub fn pages_long_values(&self) -> bool {
         self.limits.paged_bytes_max > 0 && self.policy.format >= FormatVersion::V3

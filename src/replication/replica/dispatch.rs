@@ -104,6 +104,9 @@ impl Replica {
             (ReplicaRole::Primary(primary), PeerMessage::Exhausted { is_exhausted, .. }) => {
                 primary.on_follower_exhausted(sender, is_exhausted);
             }
+            (ReplicaRole::Primary(primary), PeerMessage::FreeSpace { free, .. }) => {
+                primary.on_follower_free_space(sender, free);
+            }
             (ReplicaRole::Primary(primary), PeerMessage::Evict { bytes, .. }) => {
                 if primary.followers().any(|member| member == sender.member) {
                     primary.evict(state, ctx, None, bytes);
@@ -201,6 +204,7 @@ impl Replica {
                 | PeerMessage::Space { .. }
                 | PeerMessage::Evict { .. }
                 | PeerMessage::Exhausted { .. }
+                | PeerMessage::FreeSpace { .. }
                 | PeerMessage::RunHolds { .. }
                 | PeerMessage::ChunkStored { .. }
                 | PeerMessage::OutcomesCopied { .. }

@@ -142,6 +142,7 @@ impl Replica {
             queued,
             watch_history,
             large_transactions,
+            claimed_space: self.state.claimed_bytes(),
         }
     }
 

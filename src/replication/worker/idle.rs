@@ -111,6 +111,8 @@ impl Worker {
             WorkerInput::Tick
             | WorkerInput::ClientDisconnected { .. }
             | WorkerInput::Sizes { .. }
+            | WorkerInput::SpaceBudget(_)
+            | WorkerInput::FromPeer { message: PeerMessage::FreeSpace { .. }, .. }
             | WorkerInput::FromMeta(ToServer::Clock { .. })
             | WorkerInput::FromPeer { message: PeerMessage::Grant { .. }, .. }
             | WorkerInput::FromPeer { message: PeerMessage::Clock { .. }, .. }

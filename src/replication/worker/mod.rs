@@ -71,6 +71,7 @@ use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
 use crate::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 use crate::replica::{KeyValueRules, PendingWork, Replica, ReplicaContext, WorkerCounters};
+use crate::space_claims::SpaceClaims;
 use crate::stats::TransactionStats;
 
 /// How a worker gets its identity.
@@ -218,6 +219,13 @@ impl Worker {
         self.storage.is_exhausted()
     }
 
+    /// The space that the intents of this worker's replicas take (rule 79).
+    #[must_use]
+    #[inline]
+    pub fn space_claims(&self) -> SpaceClaims {
+        SpaceClaims::of(self.replicas.memory(), &self.counters)
+    }
+
     #[must_use]
     pub fn view(&self) -> &View {
         self.view.current()
@@ -298,6 +306,7 @@ impl Worker {
             clock: self.clock.read(now, me),
             level: self.storage.level(),
             is_exhausted: self.storage.is_exhausted(),
+            space_budget: self.storage.budget(),
             memory,
             write_window_open: self.write_window.is_open(memory),
             timeouts: &mut self.timeouts,
@@ -382,6 +391,7 @@ impl Worker {
             self.with_replica(set, now, effects, Replica::on_resolution_turn);
         }
         self.schedule_resyncs(now, effects);
+        self.report_free_space(now, effects);
         let mut dirty = std::mem::take(&mut self.pending.dirty);
         if self.me.is_some() {
             self.storage.advance_disk_generation_if_due(now, !dirty.is_empty(), effects);
@@ -408,6 +418,12 @@ impl Worker {
             self.storage.report_space(&self.meta, effects);
         }
         if previous != (Some(space.level), space.is_exhausted()) {
+            self.for_each_replica(now, effects, Replica::on_space_level_changed);
+        }
+    }
+
+    fn report_free_space(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        if self.storage.has_free_space_changed(self.space_claims()) {
             self.for_each_replica(now, effects, Replica::on_space_level_changed);
         }
     }
@@ -526,6 +542,10 @@ impl Machine for Worker {
                 self.on_disk_generation_synced(generation, asked, effects)
             }
             WorkerInput::Space { space } => self.on_space(now, space, effects),
+            WorkerInput::SpaceBudget(budget) => {
+                self.storage.set_budget(budget);
+                self.report_free_space(now, effects);
+            }
             WorkerInput::ResyncCapacity(capacity) => {
                 self.pending.resyncs.set_capacity(capacity);
                 self.schedule_resyncs(now, effects);

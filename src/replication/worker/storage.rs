@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{DiskIdentity, ToMeta};
-use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
+use tandem_protocol::space::{DataSize, FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{DiskGeneration, Epoch, KeySet, WorkerId};
 
 use super::replicas::WorkerReplicas;
 use crate::effect::WorkerEffect;
 use crate::links::MetaLink;
+use crate::space_claims::SpaceClaims;
 
 /// How often the generation advances while the disk is written to.
 const GENERATION_INTERVAL: Span = Span::from_millis(1_000);
@@ -33,6 +34,9 @@ pub struct StorageReports {
     reports_for_server: bool,
     /// `None` if space is not measured.
     space: Option<SpaceUsage>,
+    budget: Option<FreeSpace>,
+    /// The free space that all followers have reported, or are about to.
+    reported_free: Option<FreeSpace>,
     sizes: ReplicaSizes,
     /// `None` with the in-memory engine.
     generation: Option<DiskGenerationTracker>,
@@ -65,7 +69,14 @@ impl StorageReports {
             requests_in_flight: 0,
         });
         let reports_for_server = worker == WorkerId(0);
-        StorageReports { reports_for_server, space: None, sizes: ReplicaSizes::new(), generation }
+        StorageReports {
+            reports_for_server,
+            space: None,
+            budget: None,
+            reported_free: None,
+            sizes: ReplicaSizes::new(),
+            generation,
+        }
     }
 
     pub fn disk(&self) -> Option<DiskIdentity> {
@@ -89,6 +100,21 @@ impl StorageReports {
 
     pub fn set_space(&mut self, space: SpaceUsage) {
         self.space = Some(space);
+    }
+
+    pub fn budget(&self) -> Option<&FreeSpace> {
+        self.budget.as_ref()
+    }
+
+    pub fn set_budget(&mut self, budget: FreeSpace) {
+        self.budget = Some(budget);
+    }
+
+    /// Whether the free space differs from that at the last call (rule 79).
+    #[inline]
+    pub fn has_free_space_changed(&mut self, claims: SpaceClaims) -> bool {
+        let free = self.budget.map(|budget| claims.free_of(budget));
+        std::mem::replace(&mut self.reported_free, free) != free
     }
 
     pub fn report_space(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {

@@ -3,7 +3,8 @@
 
 use tandem_net::{QuicConnection, SendError, StreamLane};
 use tandem_protocol::message::{
-    FEATURE_COMMANDS, FEATURE_FORMAT_3, Refusal, Rejection, Reply, Request,
+    FEATURE_COMMANDS, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS, Refusal, Rejection, Reply,
+    Request,
 };
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
@@ -29,6 +30,11 @@ pub fn decode_request(
 /// The connection is closed, or the reply is too large for a frame.
 pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result<(), SendError> {
     let (lane, features) = (StreamLane::Control, connection.hello().features);
+    if features & FEATURE_LARGE_TRANSACTIONS == 0
+        && let Some(reply) = compat::reply_without_continued_ops(reply)
+    {
+        return send_reply(connection, id, &reply);
+    }
     if features & FEATURE_FORMAT_3 == 0
         && let Some(reply) = compat::reply_before_format_3(reply)
     {

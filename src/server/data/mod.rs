@@ -33,6 +33,7 @@ mod settings;
 mod sizes;
 mod slow_log;
 pub(crate) mod space;
+mod space_budget;
 pub mod storage;
 mod thread;
 mod transaction_stats;

@@ -36,6 +36,7 @@ use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
 use super::request_observer::RequestObserver;
+use super::space_budget::WorkerSpaceBudget;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::WorkerQuotaUsage;
 use super::storage::writer::DiskEvent;
@@ -71,6 +72,7 @@ pub struct WorkerRuntime {
     pub engine: WorkerStorage,
     pub load: LoadCounters,
     pub usage: WorkerQuotaUsage,
+    space_budget: WorkerSpaceBudget,
     pub member: Option<Member>,
     pub view: Rc<View>,
     pub failover_waiters: FailoverLongPolls,
@@ -108,6 +110,7 @@ impl WorkerRuntime {
             metrics: context.metrics[usize::from(worker.0)].clone(),
             observer: RequestObserver::new(&context, worker),
             load: LoadCounters::new(context.key_sets),
+            space_budget: WorkerSpaceBudget::default(),
             context,
             worker,
             endpoint,
@@ -425,6 +428,11 @@ impl WorkerRuntime {
 impl EffectRuntime<Worker> for WorkerRuntime {
     fn on_input(&mut self, now: Time) {
         self.observer.now = now;
+    }
+
+    fn follow_up(&mut self, machine: &Worker) -> Option<WorkerInput> {
+        let shared = &self.context.gauge.shared;
+        self.space_budget.exchange(shared, machine.space_claims()).map(WorkerInput::SpaceBudget)
     }
 
     fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {

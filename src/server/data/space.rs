@@ -2,9 +2,9 @@
 //!
 //! A durable engine is limited by the file system of its state directory, and by its capacity in
 //! `cluster.toml` if it has one. An in-memory engine is limited only by its capacity. The fullest
-//! resource determines the level, and at equal levels the one with less room is reported. Writes
-//! are not measured individually: the reserve above the last threshold covers the writes between
-//! two measurements.
+//! resource determines the level, and at equal levels the one with less room is reported. The
+//! reserve above the last threshold covers the writes between two measurements, except for large
+//! intents: see `space_budget`.
 
 use std::cmp::Reverse;
 use std::io;
@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
+use tandem_disk::durable::CHECKPOINT_FILES;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_os::clock;
-use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
+use tandem_protocol::space::{FreeSpace, Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
@@ -25,6 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::ServerContext;
 use super::eviction::{self, SpaceExcess};
+use super::space_budget::SharedSpace;
 use super::storage::reclaim::{ReclaimTrigger, StoreFootprint};
 use super::thread::WorkerDriver;
 
@@ -34,6 +36,11 @@ const INTERVAL: Span = Span::from_millis(200);
 /// A cache fills all free space, so its eviction must start soon.
 const CACHE_INTERVAL: Span = Span::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// With little space left, the interval is the time in which writes at this rate would use it up,
+/// but at least `INTERVAL_MIN`. Otherwise a burst of large values could pass a small reserve.
+const FILL_BYTES_PER_MS: u64 = 1 << 20;
+const INTERVAL_MIN: Span = Span::from_millis(20);
 
 /// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
 /// together.
@@ -59,6 +66,9 @@ pub struct SpaceGauge {
     memory: Vec<AtomicU64>,
     /// By worker. `None` with the in-memory engine, and until a restarted store is counted.
     stores: Vec<Mutex<Option<StoreFootprint>>>,
+    /// The bytes that the next checkpoint will add to the store, by worker.
+    backlogs: Vec<AtomicU64>,
+    pub shared: SharedSpace,
 }
 
 impl SpaceGauge {
@@ -74,6 +84,8 @@ impl SpaceGauge {
             state: server.state.as_path().into(),
             memory: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
             stores: server.workers.iter().map(|_| Mutex::default()).collect(),
+            backlogs: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
+            shared: SharedSpace::default(),
         }
     }
 
@@ -118,6 +130,18 @@ impl SpaceGauge {
             needed = needed.saturating_sub(stored_bytes);
         }
         Some(needed.checked_sub(limit)? / (COMPACTION_FACTOR + 1))
+    }
+
+    /// The space that is left for intents (rule 79). Whatever a store gets is first in its worker's
+    /// log, which can grow to `log_bytes_max`.
+    fn free_space(&self, space: &SpaceUsage, log_bytes_max: u64) -> FreeSpace {
+        let free = FreeSpace::of(space, self.thresholds);
+        if self.engine == Engine::Memory {
+            return free;
+        }
+        let backlog = self.backlogs.iter().map(|it| it.load(Ordering::Relaxed)).sum();
+        let logs = log_bytes_max * self.backlogs.len() as u64;
+        free.less(backlog).map(|bytes| bytes - logs.min(bytes / 2))
     }
 
     /// Measures the server's space. `before` is the previous level.
@@ -190,8 +214,11 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
         sleep(next.since(clock::now()).into()).await;
         next = clock::now() + if has_caches { CACHE_INTERVAL } else { INTERVAL };
+        let written = context.gauge.shared.written();
         driver.with(|_, runtime| {
             context.gauge.hold(worker, runtime.memory_bytes());
+            let backlog = runtime.engine.durable().map_or(0, |it| it.backlog());
+            context.gauge.backlogs[usize::from(worker.0)].store(backlog, Ordering::Relaxed);
             let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
             *context.gauge.store(worker.0.into()) = store;
         });
@@ -207,6 +234,11 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             }
             Err(_) => continue,
         };
+        if !has_caches && space.level < SpaceLevel::Hard {
+            let fill_ms = space.capacity.saturating_sub(space.used) / FILL_BYTES_PER_MS;
+            let interval = Span::from_millis(fill_ms.min(INTERVAL.as_millis())).max(INTERVAL_MIN);
+            next = next.min(clock::now() + interval);
+        }
         if has_caches {
             let bytes = context.gauge.excess(&space).unwrap_or(0);
             let excess = SpaceExcess { bytes, workers: workers as u64 };
@@ -215,6 +247,11 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         if !context.gauge.measures() {
             continue;
         }
+        let log_bytes_max = CHECKPOINT_FILES * context.log_file_bytes + context.log_lag_bytes;
+        context.gauge.shared.on_measured(context.gauge.free_space(&space, log_bytes_max), written);
+        // Even without an input, the worker gets its new budget.
+        driver.inputs([]);
+        driver.settle();
         let is_low_on_space = space.level >= SpaceLevel::High;
         if is_low_on_space || before >= SpaceLevel::High {
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
@@ -302,6 +339,8 @@ mod tests {
             state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
             memory: (0..2).map(|_| AtomicU64::new(0)).collect(),
             stores: (0..2).map(|_| Mutex::default()).collect(),
+            backlogs: (0..2).map(|_| AtomicU64::new(0)).collect(),
+            shared: SharedSpace::default(),
         }
     }
 

@@ -17,6 +17,7 @@
 
 mod position;
 mod position_text;
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -25,11 +26,12 @@ use std::ops::Range;
 
 use position::{PartlyDeliveredTransaction, WatchIdentity};
 pub use position::{RestartReason, WatchPosition, WatchScanCursor, WatchScope};
+use steps::{PendingWatchStep, PendingWatchSteps};
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{ClusterId, Key, KeySet, Position, ReplicationLogEntry};
+use tandem_protocol::types::{ClusterId, Key, KeySet, Op, Position, ReplicationLogEntry};
 
 /// The maximum bytes of changes per reply. The last op of a reply may exceed the limit.
 const PAGE_BYTES_MAX: u32 = 256 << 10;
@@ -113,6 +115,8 @@ enum WatchQueryKind {
 #[derive(Clone, Debug)]
 struct ReceivedWatchPage {
     changes: Vec<ChangeEvent>,
+    /// See `Reply::Events`.
+    continued: Vec<Op>,
     end: Position,
     /// When the primary read the page: an upper bound, until probes correct it.
     served_at: Time,
@@ -124,16 +128,6 @@ struct InFlightWatchQuery {
     set: KeySet,
     kind: WatchQueryKind,
     sent_at: Time,
-}
-
-/// An event that was not delivered yet, or a step of the position between events.
-#[derive(Clone, Debug)]
-enum PendingWatchStep {
-    Change { set: KeySet, change: ChangeEvent, served_at: Time, served_within: Range<Time> },
-    Advance(KeySet, Position),
-    Present(ScannedKey),
-    EndOfListing,
-    Restart(RestartReason, WatchPosition),
 }
 
 /// One watch; see the module documentation.
@@ -151,7 +145,7 @@ pub struct Watcher {
     in_flight: BTreeMap<WatchQueryId, InFlightWatchQuery>,
     last_query: WatchQueryId,
     restarts: u64,
-    steps: VecDeque<PendingWatchStep>,
+    steps: PendingWatchSteps,
     position: WatchPosition,
 }
 
@@ -175,7 +169,7 @@ impl Watcher {
             in_flight: BTreeMap::new(),
             last_query: WatchQueryId(0),
             restarts: 0,
-            steps: VecDeque::new(),
+            steps: PendingWatchSteps::default(),
             position,
         }
     }
@@ -219,10 +213,12 @@ impl Watcher {
         &self.position
     }
 
-    /// Whether the next event belongs to the same transaction as the last one.
+    /// Whether further changes of a transaction follow the last event. Other writes of the key set
+    /// can come between the changes of a large transaction.
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
-        matches!(self.steps.front(), Some(PendingWatchStep::Change { set, change, .. })
+        self.steps.has_unfinished_transaction()
+            || matches!(self.steps.front(), Some(PendingWatchStep::Change { set, change, .. })
             if self.position.partial.get(set).is_some_and(|it| it.op == change.revision.op))
     }
 
@@ -267,7 +263,7 @@ impl Watcher {
             None => self.follow(),
         }
         match restart {
-            Some(reason) => self.steps.push_back(PendingWatchStep::Restart(reason, position)),
+            Some(reason) => self.steps.push(PendingWatchStep::Restart(reason, position)),
             None => self.position = position,
         }
     }
@@ -296,18 +292,21 @@ impl Watcher {
             // A newer value comes with the changes, after the changes that preceded it.
             let start = self.start.get(&self.partitioner.key_set(&record.key));
             if start.is_some_and(|it| record.revision <= it.revision()) {
-                self.steps.push_back(PendingWatchStep::Present(record));
+                self.steps.push(PendingWatchStep::Present(record));
             }
         }
         if is_last {
-            self.steps.push_back(PendingWatchStep::EndOfListing);
+            self.steps.push(PendingWatchStep::EndOfListing);
             self.follow();
         }
     }
 
     /// Returns the next query, which the host must submit immediately.
     pub fn next_query(&mut self, now: Time) -> Option<WatchQuery> {
-        let (set, kind) = self.unsent.pop_front()?;
+        let index = self.unsent.iter().position(|(set, kind)| {
+            !matches!(kind, WatchQueryKind::ChangesAfter(_)) || self.steps.accepts_page(*set)
+        })?;
+        let (set, kind) = self.unsent.remove(index)?;
         let (from, bytes_max) = match kind {
             WatchQueryKind::CurrentPosition => (None, 1),
             WatchQueryKind::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
@@ -339,10 +338,11 @@ impl Watcher {
         answer: Reply,
     ) -> Result<(), MalformedWatchReply> {
         let page = match answer {
-            Reply::Events { position, events } => {
+            Reply::Events { position, events, continued } => {
                 let served_within = self.in_flight.get(&id).map_or(now, |it| it.sent_at)..now;
                 let (changes, end) = (events, position);
-                Some(Some(ReceivedWatchPage { changes, end, served_at: now, served_within }))
+                let served_at = now;
+                Some(Some(ReceivedWatchPage { changes, continued, end, served_at, served_within }))
             }
             Reply::Rejected { .. } => Some(None),
             _ => None,
@@ -396,11 +396,10 @@ impl Watcher {
         }
     }
 
-    fn on_page(
-        &mut self,
-        set: KeySet,
-        ReceivedWatchPage { mut changes, end, served_at, served_within }: ReceivedWatchPage,
-    ) {
+    fn on_page(&mut self, set: KeySet, page: ReceivedWatchPage) {
+        let ReceivedWatchPage { mut changes, continued, end, served_at, served_within } = page;
+        // A transaction changes a key only once. It may continue with keys outside such a scope.
+        let may_continue = matches!(self.scope, WatchScope::Prefix(_));
         // Older servers include no-op entries.
         changes.retain(|it| {
             !ReplicationLogEntry::is_no_op_key(&it.key)
@@ -412,25 +411,26 @@ impl Watcher {
         while let Some(change) = changes.next() {
             let op = change.revision.op;
             let served_within = served_within.clone();
-            self.steps.push_back(PendingWatchStep::Change {
+            self.steps.push(PendingWatchStep::Change {
                 set,
                 change,
                 served_at,
                 served_within,
+                is_continued: may_continue && continued.binary_search(&op).is_ok(),
             });
             if changes.peek().is_some_and(|next| next.revision.op != op) {
-                self.steps.push_back(PendingWatchStep::Advance(set, Position { op, ..end }));
+                self.steps.push(PendingWatchStep::Advance(set, Position { op, ..end }));
             }
         }
-        self.steps.push_back(PendingWatchStep::Advance(set, end));
+        self.steps.push(PendingWatchStep::Advance(set, end));
         self.unsent.push_back((set, WatchQueryKind::ChangesAfter(end)));
     }
 
     /// Returns the next event, or `None` if the watcher needs more input.
     pub fn next_event(&mut self) -> Option<WatcherEvent> {
         self.take_silent_steps();
-        let event = match self.steps.pop_front()? {
-            PendingWatchStep::Change { set, change, served_at, served_within } => {
+        let event = match self.steps.pop()? {
+            PendingWatchStep::Change { set, change, served_at, served_within, .. } => {
                 if matches!(self.steps.front(), Some(PendingWatchStep::Change { .. })) {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
@@ -454,6 +454,7 @@ impl Watcher {
     /// Moves the position over the steps at the front that are not events.
     fn take_silent_steps(&mut self) {
         loop {
+            self.steps.bring_transaction_forward();
             match self.steps.front() {
                 Some(&PendingWatchStep::Advance(set, position)) => {
                     self.position.advance(set, position)
@@ -466,7 +467,7 @@ impl Watcher {
                 )
                 | None => return,
             }
-            self.steps.pop_front();
+            self.steps.pop();
         }
     }
 }

@@ -17,6 +17,8 @@ struct Cluster {
     log: Vec<(KeySet, ChangeEvent)>,
     /// Changes up to this op are evicted in every key set.
     evicted: Op,
+    /// The ops of key set 0 after which a large transaction continues.
+    continued: Vec<Op>,
 }
 
 impl Cluster {
@@ -51,7 +53,7 @@ impl Cluster {
         let Command::Watch { set, prefix, after, .. } = operation else { panic!("a watch") };
         let position = self.last(*set);
         let Some(from) = after else {
-            return Some(Reply::Events { position, events: Vec::new() });
+            return Some(Reply::events(position, Vec::new()));
         };
         if from.op < self.evicted {
             return Some(Reply::Rejected { position, reason: Rejection::ChangesForgotten });
@@ -59,7 +61,8 @@ impl Cluster {
         let own = self.log.iter().filter(|it| it.0 == *set).map(|it| it.1.clone());
         let newer = own.filter(|it| it.revision.op > from.op && it.key.starts_with(prefix));
         let events: Vec<_> = newer.collect();
-        (!events.is_empty()).then_some(Reply::Events { position, events })
+        let continued = if *set == KeySet(0) { self.continued.clone() } else { Vec::new() };
+        (!events.is_empty()).then_some(Reply::Events { position, events, continued })
     }
 
     /// The first key after `after`, with its newest revision.
@@ -163,6 +166,44 @@ fn the_end_of_a_transaction_is_known() {
     let open =
         std::iter::from_fn(|| cluster.next(&mut watcher).map(|_| watcher.is_in_transaction()));
     assert_eq!(open.collect::<Vec<_>>(), [true, true, false, true, true, false]);
+}
+
+/// A watch of all keys that has delivered the first part of a large transaction, and has received a
+/// change of another key set.
+fn within_large_transaction(cluster: &mut Cluster) -> Watcher {
+    let mut watcher =
+        Watcher::new(prefix(""), WatchStart::Resume(position_of(cluster, prefix(""))));
+    let mut others = (0..).map(|number| Key::from(format!("other{number}")));
+    cluster.commit(&together("t")[2..]);
+    cluster.continued.push(Op(1));
+    cluster.commit(&Vec::from_iter(
+        others.find(|key| Partitioner::from(SETS).key_set(key) != KeySet(0)),
+    ));
+    assert_eq!(cluster.all(&mut watcher).len(), 1, "the other key set must wait");
+    assert!(watcher.is_in_transaction());
+    watcher
+}
+
+#[test]
+fn the_parts_of_a_large_transaction_are_delivered_together() {
+    let mut cluster = Cluster::default();
+    let mut watcher = within_large_transaction(&mut cluster);
+    cluster.commit(&together("t")[..2]);
+    cluster.commit(&together("u")[..1]);
+    let events = std::iter::from_fn(|| {
+        let event = cluster.next(&mut watcher)?;
+        Some((event.chars().nth(r#"put b""#.len())?, watcher.is_in_transaction()))
+    });
+    assert_eq!(Vec::from_iter(events), [('t', true), ('t', false), ('o', false), ('u', false)]);
+}
+
+#[test]
+fn a_restart_ends_a_large_transaction() {
+    let mut cluster = Cluster::default();
+    let mut watcher = within_large_transaction(&mut cluster);
+    cluster.evicted = Op(2);
+    assert_eq!(cluster.next(&mut watcher).as_deref(), Some("HistoryLost"));
+    assert!(!watcher.is_in_transaction());
 }
 
 #[test]

@@ -14,7 +14,9 @@ use tandem::client::{
     Ttl, Value, WatchEvent, WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role};
-use tandem_protocol::message::{BATCH_STEPS_MAX, Command, SetRevision};
+use tandem_protocol::message::{
+    BATCH_STEPS_MAX, ClusterAnswer, ClusterRequest, Command, SetRevision,
+};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::Revision;
 
@@ -230,6 +232,42 @@ fn watchers_see_the_writes_of_committed_transactions_only() {
         other => panic!("only the committed writes are expected: {other:?}"),
     });
     assert_eq!(BTreeSet::from(seen), BTreeSet::from(watched));
+}
+
+#[test]
+fn a_watch_delivers_a_large_transaction_as_a_whole() {
+    let (_cluster, _client, session) = start();
+    let large: Vec<Key> = keys_in(&session, "large/", KeySet(1)).take(6).collect();
+    let mut watch = session.watch("large/", WatchFrom::Now);
+    block_on(watch.ready()).expect("the cluster is up");
+    let batch = puts(&large, vec![b'v'; 800_000]);
+    assert_eq!(block_on(session.write_many(batch)), Ok(WriteBatchAnswer::Done));
+    let continues = large.iter().map(|_| {
+        block_on(watch.next()).expect("each key has an event");
+        watch.is_in_transaction()
+    });
+    assert_eq!(Vec::from_iter(continues), [true, true, true, true, true, false]);
+}
+
+#[test]
+fn a_large_transaction_needs_space_on_every_replica() {
+    let server_settings = vec![(2, "memory_capacity = \"16MiB\"".to_owned())];
+    let (_cluster, client, session) =
+        start_with(ClusterSpec { servers: 2, server_settings, ..ClusterSpec::default() });
+    // The server has its budget before it reports its space.
+    wait::until("a measurement", RECOVERY_TIMEOUT, || {
+        match block_on(client.request(ClusterRequest::Space, RECOVERY_TIMEOUT)) {
+            Ok(ClusterAnswer::Space(spaces)) if !spaces.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    // The small server is the primary of some key sets, and a secondary of the others.
+    for set in (0..4).map(KeySet) {
+        let large: Vec<Key> = keys_in(&session, "large/", set).take(12).collect();
+        let refused = block_on(session.write_many(puts(&large, vec![b'v'; 800_000])));
+        assert_eq!(refused.map_err(|error| error.kind()), Err(ErrorKind::StorageFull), "{set}");
+        assert_eq!(block_on(session.write_many(puts(&large, "v"))), Ok(WriteBatchAnswer::Done));
+    }
 }
 
 #[test]

@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Handles an input, and everything that follows from it without time passing.
-    fn input(&mut self, input: WorkerInput) {
+    pub fn input(&mut self, input: WorkerInput) {
         let (mut inputs, mut effects) = (VecDeque::from([input]), Vec::new());
         let is_due = |node: &Node| {
             !node.are_timers_paused && node.worker.deadline().is_some_and(|it| it <= node.now)

@@ -5,7 +5,9 @@ mod failovers;
 mod moves;
 mod reservations;
 mod scripts;
+mod space;
 mod staging;
+mod watches;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{

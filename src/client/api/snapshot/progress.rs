@@ -8,7 +8,7 @@
 //!   replicas record it only on request.
 //!
 //! ```text
-//!   Scan <-> CatchUp --> Settle --nothing was written since the last reply-----> Done
+//!   Scan <-> CatchUp --> Settle --nothing was written meanwhile--> Verify -----> Done
 //!                          |                                                      ^
 //!                       OpenLog --> Drain the trail --> Bound --> Replay the log -+
 //! ```
@@ -60,6 +60,9 @@ enum SnapshotPhase {
     },
     /// Reads the trail after the last page.
     Settle,
+    /// Reads the first page again, which waits for the rest of a large transaction (rule 61). The
+    /// last page waits only for its own keys.
+    Verify,
     OpenLog,
     /// Reads the trail up to the start of the log.
     Drain {
@@ -150,6 +153,13 @@ impl SnapshotProgress {
                 (SnapshotPhase::Scan, _) => {
                     return Continue(SnapshotRequest::Page { after: self.after.clone() });
                 }
+                (SnapshotPhase::Verify, _) => {
+                    return Continue(SnapshotRequest::Position { after: None });
+                }
+                // The position of a watch is never within a large transaction (rule 24).
+                (SnapshotPhase::Bound, _) if self.allows_ops_without_changes => {
+                    return Continue(SnapshotRequest::OpenLog);
+                }
                 (SnapshotPhase::Bound, _) => {
                     return Continue(SnapshotRequest::Position { after: self.after.clone() });
                 }
@@ -214,6 +224,11 @@ impl SnapshotProgress {
             (SnapshotPhase::OpenLog, Some(_), _) => {
                 self.phase = SnapshotPhase::Drain { log: position }
             }
+            (SnapshotPhase::Verify, Some(cursor), _) => {
+                let is_unchanged = cursor.revision() == position.revision();
+                self.phase =
+                    if is_unchanged { SnapshotPhase::Done } else { SnapshotPhase::OpenLog };
+            }
             (SnapshotPhase::Bound, _, _) => self.phase = SnapshotPhase::Replay { to: position.op },
             (
                 phase,
@@ -223,12 +238,12 @@ impl SnapshotProgress {
                 self.cursor =
                     Some(SnapshotChangeCursor::Trail(Revision { op: ends, ..position.revision() }));
                 match phase {
-                    SnapshotPhase::Settle if after.op == position.op => {
-                        self.phase = SnapshotPhase::Done
+                    SnapshotPhase::Settle if after.op == position.op && self.has_log => {
+                        self.phase = SnapshotPhase::Verify
                     }
                     // Values that wait for the disk may be newer than the reply's position.
                     SnapshotPhase::Settle if self.has_log => self.phase = SnapshotPhase::OpenLog,
-                    SnapshotPhase::Settle if ends == position.op => {
+                    SnapshotPhase::Settle if ends == position.op || after.op == position.op => {
                         self.phase = SnapshotPhase::Done
                     }
                     _ => {}

@@ -37,6 +37,9 @@ struct Primary {
     /// The keys of each op; false = deleted.
     history: Vec<BTreeMap<Key, bool>>,
     log_start: Option<u64>,
+    /// The last part of a large transaction, which changes the first key. It is applied when a
+    /// request waits for it.
+    unapplied: Option<BTreeMap<Key, bool>>,
 }
 
 fn position(op: u64) -> Position {
@@ -84,6 +87,9 @@ impl Primary {
 
     fn answer(&mut self, read: SnapshotRequest) -> Result<Reply> {
         self.write(self.load);
+        if matches!(read, SnapshotRequest::Position { after: None } | SnapshotRequest::OpenLog) {
+            self.history.extend(self.unapplied.take());
+        }
         let now = position(self.committed());
         match read {
             SnapshotRequest::Page { after } | SnapshotRequest::Position { after } => {
@@ -107,7 +113,7 @@ impl Primary {
             }),
             SnapshotRequest::OpenLog => {
                 self.log_start.get_or_insert(now.op.0);
-                Ok(Reply::Events { position: now, events: Vec::new() })
+                Ok(Reply::events(now, Vec::new()))
             }
             SnapshotRequest::Log { after } => Ok(self.log(after.op.0)),
         }
@@ -163,7 +169,7 @@ impl Primary {
                 });
             }
         }
-        Reply::Events { position: position(end), events }
+        Reply::events(position(end), events)
     }
 }
 
@@ -236,6 +242,19 @@ fn an_idle_key_set_is_read_without_the_log() {
     let mut primary = filled(Primary { transaction_keys_max: 1, ..Primary::default() });
     read_to_end(&mut primary, &mut SnapshotProgress::new(), &mut State::new());
     assert_eq!(primary.log_start, None);
+}
+
+#[test]
+fn a_snapshot_does_not_end_within_a_large_transaction() {
+    for load in [0, 2] {
+        let unapplied = Some(BTreeMap::from([(Key::from("0"), true)]));
+        let primary = Primary { load, transaction_keys_max: 1, unapplied, ..Primary::default() };
+        let mut primary = filled(Primary { trail_keys_max: 16, ..primary });
+        let mut progress = SnapshotProgress::new();
+        progress.allow_ops_without_changes();
+        read_to_end(&mut primary, &mut progress, &mut State::new());
+        assert_eq!(primary.unapplied, None);
+    }
 }
 
 #[test]

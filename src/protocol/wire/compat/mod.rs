@@ -54,7 +54,7 @@ pub use frames::{
 pub use packed_refusals::{ExceededLimit, pack_refusal, unpack_refusal};
 pub use replies::{
     EARLY_BY_RULE, answer_id, downgrade_refusal, downgrade_reply, reply_before_format_3,
-    split_answer_id, upgrade_answer, upgrade_refusal,
+    reply_without_continued_ops, split_answer_id, upgrade_answer, upgrade_refusal,
 };
 pub use requests::{
     KEYS_ALONE, StrictUpdateFallback, downgrade_request, upgrade_operation, upgrade_request,

@@ -52,11 +52,11 @@ pub fn reply_before_format_3(reply: &Reply) -> Option<Reply> {
     }
     let is_paged = match reply {
         Reply::Page { records, .. } => records.iter().any(|it| it.kind.needs_format_3()),
-        Reply::Events { position, events }
+        Reply::Events { position, events, .. }
             if events.iter().any(|it| it.kind == ValueKind::MessagePart) =>
         {
             let events = events.iter().filter(|it| !it.kind.needs_format_3()).cloned().collect();
-            return Some(Reply::Events { position: *position, events });
+            return Some(Reply::events(*position, events));
         }
         Reply::Events { events, .. } => events.iter().any(|it| it.kind.needs_format_3()),
         Reply::Executed { outcome: Outcome::Results(results), .. } => results.iter().any(
@@ -65,6 +65,13 @@ pub fn reply_before_format_3(reply: &Reply) -> Option<Reply> {
         _ => false,
     };
     is_paged.then_some(Reply::Refused(Refusal::Unsupported))
+}
+
+/// The form of `reply` for a client without `FEATURE_LARGE_TRANSACTIONS`, if that differs.
+#[must_use]
+pub fn reply_without_continued_ops(reply: &Reply) -> Option<Reply> {
+    let Reply::Events { position, events, continued } = reply else { return None };
+    (!continued.is_empty()).then(|| Reply::events(*position, events.clone()))
 }
 
 /// Converts a reply for a client without `FEATURE_COMMANDS`. Such a client would take a collection
@@ -96,7 +103,7 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
         Reply::Changes { position, ends, records, deleted } => {
             Answer::Changes { position, ends, records, deleted }
         }
-        Reply::Events { position, events } => {
+        Reply::Events { position, events, .. } => {
             page(position, events.into_iter().map(downgrade_event).collect())
         }
         // No command in the old encoding has these replies.
@@ -169,7 +176,7 @@ fn upgrade_page(command: &Command, position: Position, records: &[Record]) -> Op
             }
         }
         (Command::Transaction { .. }, _) => Reply::Records { position, records: records.to_vec() },
-        (Command::Watch { .. }, _) => Reply::Events { position, events: upgrade_events(records)? },
+        (Command::Watch { .. }, _) => Reply::events(position, upgrade_events(records)?),
         _ => return None,
     })
 }

@@ -90,6 +90,7 @@ fn replies_survive_the_old_encoding() {
                 *keys_only = false;
                 records.iter_mut().for_each(|it| it.kind = ValueKind::String);
             }
+            reply = reply_without_continued_ops(&reply).unwrap_or(reply);
             if let Reply::Events { events, .. } = &mut reply {
                 events.iter_mut().for_each(|it| it.kind = ValueKind::String);
                 // A deleted key has no TTL.

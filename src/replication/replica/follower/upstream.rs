@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::types::{Epoch, LinkId, Member, Op, ReplicationLogEntry};
 
 use crate::effect::StoreEffect;
@@ -35,6 +35,7 @@ pub struct StreamFromPrimary {
     /// The space level that was last reported on this stream.
     reported_level: Option<SpaceLevel>,
     has_reported_exhaustion: bool,
+    reported_free: Option<FreeSpace>,
 }
 
 impl StreamFromPrimary {
@@ -49,7 +50,7 @@ impl StreamFromPrimary {
     /// Follows the stream on `link` from now on.
     pub(super) fn attach(&mut self, link: LinkId) {
         self.link = Some(link);
-        self.reported_level = None;
+        (self.reported_level, self.reported_free) = (None, None);
     }
 
     /// Expects the next entry after `op`.
@@ -124,7 +125,7 @@ impl StreamFromPrimary {
         }
     }
 
-    /// Sends the space level if it has changed, and then the acknowledgement that is due.
+    /// Sends the reports of space that have changed, and then the acknowledgement that is due.
     pub fn flush(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let (Some(link), set) = (self.link, state.set) else { return };
         // The primary refuses writes that would grow a full follower (rule 16).
@@ -135,6 +136,10 @@ impl StreamFromPrimary {
         let is_exhausted = ctx.is_exhausted;
         if std::mem::replace(&mut self.has_reported_exhaustion, is_exhausted) != is_exhausted {
             ctx.send(link, set, PeerMessage::Exhausted { set, is_exhausted });
+        }
+        if let Some(free) = ctx.free_space().filter(|&free| self.reported_free != Some(free)) {
+            self.reported_free = Some(free);
+            ctx.send(link, set, PeerMessage::FreeSpace { set, free });
         }
         let (Some(ask), Some(primary)) = (self.ack_due, state.primary()) else { return };
         if !try_promise(state, ctx, primary, ask) {

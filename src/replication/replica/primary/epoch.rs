@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, LogEntryId, Member};
 
@@ -134,6 +134,12 @@ impl Primary {
     pub fn on_follower_exhausted(&mut self, sender: PeerMessageSource, is_exhausted: bool) {
         if let Some(follower) = self.followers.sender_mut(sender) {
             follower.is_exhausted = is_exhausted;
+        }
+    }
+
+    pub fn on_follower_free_space(&mut self, sender: PeerMessageSource, free: FreeSpace) {
+        if let Some(follower) = self.followers.sender_mut(sender) {
+            follower.free_space = Some(free);
         }
     }
 

@@ -4,7 +4,7 @@
 //! primary has proposed as a member, because that learner may already be one (rules 1, 2 and 5).
 
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{CopyRunId, Epoch, LinkId, Member, Op, ServerId};
@@ -48,6 +48,8 @@ pub struct FollowerProgress {
     pub level: SpaceLevel,
     /// Each report of the level resets it.
     pub is_exhausted: bool,
+    /// `None` if the follower does not measure or report it (rule 79).
+    pub free_space: Option<FreeSpace>,
     /// Present for a learner.
     pub resync: Option<Resync>,
     pub backfill: WatchBackfillProgress,
@@ -155,6 +157,11 @@ impl Followers {
         self.required_members().any(|(_, follower)| follower.is_exhausted)
     }
 
+    /// The servers of the required followers that have reported their free space.
+    pub fn free_space(&self) -> impl Iterator<Item = (ServerId, FreeSpace)> {
+        self.required_members().filter_map(|(member, it)| Some((member.server, it.free_space?)))
+    }
+
     /// A required follower's server that has reached a space level, if there is one.
     pub fn server_at(&self, level: SpaceLevel) -> Option<ServerId> {
         self.required_members().find(|(_, it)| it.level >= level).map(|(member, _)| member.server)
@@ -186,6 +193,7 @@ impl FollowerProgress {
             last_progress: now,
             level: SpaceLevel::Ok,
             is_exhausted: false,
+            free_space: None,
             resync,
             backfill: WatchBackfillProgress::Done,
         }

@@ -89,7 +89,7 @@ impl Primary {
             }
             // `on_watch` queues only a request for the current position.
             Command::Watch { .. } | Command::WatchRows { .. } => {
-                return reply_with_position(state, ctx, queued.handle);
+                return reply_with_position(state, ctx, &queued);
             }
             command => unreachable!("{} is not a range read", command.name()),
         };

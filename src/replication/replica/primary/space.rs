@@ -1,4 +1,4 @@
-//! Which writes the space of a key set's servers allows (rules 16 and 71).
+//! Which writes the space of a key set's servers allows (rules 16, 71 and 79).
 //!
 //! ```text
 //!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: only consumers can
@@ -7,12 +7,13 @@
 use tandem_protocol::message::{Batch, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::settings::CacheRules;
-use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, ServerId};
 
 use super::progress::Followers;
 use crate::replica::ReplicaContext;
+use crate::replica::state::INTENT_COPIES;
 
 /// For this long after a server has filled up, clients retry while eviction frees space. It is
 /// shorter than their default timeout, so that they get the cause if there is nothing to evict.
@@ -64,6 +65,23 @@ impl SpaceShortage {
         let server = self.full.or(self.nearly_full.filter(|_| caches.cache_of(key).is_some()));
         server.map_or(Ok(()), |server| Err(Refusal::Full { server }))
     }
+}
+
+/// Checks that every replica can store an intent of `bytes`, and then apply it (rule 79).
+///
+/// # Errors
+/// The intent does not fit in the `usable` part of a server's free space.
+pub fn check_intent_space(
+    ctx: &ReplicaContext<'_>,
+    followers: &Followers,
+    bytes: usize,
+    usable: impl Fn(FreeSpace) -> u64,
+) -> Result<(), Refusal> {
+    let own = ctx.free_space().map(|free| (ctx.me.server, free));
+    let others = followers.free_space().filter(|_| !planted(Mutant::FollowerSpaceIgnored));
+    let needed = (INTENT_COPIES * bytes) as u64;
+    let short = own.into_iter().chain(others).find(|&(_, free)| usable(free) < needed);
+    short.map_or(Ok(()), |(server, _)| Err(Refusal::Full { server }))
 }
 
 /// Turns the first refusals of a shortage into retries.

@@ -13,6 +13,7 @@ use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{EntryChange, Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
 
+use super::intent_space;
 use crate::history::EpochHistory;
 use crate::outcomes;
 
@@ -30,6 +31,8 @@ pub struct ReplicaLog {
     large_bytes: usize,
     /// The memory that the outcomes in the window will take once they commit.
     outcome_bytes: usize,
+    /// The size of the intents in the window that claim space (rule 79).
+    intent_bytes: usize,
     /// The store has confirmed all entries up to this op.
     appended: Op,
 }
@@ -138,6 +141,11 @@ impl ReplicaLog {
         self.outcome_bytes
     }
 
+    #[inline]
+    pub(super) fn intent_bytes(&self) -> usize {
+        self.intent_bytes
+    }
+
     #[must_use]
     pub fn window_ops(&self) -> usize {
         self.window.len()
@@ -239,6 +247,7 @@ impl ReplicaLog {
     fn add_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes += bytes;
+        self.intent_bytes += intent_space::added_bytes(entry);
         self.outcome_bytes += entry.outcome().map_or(0, outcomes::memory_bytes);
         self.large_bytes += large_bytes(entry, bytes);
     }
@@ -246,6 +255,7 @@ impl ReplicaLog {
     fn subtract_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes -= bytes;
+        self.intent_bytes -= intent_space::added_bytes(entry);
         self.outcome_bytes -= entry.outcome().map_or(0, outcomes::memory_bytes);
         self.large_bytes -= large_bytes(entry, bytes);
     }

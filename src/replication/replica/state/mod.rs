@@ -5,12 +5,14 @@
 
 mod copy;
 mod deletes;
+mod intent_space;
 pub mod log;
 mod persistence;
 mod resident;
 mod watch;
 mod watch_history;
 
+pub use intent_space::{CLAIMING_INTENT_BYTES_MIN, INTENT_COPIES};
 pub use watch::{RETENTION, WatchHistoryPart, WatchInterest, WatchPage, WatchState};
 
 use std::rc::Rc;
@@ -204,7 +206,10 @@ impl ReplicaState {
         if entry.outcome().is_some() {
             self.expire_outcomes(ctx);
         }
+        let intent_bytes = self.resident.intent_bytes();
         self.resident.record(&entry, revision);
+        ctx.counters.written_intent_bytes +=
+            intent_space::written_bytes(&entry, intent_bytes, self.resident.intent_bytes()) as u64;
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
         if let Some(watch) = &mut self.watch {

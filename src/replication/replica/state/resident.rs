@@ -6,13 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use tandem_protocol::message::TransactionNonce;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::system::{
-    Intent, LEASE_INDEX_PREFIX, RESIDENT_PREFIX, ResidentKey, ResidentRow,
+    Intent, LEASE_INDEX_PREFIX, RESIDENT_PREFIX, ResidentKey, ResidentRow, is_system,
 };
 use tandem_protocol::types::{EntryChange, Key, KeySet, Op, ReplicationLogEntry, Revision, Value};
 
+use super::intent_space;
 use crate::effect::{PageLimits, ReadToken, StoreRead, detach_value};
 use crate::replica::ReplicaContext;
 
@@ -22,6 +24,8 @@ pub struct ResidentRows {
     rows: BTreeMap<ResidentKey, (Value, Revision)>,
     /// The op of the intent that has locked each key, or that adds this row to the lease index.
     locked: BTreeMap<Key, Op>,
+    /// The size of the intents that claim space (rule 79).
+    intent_bytes: usize,
     has_format_row: bool,
     load: ResidentLoad,
 }
@@ -78,6 +82,34 @@ impl ResidentRows {
         locks.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, &op)| op <= through)
     }
 
+    #[inline]
+    pub fn intent_bytes(&self) -> usize {
+        self.intent_bytes
+    }
+
+    /// The large transactions of which only the first parts are applied (rule 61).
+    pub fn partly_applied(&self) -> impl Iterator<Item = TransactionNonce> {
+        let first_part = |from| match self.rows.range((from, Bound::Unbounded)).next()? {
+            (&ResidentKey::IntentPart(nonce, number), _) => Some((nonce, number)),
+            _ => None,
+        };
+        let first = first_part(Bound::Included(ResidentKey::IntentPart(TransactionNonce(0), 0)));
+        let firsts = std::iter::successors(first, move |&(nonce, _)| {
+            first_part(Bound::Excluded(ResidentKey::IntentPart(nonce, u32::MAX)))
+        });
+        firsts.filter_map(|(nonce, number)| (number > 0).then_some(nonce))
+    }
+
+    /// Whether a remaining part of a transaction changes a user's key with this prefix.
+    pub fn will_change(&self, nonce: TransactionNonce, prefix: &[u8]) -> bool {
+        let part = |number| ResidentKey::IntentPart(nonce, number);
+        let parts = self.rows.range(part(0)..=part(u32::MAX));
+        let ops = BTreeSet::from_iter(parts.map(|(_, (_, revision))| revision.op));
+        let locks = self.locked.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let mut locks = locks.take_while(|(key, _)| key.starts_with(prefix));
+        !ops.is_empty() && locks.any(|(key, op)| ops.contains(op) && !is_system(key))
+    }
+
     /// Records a committed entry.
     #[inline]
     pub(super) fn record(&mut self, entry: &ReplicationLogEntry, revision: Revision) {
@@ -99,6 +131,8 @@ impl ResidentRows {
             Some(value) => self.rows.insert(key, (detach_value(value), revision)),
             None => self.rows.remove(&key),
         };
+        self.intent_bytes += value.map_or(0, |value| intent_space::row_bytes(key, value));
+        self.intent_bytes -= old.as_ref().map_or(0, |(old, _)| intent_space::row_bytes(key, old));
         match key {
             ResidentKey::Format => {
                 self.has_format_row = value.and_then(|it| ResidentRow::decode(key, it)).is_some();

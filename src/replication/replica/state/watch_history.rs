@@ -15,8 +15,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use tandem_protocol::limits::LARGE_BYTES;
+use tandem_protocol::message::TransactionNonce;
 use tandem_protocol::row::{Expiration, LeaseId, ValueKind};
-use tandem_protocol::system::{NOTIFICATION_PREFIX, NotificationKind};
+use tandem_protocol::system::{NOTIFICATION_PREFIX, NotificationKind, ResidentKey, is_system};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeyChange, Op, Value};
 
@@ -44,6 +45,16 @@ pub struct WatchHistoryPage {
     pub through: Op,
 }
 
+/// An entry that has applied or discarded a part of a large transaction (rule 61).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub struct ResolvedPart {
+    pub op: Op,
+    pub nonce: TransactionNonce,
+    pub number: u32,
+    /// The entry has changed a user's key.
+    pub has_keys: bool,
+}
+
 /// The most recent changes of a key set.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct WatchHistory {
@@ -53,6 +64,8 @@ pub struct WatchHistory {
     bytes: usize,
     /// A block is closed once it has this many bytes.
     block_bytes: usize,
+    /// In op order.
+    parts: VecDeque<ResolvedPart>,
 }
 
 /// The changes of one or more consecutive ops. It is never empty.
@@ -88,7 +101,8 @@ enum PackedValue {
 impl WatchHistory {
     /// An empty history that starts after the op `after`.
     pub fn new(after: Op, block_bytes: usize) -> WatchHistory {
-        WatchHistory { after, last: after, blocks: VecDeque::new(), bytes: 0, block_bytes }
+        let (blocks, parts) = (VecDeque::new(), VecDeque::new());
+        WatchHistory { after, last: after, blocks, bytes: 0, block_bytes, parts }
     }
 
     /// The history has every change after this op.
@@ -107,6 +121,13 @@ impl WatchHistory {
 
     /// Records one change. Ops must not decrease.
     pub fn push(&mut self, op: Op, committed_at: Time, change: KeyChange<'_>) {
+        // The delete of a part follows the changes that the part makes.
+        if change.value.is_none()
+            && let Some(ResidentKey::IntentPart(nonce, number)) = ResidentKey::decode(change.key)
+        {
+            let has_keys = self.changes_key(op, b"");
+            self.parts.push_back(ResolvedPart { op, nonce, number, has_keys });
+        }
         let is_open = |it: &WatchHistoryBlock| it.bytes < self.block_bytes || it.last().op == op;
         if !self.blocks.back().is_some_and(is_open) {
             if let Some(closed) = self.blocks.back_mut() {
@@ -118,6 +139,19 @@ impl WatchHistory {
         let block = self.blocks.back_mut().expect("there is an open block");
         self.bytes += block.push(op, committed_at, change);
         self.last = op;
+    }
+
+    pub fn parts(&self) -> &VecDeque<ResolvedPart> {
+        &self.parts
+    }
+
+    /// Whether the entry `op` has changed a user's key with this prefix.
+    pub fn changes_key(&self, op: Op, prefix: &[u8]) -> bool {
+        let index = self.blocks.partition_point(|block| block.last().op < op);
+        let Some(block) = self.blocks.get(index) else { return false };
+        let start = block.changes.partition_point(|it| it.op < op);
+        let changes = block.changes[start..].iter().take_while(|it| it.op == op);
+        changes.map(|it| block.key(it)).any(|key| key.starts_with(prefix) && !is_system(key))
     }
 
     /// Records that there are no other changes up to the op `through`.
@@ -135,6 +169,7 @@ impl WatchHistory {
         if let Some(block) = self.blocks.pop_front() {
             self.bytes -= block.bytes;
             self.after = block.last().op;
+            while self.parts.pop_front_if(|part| part.op <= self.after).is_some() {}
         }
     }
 
@@ -175,6 +210,9 @@ impl WatchHistory {
                 self.blocks.push_front(block);
             }
         }
+        older.parts.retain(|part| part.op <= self.after);
+        older.parts.append(&mut self.parts);
+        self.parts = older.parts;
         self.after = self.after.min(older.after);
     }
 

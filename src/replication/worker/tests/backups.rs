@@ -20,7 +20,7 @@ fn events_of(harness: &mut WorkerHarness, command: Command, op: u64) -> Vec<Chan
     harness.peer(10, harness.ack(1, op));
     harness.settle();
     match harness.answer(waiting) {
-        Some(Reply::Events { position, events }) if position.op == Op(op) => events.clone(),
+        Some(Reply::Events { position, events, .. }) if position.op == Op(op) => events.clone(),
         other => panic!("{other:?}"),
     }
 }

@@ -42,7 +42,7 @@ fn watch(harness: &mut WorkerHarness, prefix: &'static str, after: Option<u64>) 
 
 /// The events of a reply, each as its key, value and op, and then the reply's op.
 fn page(harness: &WorkerHarness, request: u64) -> String {
-    let Some(Reply::Events { events, position }) = harness.answer(request) else {
+    let Some(Reply::Events { events, position, .. }) = harness.answer(request) else {
         return format!("{:?}", harness.answer(request));
     };
     let events = events.iter().map(|it| {

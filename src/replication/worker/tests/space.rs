@@ -3,7 +3,11 @@
 //! Method: one worker. The test acts as its peers and its store. The store is empty, so all values
 //! are in the window.
 
-use tandem_protocol::space::{SpaceLevel, SpaceUsage};
+use tandem_protocol::message::TransactionNonce;
+use tandem_protocol::row::RowChange;
+use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
+use tandem_protocol::system::ResidentKey;
+use tandem_protocol::types::{EntryChange, ReplicationLogEntry, RowsChange};
 
 use super::*;
 
@@ -217,4 +221,27 @@ fn a_follower_reports_its_level_once_per_epoch_and_on_change() {
     harness.input(measured(SpaceLevel::Ok));
     harness.settle();
     assert_eq!(levels(&harness), [SpaceLevel::Hard, SpaceLevel::Hard, SpaceLevel::Ok]);
+}
+
+#[test]
+fn a_secondary_reports_its_free_space_before_it_acknowledges_a_part() {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.join(configuration(1, 2, &[1]));
+    let budget = FreeSpace { for_writes: 1 << 20, with_reserve: 1 << 20 };
+    harness.input(WorkerInput::SpaceBudget(budget));
+    harness.settle();
+    harness.effects.clear();
+
+    let part = RowChange::put(
+        ResidentKey::IntentPart(TransactionNonce(1), 0).encode(),
+        vec![0; 128 << 10].into(),
+    );
+    let change = EntryChange::Rows(Box::new(RowsChange { rows: vec![part], outcome: None }));
+    let entries = vec![ReplicationLogEntry { change, ..(*entry(1, 1)).clone() }.into()];
+    let (epoch, commit, lease_request) = (Epoch(1), Op(0), harness.ask());
+    harness.peer(20, PeerMessage::Prepare { set: SET, epoch, entries, commit, lease_request });
+    harness.settle();
+    let free = budget.less(512 << 10);
+    assert_eq!(harness.sent().next(), Some(&PeerMessage::FreeSpace { set: SET, free }));
+    assert_eq!(harness.acks().last(), Some(&(epoch, Op(1))));
 }

@@ -79,6 +79,8 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::HoldNotValidated | Mutant::CutByTimestamp => Out("no client here holds commits"),
         Mutant::WatchSkipsEvicted
         | Mutant::MergedWritesOneEvent
+        | Mutant::WatchSplitsTransaction
+        | Mutant::WatchStartsInTransaction
         | Mutant::ResentEntryRedated
         | Mutant::DeposedCommitDated
         | Mutant::RecoveredEntryDated => Out("no client watches here"),
@@ -106,9 +108,11 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::PrimaryOnlyWithoutLease => Out("no client here asks for an early answer"),
         Mutant::HalfTransaction => Out("the key set has one key here, and a transaction two"),
         Mutant::AbsentKeyUnchanged => Out("no client here sends a condition on a key's history"),
-        Mutant::FullIgnored | Mutant::SizeFromDiskUsage | Mutant::SizesAveraged => {
-            Out("no server is full here: no world measures space")
-        }
+        Mutant::FullIgnored
+        | Mutant::FollowerSpaceIgnored
+        | Mutant::IntentsClaimNoSpace
+        | Mutant::SizeFromDiskUsage
+        | Mutant::SizesAveraged => Out("no server is full here: no world measures space"),
         Mutant::DelayedRemoval => Out(
             "needs the production metaserver, a link cut and mended, and a question in between: \
              too many steps",
@@ -235,6 +239,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::FunctionCopyKept
         | Mutant::SubscribersNotResent
         | Mutant::DrainsWithoutLimit
+        | Mutant::ScanSkipsKeySet
         | Mutant::ImportUnfenced
         | Mutant::ImportIgnoresExpiry
         | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),

@@ -144,7 +144,11 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
                 deleted: vec![bytes("gone")],
             },
         ),
-        ("reply.events", Reply::Events { position, events: events() }),
+        ("reply.events", Reply::events(position, events())),
+        (
+            "reply.events.continued",
+            Reply::Events { position, events: events(), continued: vec![Op(900)] },
+        ),
         ("reply.forgotten", Reply::Forgotten { position }),
         ("reply.moved", Reply::Moved { configuration: Some(configuration()) }),
         (

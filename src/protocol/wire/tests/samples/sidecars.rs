@@ -72,6 +72,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("peer.evict", Message::Peer(PeerMessage::Evict { set: SET, bytes: 4 })),
         ("peer.exhausted", Message::Peer(PeerMessage::Exhausted { set: SET, is_exhausted: true })),
         (
+            "peer.free_space",
+            Message::Peer(PeerMessage::FreeSpace {
+                set: SET,
+                free: crate::space::FreeSpace { for_writes: 5, with_reserve: 6 },
+            }),
+        ),
+        (
             "meta_request.settings_with_caches",
             Message::ClusterRequest(ClusterRequest::Settings(apply)),
         ),

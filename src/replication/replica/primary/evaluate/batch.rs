@@ -21,7 +21,9 @@ use tandem_protocol::types::Written;
 use super::collection::await_pages;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
 use crate::replica::primary::requests::ReservationConflict;
+use crate::replica::primary::space::check_intent_space;
 use crate::replica::primary::task::{BatchProgress, TaskRow, TaskRows};
+use crate::replica::state::CLAIMING_INTENT_BYTES_MIN;
 
 /// The steps of a batch may grow values by this many times its size limit in total. Steps that
 /// alternately delete and pad a value would otherwise block the worker.
@@ -197,6 +199,11 @@ impl Evaluator<'_> {
         let shared_bytes: usize = intent.shared.iter().map(|key| key.len() + 4).sum();
         let other_bytes = shared_bytes + changes.iter().map(RowChange::bytes).sum::<usize>();
         self.check_size(&intent.rows, other_bytes + outcome.bytes())?;
+        let bytes = intent.rows.iter().map(RowChange::bytes).sum();
+        // A full server accepts an intent that adds no data, so it may use the reserve (rule 79).
+        if bytes >= CLAIMING_INTENT_BYTES_MIN && batch.steps.iter().any(Step::stores) {
+            check_intent_space(self.ctx, self.followers, bytes, |free| free.with_reserve)?;
+        }
         changes.push(ResidentRow::Intent(intent).put());
         Ok(Mutation::of_rows(changes, Some(outcome)))
     }

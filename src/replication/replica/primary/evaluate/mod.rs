@@ -29,6 +29,7 @@ use tandem_protocol::types::{
 
 use self::working_row::WorkingRow;
 use super::Primary;
+use super::progress::Followers;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest, UnansweredRequests};
 use super::space::SpaceShortage;
@@ -83,6 +84,7 @@ struct Evaluator<'a> {
     ctx: &'a ReplicaContext<'a>,
     tables: &'a Tables,
     turns: &'a KeyTurns,
+    followers: &'a Followers,
     steps: StepEvaluator,
     /// The revision that the entry will get.
     revision: Revision,
@@ -147,7 +149,7 @@ impl<'a> Evaluator<'a> {
         tables: &'a Tables,
         turns: &'a KeyTurns,
         next_op: Op,
-        shortage: SpaceShortage,
+        followers: &'a Followers,
     ) -> Self {
         let value_bytes_max = ctx.policy.sizes.value_bytes_max as usize;
         let steps = StepEvaluator {
@@ -157,7 +159,8 @@ impl<'a> Evaluator<'a> {
             reads_paged_strings: false,
         };
         let revision = state.revision_at(next_op);
-        Evaluator { state, ctx, tables, turns, steps, revision, shortage }
+        let shortage = SpaceShortage::of(ctx, followers);
+        Evaluator { state, ctx, tables, turns, followers, steps, revision, shortage }
     }
 
     fn command(
@@ -207,7 +210,7 @@ impl Primary {
         ctx: &'a ReplicaContext<'a>,
     ) -> Evaluator<'a> {
         let next_op = self.ops.next_op(state, ctx);
-        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, self.shortage(ctx))
+        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, &self.followers)
     }
 
     /// Evaluates a task whose rows are loaded, and acts on the outcome.
@@ -446,15 +449,10 @@ impl Primary {
             return false;
         }
         let mut slice = ctx.pending.slices.current;
-        Evaluator::new(
-            state,
-            ctx,
-            &self.tables,
-            turns,
-            next_op,
-            shortage.for_batch(&command.batch),
-        )
-        .advance(command, rows, progress, &mut slice);
+        let mut evaluator =
+            Evaluator::new(state, ctx, &self.tables, turns, next_op, &self.followers);
+        evaluator.shortage = shortage.for_batch(&command.batch);
+        evaluator.advance(command, rows, progress, &mut slice);
         ctx.pending.slices.current = slice;
         ctx.clock = clock;
         progress.end.is_none()

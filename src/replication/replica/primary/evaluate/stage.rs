@@ -7,6 +7,7 @@ use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{Intent, ResidentRow};
 
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
+use crate::replica::primary::space::check_intent_space;
 use crate::replica::primary::task::{BatchProgress, TaskRows};
 
 impl Evaluator<'_> {
@@ -34,12 +35,22 @@ impl Evaluator<'_> {
             changes.extend(self.note_first_page(rows));
         }
         let staged = progress.staged.as_mut().expect("it was checked above");
-        staged.is_evaluated = true;
+        if !std::mem::replace(&mut staged.is_evaluated, true) {
+            staged.measure(&command.batch, rows);
+        }
+        let unlogged_bytes = staged.unlogged_bytes;
         let timeout_ms = INTENT_TIMEOUT_MAX.as_millis() as u32;
         let mut part = Intent { id, timeout_ms, shared: Vec::new(), rows: Vec::new() };
         staged.fill(&mut part, rows, self.ctx);
         changes.push(ResidentRow::IntentPart(part, staged.next_part).put());
-        self.check_staged_bytes(changes.iter().map(RowChange::bytes).sum())?;
+        let bytes = changes.iter().map(RowChange::bytes).sum();
+        self.check_staged_bytes(bytes)?;
+        // Other transactions may have claimed the space since the previous part (rule 79).
+        if let Some(unlogged_bytes) = unlogged_bytes {
+            check_intent_space(self.ctx, self.followers, unlogged_bytes.max(bytes), |free| {
+                if command.batch.is_draining() { free.with_reserve } else { free.for_writes }
+            })?;
+        }
         staged.next_part += 1;
         let outcome = Outcome::Staged { parts: staged.next_part };
         Ok(Mutation::of_rows(changes, (!staged.has_more_parts()).then_some(outcome)))

@@ -43,6 +43,11 @@ impl PageChanges {
         pages.chain(self.garbage.iter().cloned().map(GarbagePages::change))
     }
 
+    /// The size of the new pages.
+    pub fn bytes(&self) -> usize {
+        self.pages.values().flatten().map(Value::len).sum()
+    }
+
     /// Adds the changes of other collections, in the time that the smaller of both takes.
     pub fn merge(&mut self, mut other: PageChanges) {
         if other.pages.len() > self.pages.len() {

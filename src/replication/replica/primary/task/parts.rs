@@ -10,14 +10,16 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use tandem_protocol::message::{Batch, Step};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{Intent, is_notification, message_part};
 use tandem_protocol::types::Key;
 
-use super::rows::TaskRows;
+use super::rows::{TaskRow, TaskRows};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::transactions::Upload;
+use crate::replica::state::CLAIMING_INTENT_BYTES_MIN;
 
 /// What a `Stage` keeps in addition to the progress of any batch.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -31,6 +33,9 @@ pub struct StagedProgress {
     pub next_part: u32,
     /// Whether all steps have run.
     pub is_evaluated: bool,
+    /// The size of the changes that are in no part yet. `None` if the steps only remove data, which
+    /// is never refused for lack of space (rule 79).
+    pub unlogged_bytes: Option<usize>,
     /// The index in `SECTIONS`, and of the row, at which the next part starts.
     section: usize,
     row: usize,
@@ -62,9 +67,21 @@ impl StagedProgress {
             message_offset: 0,
             next_part: first_part,
             is_evaluated: false,
+            unlogged_bytes: None,
             section: 0,
             row: 0,
             carried: None,
+        }
+    }
+
+    /// Sets `unlogged_bytes`, once all steps have run.
+    pub fn measure(&mut self, batch: &Batch, rows: &TaskRows) {
+        let stores = self.upload.steps().iter().chain(&batch.steps).any(Step::stores);
+        // A message is stored too, while it is in a part.
+        let messages: usize = self.messages.iter().map(RowChange::bytes).sum();
+        if stores || messages >= CLAIMING_INTENT_BYTES_MIN {
+            let changes: usize = rows.as_slice().iter().map(TaskRow::changed_bytes).sum();
+            self.unlogged_bytes = Some(changes + messages);
         }
     }
 
@@ -78,16 +95,18 @@ impl StagedProgress {
         let (limits, mut bytes) = (ctx.limits, 0);
         while let Some(item) = self.carried.take().or_else(|| self.next_item(rows, ctx)) {
             let count = part.rows.len() + part.shared.len();
-            bytes += match &item {
+            let item_bytes = match &item {
                 PartItem::Rows(changes) => changes.iter().map(RowChange::bytes).sum(),
                 PartItem::SharedLock(key) => key.len(),
             };
+            bytes += item_bytes;
             if count >= limits.intent_part_rows_max
                 || count > 0 && bytes > limits.intent_part_bytes_max
             {
                 self.carried = Some(item);
                 return;
             }
+            self.unlogged_bytes = self.unlogged_bytes.map(|it| it.saturating_sub(item_bytes));
             match item {
                 PartItem::Rows(changes) => part.rows.extend(changes),
                 PartItem::SharedLock(key) => part.shared.push(key),

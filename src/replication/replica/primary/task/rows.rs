@@ -305,6 +305,13 @@ impl TaskRow {
         std::iter::once(self.change()).chain(self.index_changes()).chain(events)
     }
 
+    /// The size of the changes of the key and of its pages.
+    pub fn changed_bytes(&self) -> usize {
+        let key = self.is_changed.then(|| self.key_changes()).into_iter().flatten();
+        let pages = self.pages.as_deref().map_or(0, PageChanges::bytes);
+        key.map(|change| change.bytes()).sum::<usize>() + pages
+    }
+
     pub fn page_changes(&mut self) -> Option<&mut PageChanges> {
         self.pages.as_deref_mut()
     }

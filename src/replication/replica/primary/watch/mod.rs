@@ -19,6 +19,7 @@ pub use waiting::WaitingWatches;
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::{
     NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
 };
@@ -94,6 +95,10 @@ impl WaitingWatches {
             // A replica that has restarted may have recovered only a part of a commit.
             return ctx.refuse(handle, Refusal::Busy);
         }
+        if ctx.policy.format >= FormatVersion::V3 && !state.resident.is_loaded() {
+            // The remaining parts of a large transaction are not known yet.
+            return ctx.refuse(handle, Refusal::Busy);
+        }
         state.retain_watch_history(ctx, RETENTION);
         match NotificationKind::split(&prefix) {
             Some((NotificationKind::KeyEvents, _)) => state.record_key_events(),
@@ -113,7 +118,7 @@ impl WaitingWatches {
             }
             // The current position is a linearizable read: that of a deposed primary is stale.
             return match serves_reads {
-                true => reply_with_position(state, ctx, handle),
+                true => reply_with_position(state, ctx, &queued),
                 false => queue.push(ctx, queued),
             };
         };
@@ -129,7 +134,7 @@ impl WaitingWatches {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
         };
         let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
-            return reply_with_page(state, ctx, handle, page, has_system_rows);
+            return reply_with_page(state, ctx, handle, page, &prefix, has_system_rows);
         };
         if self.count() >= WAITING_MAX {
             return ctx.refuse(handle, Refusal::Busy);
@@ -172,7 +177,7 @@ impl WaitingWatches {
         for (prefix, request) in self.take_due() {
             let WatchRequest { handle, after, bytes_max, has_system_rows, .. } = request;
             let page = watched_page(state, ctx, after, bytes_max, &prefix, has_system_rows);
-            reply_with_page(state, ctx, handle, page, has_system_rows);
+            reply_with_page(state, ctx, handle, page, &prefix, has_system_rows);
         }
     }
 
@@ -298,9 +303,14 @@ fn is_in_log(state: &ReplicaState, position: Position) -> bool {
 pub fn reply_with_position(
     state: &ReplicaState,
     ctx: &mut ReplicaContext<'_>,
-    handle: RequestHandle,
+    queued: &QueuedRequest,
 ) {
-    ctx.reply(handle, Reply::Events { position: state.position(), events: Vec::new() });
+    if let Command::Watch { prefix, .. } = &queued.request.command
+        && state.is_within_transaction(prefix)
+    {
+        return ctx.refuse(queued.handle, Refusal::Busy);
+    }
+    ctx.reply(queued.handle, Reply::events(state.position(), Vec::new()));
 }
 
 /// Replies with a page, or rejects the request if the history does not cover its position.
@@ -309,16 +319,21 @@ fn reply_with_page(
     ctx: &mut ReplicaContext<'_>,
     handle: RequestHandle,
     page: Option<WatchPage>,
+    prefix: &[u8],
     has_system_rows: bool,
 ) {
     let reply = match page {
-        Some(WatchPage { mut events, through }) => {
+        Some(page) => {
+            // A backup gets the parts themselves, and so is consistent at every op (rule 42).
+            let continued =
+                if has_system_rows { Vec::new() } else { state.continued_ops(&page, prefix) };
+            let WatchPage { mut events, through } = page;
             // A collection's header is meaningless without its pages.
             for event in events.iter_mut().filter(|it| it.kind.is_collection() && !has_system_rows)
             {
                 event.value = event.value.take().map(|_| Value::new());
             }
-            Reply::Events { position: state.position_at(through), events }
+            Reply::Events { position: state.position_at(through), events, continued }
         }
         None => changes_forgotten(state.position()),
     };

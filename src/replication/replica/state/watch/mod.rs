@@ -9,6 +9,7 @@
 mod arrivals;
 mod hold;
 mod prefixes;
+mod transactions;
 
 use std::rc::Rc;
 

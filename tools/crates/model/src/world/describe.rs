@@ -56,6 +56,7 @@ fn message(it: &PeerMessage) -> String {
         }
         PeerMessage::OutcomesCopied { run, .. } => format!("outcomes of {run} copied"),
         PeerMessage::ReleaseOutcomes(release) => format!("release {:?}", release.numbers),
+        PeerMessage::FreeSpace { free, .. } => format!("free space: {}", free.for_writes),
         PeerMessage::Exhausted { is_exhausted, .. } => format!("exhausted: {is_exhausted}"),
         PeerMessage::Evict { bytes, .. } => format!("evict {bytes} bytes"),
         PeerMessage::Space { level, .. } => format!("space: {level:?}"),

@@ -164,6 +164,7 @@ impl ModelWorld {
             | PeerMessage::Space { .. }
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
+            | PeerMessage::FreeSpace { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::Clock { .. }

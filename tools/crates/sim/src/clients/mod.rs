@@ -6,6 +6,7 @@
 
 pub mod archiver;
 pub mod blocked;
+mod bulk;
 pub mod collections;
 mod format_2;
 pub mod operations;

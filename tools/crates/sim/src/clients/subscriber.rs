@@ -53,7 +53,7 @@ impl World {
     ) {
         let Some(subscriber) = &mut self.subscriber else { return };
         match (subscriber.polls.remove(&operation), outcome) {
-            (Some(set), SessionCallOutcome::Done(Reply::Events { position, events })) => {
+            (Some(set), SessionCallOutcome::Done(Reply::Events { position, events, .. })) => {
                 subscriber.positions.insert(set, *position);
                 self.counts.add(Count::DeliveredMessages, events.len() as u64);
             }

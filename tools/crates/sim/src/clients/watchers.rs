@@ -226,6 +226,10 @@ impl World {
         self.trace.log(self.events.now(), || format!("    c{} {event:?}", client.0));
         self.counts.add(count, u64::from(self.is_checked));
         self.record(Fact::Watched { client, step });
+        if let WatchStep::Changed(_) = step {
+            let step = WatchStep::Continues(watcher.is_in_transaction());
+            self.record(Fact::Watched { client, step });
+        }
     }
 
     fn save_or_resume(&mut self, client: ClientId, watch: &mut WatchClient) {
@@ -245,6 +249,7 @@ impl World {
             }
         };
         self.trace.log(self.events.now(), || format!("    c{} resumes {position:?}", client.0));
+        self.record(Fact::Watched { client, step: WatchStep::Resumed });
         self.counts.add(Count::WatchResumes, 1);
         watch.watcher = Watcher::new(watch.watcher.scope().clone(), WatchStart::Resume(position));
         watch.watcher.attach(self.cluster, self.settings.key_sets.into());

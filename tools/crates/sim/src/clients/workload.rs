@@ -253,6 +253,7 @@ impl World {
                     && self.rng.chance(STAGED_PPM)
                 {
                     let plan = StagingPlan::draw(&mut self.rng);
+                    let batch = self.with_bulk_writes(batch);
                     self.transact_staged(client, batch, plan, timeout, faults);
                 } else {
                     self.transact(client, batch, timeout, faults);

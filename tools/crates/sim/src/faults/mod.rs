@@ -218,6 +218,8 @@ pub struct FaultState {
     pub levels: BTreeMap<ServerId, SpaceLevel>,
     /// A disk that stays full also fills the space that is kept for draining (rule 16).
     pub exhausts_disks: bool,
+    /// Chooses the staged transactions that get further keys, if this world has any.
+    pub bulk_writes: Option<crate::rng::Rng>,
     /// Empty if the stores of this world do not limit resyncs.
     pub resync_capacities: BTreeMap<ServerId, ResyncCapacity>,
     /// The size of other files on a disk at level `Ok`, where it differs from the default.
@@ -400,6 +402,7 @@ impl World {
         for server in full {
             self.inject(Fault::Space(server, SpaceLevel::Ok));
         }
+        self.set_intent_space(None);
         let capacities = self.fault_state.iter().flat_map(|it| &it.resync_capacities);
         for server in Vec::from_iter(capacities.map(|it| *it.0)) {
             self.inject(Fault::ResyncCapacity(server, ResyncCapacity::Available(1)));

@@ -38,7 +38,7 @@ impl Invariant for MessagesOnce {
             }
             Fact::Ended { operation, ending, .. } => {
                 if let Some((set, after, prefix)) = self.polls.remove(&operation)
-                    && let OperationEnd::Done(Reply::Events { position, events }) = ending
+                    && let OperationEnd::Done(Reply::Events { position, events, .. }) = ending
                 {
                     let entries =
                         truth.writes_after(set, after).take_while(|it| it.0 <= position.revision());
@@ -118,8 +118,7 @@ mod tests {
                 age_max: Span::ZERO,
                 command,
             })?;
-            let reply =
-                Reply::Events { position: position(1, 1), events: vec![event.clone(); count] };
+            let reply = Reply::events(position(1, 1), vec![event.clone(); count]);
             history.fact(&Fact::Ended {
                 operation,
                 write: None,

@@ -22,6 +22,7 @@ pub mod expires_on_time;
 pub mod full_refuses;
 pub mod healed;
 pub mod incarnations_grow;
+pub mod intents_fit;
 pub mod lease_lifecycle;
 pub mod leases_disjoint;
 pub mod linearizable;
@@ -167,6 +168,7 @@ pub struct RowInvariants {
     pub cuts_consistent: cuts_consistent::CutsConsistent,
     pub cuts_ordered: cuts_ordered::CutsOrdered,
     expires_on_time: expires_on_time::ExpiresOnTime,
+    pub intents_fit: intents_fit::IntentsFit,
     lease_lifecycle: lease_lifecycle::LeaseLifecycle,
     locks_hold: locks_hold::LocksHold,
     messages_once: messages_once::MessagesOnce,
@@ -193,6 +195,7 @@ impl RowInvariants {
     ) -> Result<(), Violation> {
         check_either(&mut self.locks_hold, at, fact, commit, truth)?;
         check_either(&mut self.parts_ordered, at, fact, commit, truth)?;
+        check_either(&mut self.intents_fit, at, fact, commit, truth)?;
         check_either(&mut self.stages_correct, at, fact, commit, truth)?;
         check_either(&mut self.wound_wait, at, fact, commit, truth)?;
         check_either(&mut self.pages_owned, at, fact, commit, truth)?;

@@ -5,12 +5,16 @@
 //! position only where a watch starts or restarts. So a resume must continue exactly where the
 //! delivered events ended. A listing has every key of the starting state, except keys that have
 //! changed since: those come as changes. Each transaction of a merged batch is a change of its own.
+//!
+//! A watch neither starts within a transaction's changes in one key set, nor reports their end too
+//! early. Until that end it delivers no change of another key set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::row::{RowChange, StoredValue};
+use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
 use tandem_session::watch::WatchScope;
@@ -38,6 +42,12 @@ struct Delivered {
     cursors: BTreeMap<KeySet, Cursor>,
     /// The keys of the starting state that the listing has not reached.
     unlisted: BTreeMap<Key, (KeySet, Record)>,
+    /// The key set of the last change.
+    last_set: KeySet,
+    /// The watcher has announced that the next change is in `last_set` too.
+    is_continued: bool,
+    /// The key sets in which only some parts of a large transaction were delivered.
+    unfinished: BTreeSet<KeySet>,
 }
 
 /// The changes up to `revision` were delivered; if there is a `key`, those of `revision` itself
@@ -62,12 +72,19 @@ impl Invariant for Watches {
         let Fact::Watched { client, step } = *fact else { return Ok(()) };
         let result = match (step, self.current.get_mut(&client)) {
             (WatchStep::Started { scope, start, lists }, _) => {
-                self.current.insert(client, Delivered::new(scope, start, lists, truth));
-                Ok(())
+                let delivered = Delivered::new(scope, start, lists, truth);
+                let result = delivered.check_start(truth);
+                self.current.insert(client, delivered);
+                result
             }
             (_, None) => Err("delivered an event before it started".to_owned()),
             (WatchStep::Listed(record), Some(it)) => it.on_listed(record, truth),
             (WatchStep::Changed(change), Some(it)) => it.on_changed(change, truth),
+            (WatchStep::Continues(is_continued), Some(it)) => it.on_continues(is_continued, truth),
+            (WatchStep::Resumed, Some(it)) => {
+                it.is_continued = false;
+                Ok(())
+            }
             (WatchStep::Saved, Some(it)) => {
                 self.saved.insert(client, it.clone());
                 Ok(())
@@ -91,6 +108,7 @@ impl Watches {
             Some(_) if self.has_lost_set(client, truth) => {
                 Some("has not restarted after the loss of a key set".to_owned())
             }
+            Some(it) if it.is_continued => Some("waits for the end of a transaction".to_owned()),
             Some(it) => it.check_skipped(it.unlisted.values(), truth).err().or_else(|| {
                 let next = it.cursors.keys().find_map(|&set| it.next_change(set, truth));
                 next.map(|change| format!("has not delivered {change:?}"))
@@ -125,7 +143,43 @@ impl Delivered {
                 }
             }
         }
-        Delivered { scope: scope.clone(), cursors, unlisted }
+        let (scope, last_set, unfinished) = (scope.clone(), KeySet(0), BTreeSet::new());
+        Delivered { scope, cursors, unlisted, last_set, is_continued: false, unfinished }
+    }
+
+    /// Whether the entry at `revision` applies a part of a large transaction, which changes further
+    /// keys of the scope in its later parts. `None` if it applies no part.
+    fn leaves_keys(&self, set: KeySet, revision: Revision, truth: &GroundTruth) -> Option<bool> {
+        let entry = truth.committed_at(set, revision)?;
+        let ResidentKey::IntentPart(nonce, _) = entry.deleted_intents().next()? else {
+            return None;
+        };
+        entry.changes.iter().find(|row| self.scope.contains(&row.key))?;
+        let state = truth.state_at(set, revision);
+        let mut keys = state.parts(nonce).flat_map(|(_, part)| part.exclusive());
+        Some(keys.any(|key| self.scope.contains(key)))
+    }
+
+    fn check_start(&self, truth: &GroundTruth) -> Result<(), String> {
+        for (&set, &Cursor { revision: start, .. }) in &self.cursors {
+            let writes = truth.writes_after(set, Revision { op: Op(0), ..start });
+            let earlier = Vec::from_iter(writes.map(|it| it.0).take_while(|it| *it <= start));
+            if earlier.iter().rev().find_map(|&it| self.leaves_keys(set, it, truth)) == Some(true) {
+                return Err(format!("starts at {start:?} of {set}, within a transaction"));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_continues(&mut self, is_continued: bool, truth: &GroundTruth) -> Result<(), String> {
+        self.is_continued = is_continued;
+        let (set, revision) = (self.last_set, self.cursors[&self.last_set].revision);
+        let has_more = self.unfinished.contains(&set)
+            || self.next_change(set, truth).is_some_and(|(next, ..)| next == revision);
+        if has_more && !is_continued {
+            return Err(format!("ended a transaction at {revision:?} of {set}, before its end"));
+        }
+        Ok(())
     }
 
     fn is_lost(&self, set: KeySet, truth: &GroundTruth) -> bool {
@@ -181,6 +235,15 @@ impl Delivered {
             truth.committed_at(set, *revision).into_iter().flat_map(|it| &it.versions);
         if versions.any(|it| VersionKey::decode(&it.key) == Some(VersionKey::Omitted { key })) {
             return Err(format!("delivered {change:?} as the only event of several writes"));
+        }
+        if self.is_continued && set != self.last_set {
+            return Err(format!("delivered {change:?} within a transaction of {}", self.last_set));
+        }
+        self.last_set = set;
+        match self.leaves_keys(set, *revision, truth) {
+            Some(true) => drop(self.unfinished.insert(set)),
+            Some(false) => drop(self.unfinished.remove(&set)),
+            None => {}
         }
         self.cursors.insert(set, Cursor { revision: *revision, key: Some(key.clone()) });
         Ok(())

@@ -37,6 +37,12 @@ pub const FIRST_CACHE_SEED: u64 = 700;
 /// Lower seeds never draw `Feature::Users` or `Feature::Draining`, for the same reason.
 pub const FIRST_USER_SEED: u64 = 740;
 
+/// With lower seeds, Redis clients list no keys, for the same reason.
+pub const FIRST_LISTING_SEED: u64 = 820;
+
+/// With lower seeds, staged transactions are small and always have space, for the same reason.
+pub const FIRST_BULK_SEED: u64 = 820;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {

@@ -44,6 +44,7 @@ use super::faults::{Fault, FaultState};
 use super::invariants::{Invariant, Violation, calm, healed, linearizable};
 use super::network::NetworkSettings;
 use super::rng::Rng;
+use super::storage::intent_space::IntentSpace;
 use super::trace::Trace;
 use super::world::World;
 use crate::random::features::{Feature, Features};
@@ -157,9 +158,14 @@ pub fn simulate_with(
     let finalization;
     (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
-    world.fault_state = Some(FaultState::default());
+    let has_bulk_writes = has(Feature::Format3) && seed >= features::FIRST_BULK_SEED;
+    let bulk_writes = has_bulk_writes.then(|| Rng::new(seed.rotate_left(41) ^ 0x6275_6c6b));
+    world.fault_state = Some(FaultState { bulk_writes, ..FaultState::default() });
     if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) {
         world.use_cluster_settings();
+    }
+    if has_bulk_writes && has(Feature::Space) {
+        world.set_intent_space(IntentSpace::draw(seed));
     }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);

@@ -143,6 +143,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Space { .. }
         | PeerMessage::Evict { .. }
         | PeerMessage::Exhausted { .. }
+        | PeerMessage::FreeSpace { .. }
         | PeerMessage::Behind { .. }
         | PeerMessage::RunHolds { .. }
         | PeerMessage::Clock { .. }

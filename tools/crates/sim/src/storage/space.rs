@@ -98,6 +98,7 @@ impl World {
                 Input::Worker(WorkerInput::Sizes { sizes }),
             );
             self.measure(server);
+            self.measure_intent_space(server);
         }
     }
 }

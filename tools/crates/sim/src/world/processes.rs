@@ -148,6 +148,7 @@ impl World {
             self.deliver_input(Node::Server(server), number, Input::Worker(rules));
         }
         self.measure(server);
+        self.measure_intent_space(server);
         self.report_resync_capacity(server);
         self.set_timer(Node::Server(server));
     }

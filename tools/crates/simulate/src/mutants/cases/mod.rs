@@ -11,6 +11,7 @@ mod consistency;
 mod disks;
 mod format;
 mod histories;
+mod large_transactions;
 mod majority;
 mod member;
 mod metaserver;
@@ -612,6 +613,30 @@ pub const ALL: &[Case] = &[
         against: Mutant::ExMemberKept,
         check: "acknowledged-kept",
         run: replication::floor_lowered_after_a_removal,
+    },
+    Case {
+        name: "small-secondary",
+        against: Mutant::FollowerSpaceIgnored,
+        check: "intents-fit",
+        run: large_transactions::concurrent_transactions,
+    },
+    Case {
+        name: "concurrent-large-transactions",
+        against: Mutant::IntentsClaimNoSpace,
+        check: "intents-fit",
+        run: large_transactions::concurrent_transactions,
+    },
+    Case {
+        name: "watch-of-parts",
+        against: Mutant::WatchSplitsTransaction,
+        check: "watches",
+        run: large_transactions::watched_transactions,
+    },
+    Case {
+        name: "watch-between-parts",
+        against: Mutant::WatchStartsInTransaction,
+        check: "watches",
+        run: large_transactions::watched_transactions,
     },
     Case {
         name: "merged-writes",

@@ -1,0 +1,64 @@
+//! Cases for the space that large transactions need, and for their watches (rules 79 and 24).
+
+use tandem_protocol::message::{Action, Batch, Only, Step, Ttl, Update};
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Key, KeySet};
+use tandem_session::watch::{WatchScope, WatchStart};
+use tandem_sim::clients::staging::StagingPlan;
+use tandem_sim::clients::transactions::HostFaults;
+use tandem_sim::clients::watchers::Consumer;
+use tandem_sim::clients::workload::key_in;
+use tandem_sim::storage::intent_space::IntentSpace;
+use tandem_sim::{World, WorldSettings};
+
+use super::metaserver::{start_cluster, until};
+
+const KEY_SETS: u16 = 6;
+const TIMEOUT: Span = Span::from_millis(5_000);
+
+/// Each server is a replica of every key set, and the primary of two.
+fn cluster() -> Result<World, String> {
+    let quiet = WorldSettings::quiet(3, 3, KEY_SETS);
+    start_cluster(WorldSettings { format: FormatVersion::V3, ..quiet })
+}
+
+/// Starts a transaction of 20 parts, with 100 bytes each.
+fn stage(world: &mut World, set: u16) {
+    let steps = (0..20).map(|index| {
+        let put = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
+        Step::update(key_in(KeySet(set), KEY_SETS, &index.to_string()), put, vec![0; 100].into())
+    });
+    let batch = Batch { conditions: Vec::new(), steps: steps.collect() };
+    let plan = StagingPlan { operations: 1, reserved_since_us: None };
+    let client = world.add_client(None, None);
+    world.transact_staged(client, batch, plan, TIMEOUT, HostFaults::default());
+}
+
+fn watch(world: &mut World) {
+    let consumer = Consumer { pause_max: Span::ZERO, resume_ppm: 0, timeout: TIMEOUT };
+    world.add_watcher(WatchScope::Prefix(Key::new()), WatchStart::Now, consumer);
+}
+
+fn finish(mut world: World) -> Result<(), String> {
+    world.run(Span::from_millis(1_000));
+    world.violation.map_or(Ok(()), |violation| Err(violation.to_string()))
+}
+
+/// The smallest server has space for about one of the transactions of all key sets.
+pub fn concurrent_transactions() -> Result<(), String> {
+    let mut world = cluster()?;
+    world.set_intent_space(Some(IntentSpace { bytes_min: 8_000 }));
+    (0..KEY_SETS).for_each(|set| stage(&mut world, set));
+    finish(world)
+}
+
+/// One watch starts before two transactions, and one between the parts of the first.
+pub fn watched_transactions() -> Result<(), String> {
+    let mut world = cluster()?;
+    watch(&mut world);
+    (0..2).for_each(|set| stage(&mut world, set));
+    until(&mut world, "the first part", |world| !world.truth.state(KeySet(0)).keys.is_empty())?;
+    watch(&mut world);
+    finish(world)
+}
