@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::Key;
 
 /// Limits on the number of bookmarks and the total size of their keys. Eviction is FIFO.
@@ -80,6 +81,8 @@ impl ScanCursorTable {
     #[must_use]
     pub fn find(&self, cursor: u64) -> ScanPosition {
         let next_set = (cursor & ((1 << SET_BITS) - 1)) as usize;
+        let next_set =
+            next_set + usize::from(planted(Mutant::ScanSkipsKeySet) && cursor >> SET_BITS > 0);
         let index = (cursor >> SET_BITS).checked_sub(self.first_id);
         let bookmark = index.and_then(|it| self.bookmarks.get(usize::try_from(it).ok()?));
         bookmark.cloned().unwrap_or(ScanPosition { started: Vec::new(), next_set })

@@ -179,6 +179,8 @@ counts! {
     RedisFunctionCalls "redis_function_calls";
     /// Subscribers that another sidecar counted.
     RedisSubscribersCounted "redis_subscribers_counted";
+    /// Replies to `KEYS`, `RANDOMKEY` and `DBSIZE`, and complete iterations of `SCAN`.
+    RedisListings "redis_listings";
     /// Keys that a full primary let the consumer of a queue write.
     DrainingWrites "draining_writes";
     /// Writes of paged strings.

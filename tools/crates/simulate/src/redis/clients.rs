@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, join4};
+use futures_util::future::{join_all, join5};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -26,6 +26,7 @@ use super::caching;
 use super::connection::Connection;
 use super::import::{self, SharedSource};
 use super::ledger::{Broken, Ledger, Push, WriteOutcome};
+use super::listings;
 use super::reports::Reports;
 use super::sidecar::Listener;
 use super::users;
@@ -95,6 +96,7 @@ pub struct Round {
     pub has_format_3: bool,
     pub has_users: bool,
     pub has_draining: bool,
+    pub has_listings: bool,
     pub reports: Rc<RefCell<Reports>>,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
@@ -201,7 +203,9 @@ impl Round {
         let import = self.import(Rng::new(!common_seed));
         let caching = caching::run(&self, Rng::new(common_seed.rotate_left(32)));
         let users = users::run(&self, Rng::new(common_seed.rotate_left(16)));
-        let (_, imported, (), users) = join4(join_all(clients), import, caching, users).await;
+        let listings = listings::run(&self, Rng::new(common_seed.rotate_left(8)));
+        let (_, imported, (), users, listed) =
+            join5(join_all(clients), import, caching, users, listings).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -212,7 +216,7 @@ impl Round {
         let snapshot = self.insist(&mut rng, &format!("MULTI\n{}\nEXEC", reads.join("\n"))).await;
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
-        let result = self.ledger.borrow().check(&snapshot).and(imported).and(users);
+        let result = self.ledger.borrow().check(&snapshot).and(imported).and(users).and(listed);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
     }

@@ -15,6 +15,7 @@ mod connection;
 mod executors;
 mod import;
 mod ledger;
+mod listings;
 mod reports;
 mod session;
 mod sidecar;
@@ -30,7 +31,7 @@ use tandem_protocol::types::{KeySet, LossEpoch};
 use tandem_sim::World;
 use tandem_sim::invariants::Violation;
 use tandem_sim::random::application::Application;
-use tandem_sim::random::features::{Feature, Features};
+use tandem_sim::random::features::{FIRST_LISTING_SEED, Feature, Features};
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
 use tokio::runtime::{Builder, Runtime};
@@ -72,6 +73,7 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
         has_format_3,
         has_users: features.has(Feature::Users),
         has_draining: features.has(Feature::Draining),
+        has_listings: seed >= FIRST_LISTING_SEED,
         reports: Rc::default(),
         sidecars: Vec::new(),
         executors: Executors::default(),
@@ -100,6 +102,7 @@ struct Hosts {
     has_format_3: bool,
     has_users: bool,
     has_draining: bool,
+    has_listings: bool,
     reports: Rc<RefCell<Reports>>,
     sidecars: Vec<Sidecar>,
     executors: Executors,
@@ -197,6 +200,7 @@ impl Hosts {
             has_format_3: self.has_format_3,
             has_users: self.has_users,
             has_draining: self.has_draining,
+            has_listings: self.has_listings,
             reports: self.reports.clone(),
             listeners,
             ledger: self.ledger.clone(),
@@ -274,10 +278,10 @@ mod tests {
             ..SimulationOptions::default()
         };
         let mut counts = Counts::default();
-        for seed in (1..=8).chain([14, 20]) {
+        for seed in (1..=8).chain([14, 20, FIRST_LISTING_SEED]) {
             let more: &[Feature] = match seed {
                 1..=4 => &[],
-                5..=8 => &[Feature::Format3],
+                5..=8 | FIRST_LISTING_SEED => &[Feature::Format3],
                 _ => &[Feature::Format3, Feature::Users, Feature::Space, Feature::Draining],
             };
             let with = options.with | more.iter().copied().collect();
