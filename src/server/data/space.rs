@@ -37,11 +37,6 @@ const INTERVAL: Span = Span::from_millis(200);
 const CACHE_INTERVAL: Span = Span::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// With little space left, the interval is the time in which writes at this rate would use it up,
-/// but at least `INTERVAL_MIN`. Otherwise a burst of large values could pass a small reserve.
-const FILL_BYTES_PER_MS: u64 = 1 << 20;
-const INTERVAL_MIN: Span = Span::from_millis(20);
-
 /// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
 /// together.
 const LOG_SHARE: u64 = 32;
@@ -234,11 +229,6 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             }
             Err(_) => continue,
         };
-        if !has_caches && space.level < SpaceLevel::Hard {
-            let fill_ms = space.capacity.saturating_sub(space.used) / FILL_BYTES_PER_MS;
-            let interval = Span::from_millis(fill_ms.min(INTERVAL.as_millis())).max(INTERVAL_MIN);
-            next = next.min(clock::now() + interval);
-        }
         if has_caches {
             let bytes = context.gauge.excess(&space).unwrap_or(0);
             let excess = SpaceExcess { bytes, workers: workers as u64 };
