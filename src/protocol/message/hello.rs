@@ -178,6 +178,10 @@ pub const FEATURE_REPAIR: u64 = 1 << 44;
 /// A metaserver that accepts `ToMeta::Process`.
 pub const FEATURE_PROCESS_REPORTS: u64 = 1 << 45;
 
+/// A server that accepts `PeerMessage::FreeSpace`; a client that accepts `Reply::Events` with
+/// `continued` ops.
+pub const FEATURE_LARGE_TRANSACTIONS: u64 = 1 << 46;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -215,6 +219,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_OUTCOMES
     | FEATURE_ABANDONED_COPIES
     | FEATURE_MERGED_WRITES
+    | FEATURE_LARGE_TRANSACTIONS
     | FEATURE_FORMAT_2
     | FEATURE_FORMAT_3
     | FEATURE_VOTERS

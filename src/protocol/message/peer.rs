@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{ChangeEvent, OutcomeRelease, RecordedOutcome, RepairMessage};
 use crate::row::Row;
-use crate::space::SpaceLevel;
+use crate::space::{FreeSpace, SpaceLevel};
 use crate::time::{Span, Time};
 use crate::types::{
     Configuration, CopyRunId, Epoch, Expiry, Incarnation, Key, KeySet, LogEntryId, Member, Op,
@@ -179,6 +179,9 @@ pub enum PeerMessage {
     Exhausted { set: KeySet, is_exhausted: bool },
     /// Repairs or compares a range of keys (rules 76 and 77).
     Repair { set: KeySet, message: Box<RepairMessage> },
+    /// The space that a follower's server has for further intents (rule 79). Like `Space`, it
+    /// precedes the acknowledgements, and is resent after each change.
+    FreeSpace { set: KeySet, free: FreeSpace },
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -221,6 +224,7 @@ impl PeerMessage {
             | PeerMessage::LegacyCopyChanges { set, .. }
             | PeerMessage::RunExpiries { set, .. }
             | PeerMessage::Space { set, .. }
+            | PeerMessage::FreeSpace { set, .. }
             | PeerMessage::Evict { set, .. }
             | PeerMessage::Exhausted { set, .. }
             | PeerMessage::Repair { set, .. }
@@ -267,6 +271,7 @@ impl PeerMessage {
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
             | PeerMessage::Repair { .. }
+            | PeerMessage::FreeSpace { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }

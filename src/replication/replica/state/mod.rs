@@ -6,6 +6,7 @@
 mod changed_keys;
 mod copy;
 mod deletes;
+mod intent_space;
 pub mod log;
 mod persistence;
 mod resident;
@@ -13,6 +14,7 @@ mod watch;
 mod watch_history;
 
 pub use changed_keys::ChangedKeyTracker;
+pub use intent_space::{CLAIMING_INTENT_BYTES_MIN, INTENT_COPIES};
 pub use watch::{RETENTION, WatchHistoryPart, WatchInterest, WatchPage, WatchState};
 
 use std::rc::Rc;
@@ -213,7 +215,10 @@ impl ReplicaState {
         if entry.outcome().is_some() {
             self.expire_outcomes(ctx);
         }
+        let intent_bytes = self.resident.intent_bytes();
         self.resident.record(&entry, revision);
+        ctx.counters.written_intent_bytes +=
+            intent_space::written_bytes(&entry, intent_bytes, self.resident.intent_bytes()) as u64;
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
         self.changed_keys.take_if(|changed| !changed.record(&entry));

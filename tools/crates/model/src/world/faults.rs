@@ -165,6 +165,7 @@ impl ModelWorld {
             | PeerMessage::Evict { .. }
             | PeerMessage::Exhausted { .. }
             | PeerMessage::Repair { .. }
+            | PeerMessage::FreeSpace { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
             | PeerMessage::Clock { .. }

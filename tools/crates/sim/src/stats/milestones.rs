@@ -145,6 +145,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Evict { .. }
         | PeerMessage::Exhausted { .. }
         | PeerMessage::Repair { .. }
+        | PeerMessage::FreeSpace { .. }
         | PeerMessage::Behind { .. }
         | PeerMessage::RunHolds { .. }
         | PeerMessage::Clock { .. }
