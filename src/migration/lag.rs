@@ -11,7 +11,7 @@ use tandem_redis::follow::{FollowCheckpoint, FollowPhase, ShardPosition};
 use crate::elapsed;
 use crate::source::{ShardClient, StreamHead, has_same_slots};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns the first checkpoint that includes all writes before the call and has no stale key,
 /// or that has ended.

@@ -12,6 +12,7 @@
 pub mod assess;
 pub mod cutover;
 pub mod follow;
+mod functions;
 mod lag;
 mod source;
 pub mod verify;

@@ -1,10 +1,14 @@
 //! Finds the current primaries of the source: one server, or one for each shard of a cluster.
+//!
+//! Behind NAT or a tunnel, an address that a server reports may lead to an unrelated server. So the
+//! server that responds there must prove its identity.
 
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_backup::remote::cluster::ListedNode;
 use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::{InfoReport, RedisInfo, RedisRole};
 use tandem_backup::remote::slots::HashSlots;
@@ -19,12 +23,15 @@ const PIPELINE_BYTES_MAX: u64 = 1 << 20;
 /// The assumed size of a key, if the server refuses `MEMORY USAGE`.
 const UNKNOWN_KEY_BYTES: u64 = 128 << 10;
 
+/// The limit on a chain of replicas, which may be a cycle.
+const REPLICA_CHAIN_MAX: usize = 8;
+
 #[derive(Clone)]
 pub struct Source {
     pub server: RedisServer,
     pub timeout: Duration,
     /// The nodes of a cluster at the last lookup, which are asked if the URL's node has failed.
-    pub nodes: Vec<RedisUrl>,
+    pub nodes: Vec<ListedNode>,
 }
 
 #[derive(Clone, Eq, PartialEq)]
@@ -63,9 +70,21 @@ impl Source {
 
     /// The primaries, in the order of their slots.
     pub fn primaries(&mut self) -> io::Result<Vec<SourcePrimary>> {
-        let mut found = self.primaries_from(&self.server.locate(self.timeout)?);
+        self.primaries_from_any(&self.server.locate(self.timeout)?)
+    }
+
+    /// Like `primaries`, for a caller that compares them with primaries or streams that it knows.
+    pub fn unconfirmed_primaries(&mut self) -> io::Result<Vec<SourcePrimary>> {
+        self.primaries_from_any(&self.server.locate_unconfirmed(self.timeout)?)
+    }
+
+    fn primaries_from_any(&mut self, seed: &RedisUrl) -> io::Result<Vec<SourcePrimary>> {
+        let mut found = self.primaries_from(seed);
         for node in self.nodes.clone() {
-            found = found.or_else(|error| self.primaries_from(&node).map_err(|_| error));
+            found = found.or_else(|error| {
+                let confirmed = self.open(&node.url).and_then(|mut it| node.confirm(&mut it));
+                confirmed.and_then(|()| self.primaries_from(&node.url)).map_err(|_| error)
+            });
         }
         found
     }
@@ -96,15 +115,49 @@ impl Source {
                 |it: cluster::RedisShard| SourcePrimary { url: it.url, slots: Some(it.slots) };
             return Ok(shards.into_iter().map(primary).collect());
         }
-        let mut url = seed.clone();
-        if info.replication != RedisRole::Primary {
-            let port = report.field("master_port").and_then(|port| port.parse().ok());
-            let (host, port) =
-                report.field("master_host").zip(port).ok_or_else(unexpected_reply)?;
-            url = seed.at(host, port);
+        let (mut url, mut report) = (seed.clone(), report);
+        for _ in 0..REPLICA_CHAIN_MAX {
+            if RedisInfo::from_report(&report)?.replication == RedisRole::Primary {
+                return Ok(vec![SourcePrimary { url, slots: None }]);
+            }
+            (url, report) = self.upstream_of(&url, &report)?;
         }
-        Ok(vec![SourcePrimary { url, slots: None }])
+        Err(io::Error::other("it is a replica of other replicas; use the URL of the primary"))
     }
+
+    /// The server that a replica replicates, and its `INFO`.
+    fn upstream_of(
+        &self,
+        replica: &RedisUrl,
+        report: &InfoReport,
+    ) -> io::Result<(RedisUrl, InfoReport)> {
+        RedisInfo::from_report(report)?.require_current().map_err(|error| at(replica, &error))?;
+        let port = report.field("master_port").and_then(|port| port.parse().ok());
+        let (host, port) = report.field("master_host").zip(port).ok_or_else(unexpected_reply)?;
+        let url = replica.at(host, port);
+        let upstream = InfoReport::read(&mut self.open(&url)?, "default");
+        let upstream = upstream.map_err(|error| at(&url, &error))?;
+        if !has_same_stream(report, &upstream) {
+            return Err(io::Error::other(format!(
+                "it is a replica of {host}:{port}, but on this machine another server responds at \
+                 that address; use the URL at which this machine reaches the primary"
+            )));
+        }
+        Ok((url, upstream))
+    }
+
+    /// Names the primary, if the URL is that of a replica.
+    pub fn note_on(&self, primary: &SourcePrimary) -> Option<String> {
+        let (own, url) = (&self.server.url, &primary.url);
+        (own.sentinel.is_none() && primary.slots.is_none() && own != url).then(|| {
+            format!("the server is a replica, so its primary {}:{} is used", url.host, url.port)
+        })
+    }
+}
+
+/// Whether two servers have the same replication ID, as a primary and its replicas do.
+pub fn has_same_stream(one: &InfoReport, other: &InfoReport) -> bool {
+    one.field("master_replid").is_some_and(|id| Some(id) == other.field("master_replid"))
 }
 
 impl SourcePrimary {

@@ -50,7 +50,7 @@ pub fn preview(
                 let Some(view) = collection.content.view() else { continue };
                 (collection.key.clone(), view.kind, view.bytes())
             }
-            ImportItem::Missing(what) => {
+            ImportItem::Missing(what) | ImportItem::MissingKey(_, what) => {
                 preview.add_problem(what);
                 continue;
             }

@@ -138,7 +138,9 @@ mod tests {
         let (mut keys, mut missing) = (Vec::new(), Vec::new());
         for item in items(root, 4) {
             match item {
-                Ok(ImportItem::Collection(_) | ImportItem::Skipped) => {
+                Ok(
+                    ImportItem::Collection(_) | ImportItem::MissingKey(..) | ImportItem::Skipped,
+                ) => {
                     unreachable!("a file is a string")
                 }
                 Ok(ImportItem::Record(ImportRecord { key, value, .. })) => {

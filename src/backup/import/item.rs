@@ -19,6 +19,8 @@ pub enum ImportItem {
     Note(String),
     /// Data that is not imported. The import continues, and fails at the end.
     Missing(String),
+    /// Like `Missing`, for a key with a valid name. It has the stored key and the message.
+    MissingKey(Bytes, String),
 }
 
 #[derive(Debug, Eq, PartialEq)]

@@ -45,7 +45,7 @@ pub use self::live::{LiveCopyMethod, LiveSource};
 pub use self::loader::ImportCounts;
 pub use self::pipeline::{ImportOptions, run};
 pub use self::rdb::RdbFile;
-pub use self::rdb_passes::{RdbContent, RdbEntry, replicated_entries};
+pub use self::rdb_passes::{RdbContent, RdbEntry, ReplicatedItem, replicated_entries};
 
 /// The bytes that a line may have in addition to its key and value.
 const LINE_OVERHEAD_BYTES: usize = 1 << 10;

@@ -87,7 +87,9 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
             }
             ImportItem::Skipped => writer.counts.skipped += 1,
             ImportItem::Note(message) => context.frontend.warn(&message),
-            ImportItem::Missing(message) => writer.count(Err(BackupError::local(message))),
+            ImportItem::Missing(message) | ImportItem::MissingKey(_, message) => {
+                writer.count(Err(BackupError::local(message)))
+            }
         }
         writer.check_stalled()
     });
@@ -112,7 +114,7 @@ pub(super) fn open<'a>(
     if let Some(server) = &import.server {
         let progress = frontend.start(Stage::CopyRedis, None);
         let copy = live::copy(server, *timeout, &progress).map_err(|error| error.to_string())?;
-        copy.warning.into_iter().for_each(|warning| frontend.warn(warning));
+        copy.warnings.into_iter().for_each(|warning| frontend.warn(warning));
         return Ok(ImportInput::Rdb(copy.files));
     }
     let value_max = limits.longest_value() as usize;

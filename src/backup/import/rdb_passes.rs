@@ -36,6 +36,23 @@ pub fn checked_items(
     files: Vec<RdbFile>,
     now_ms: fn() -> u64,
 ) -> Result<(ImportItems<'static>, Progress), BackupError> {
+    let (items, progress) = check(import, context, files, now_ms)?;
+    // Without the option, an item that is missing now, because the file has changed, is a failure.
+    let skips = import.skips_unsupported;
+    let items = items.map(move |item| match item {
+        Ok(ImportItem::Missing(_) | ImportItem::MissingKey(..)) if skips => Ok(ImportItem::Skipped),
+        item => item,
+    });
+    Ok((Box::new(items), progress))
+}
+
+/// Makes the first pass, and returns the second.
+fn check(
+    import: &ImportOptions,
+    context: &BackupContext,
+    files: Vec<RdbFile>,
+    now_ms: fn() -> u64,
+) -> Result<(ImportItems<'static>, Progress), BackupError> {
     let unwritten = |cause: String| import.failure(&format!("{cause}; nothing was written"));
     let options = options_of(import, context, now_ms);
     let files: Rc<[RdbFile]> = files.into();
@@ -49,7 +66,7 @@ pub fn checked_items(
             ImportItem::Record(record) => needs_format_2 |= Database::is_numbered(&record.key),
             ImportItem::Collection(_) => needs_format_2 = true,
             ImportItem::Skipped | ImportItem::Note(_) => {}
-            ImportItem::Missing(what) => {
+            ImportItem::Missing(what) | ImportItem::MissingKey(_, what) => {
                 unsupported += 1;
                 let verb = if import.skips_unsupported { "skipping" } else { "cannot import" };
                 frontend.warn(&format!("{verb} {what}"));
@@ -72,14 +89,13 @@ pub fn checked_items(
     }
 
     let progress = frontend.start(Stage::Import, bytes);
-    let items = read_all(files, options, progress.clone());
-    // Without the option, an item that is missing now, because the file has changed, is a failure.
-    let skips = import.skips_unsupported;
-    let items = items.map(move |item| match item {
-        Ok(ImportItem::Missing(_)) if skips => Ok(ImportItem::Skipped),
-        item => item,
-    });
-    Ok((Box::new(items), progress))
+    Ok((read_all(files, options, progress.clone()), progress))
+}
+
+pub enum ReplicatedItem {
+    Entry(RdbEntry),
+    /// Unsupported data other than a key with a valid name.
+    Skipped,
 }
 
 /// A key of a replicated snapshot.
@@ -93,6 +109,8 @@ pub struct RdbEntry {
 pub enum RdbContent {
     String(Bytes),
     Collection(Box<LocalCollection>),
+    /// Tandem cannot store the key.
+    Unsupported,
 }
 
 /// Checks the snapshots that precede replication streams, and returns their keys. That includes
@@ -101,25 +119,32 @@ pub fn replicated_entries(
     import: &ImportOptions,
     context: &BackupContext,
     files: Vec<RdbFile>,
-) -> Result<impl Iterator<Item = Result<RdbEntry, String>> + use<>, BackupError> {
+) -> Result<impl Iterator<Item = Result<ReplicatedItem, String>> + use<>, BackupError> {
     // At time zero, a TTL equals its deadline.
-    let (items, progress) = checked_items(import, context, files, || 0)?;
-    let mut count = 0_u64;
+    let (items, progress) = check(import, context, files, || 0)?;
+    let (frontend, mut count) = (context.frontend, 0_u64);
     Ok(items.filter_map(move |item| {
         let (key, content, ttl) = match item {
             Ok(ImportItem::Record(it)) => (it.key, RdbContent::String(it.value), it.ttl),
             Ok(ImportItem::Collection(it)) => {
                 (it.key, RdbContent::Collection(Box::new(it.content)), it.ttl)
             }
-            Ok(ImportItem::Skipped | ImportItem::Note(_)) => return None,
-            Ok(ImportItem::Missing(cause)) | Err(cause) => return Some(Err(cause)),
+            Ok(ImportItem::MissingKey(key, _)) => (key, RdbContent::Unsupported, None),
+            Ok(ImportItem::Missing(_) | ImportItem::Skipped) => {
+                return Some(Ok(ReplicatedItem::Skipped));
+            }
+            Ok(ImportItem::Note(message)) => {
+                frontend.warn(&message);
+                return None;
+            }
+            Err(cause) => return Some(Err(cause)),
         };
         count += 1;
         if count.is_multiple_of(1_000) {
             progress.set_status(count.to_string());
         }
         let deadline_ms = ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(i64::MAX));
-        Some(Ok(RdbEntry { key, content, deadline_ms }))
+        Some(Ok(ReplicatedItem::Entry(RdbEntry { key, content, deadline_ms })))
     }))
 }
 

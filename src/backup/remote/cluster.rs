@@ -22,6 +22,13 @@ pub struct RedisShard {
     epoch: u64,
 }
 
+/// A node as another node has listed it. Another server may respond at its address.
+#[derive(Clone)]
+pub struct ListedNode {
+    pub url: RedisUrl,
+    id: String,
+}
+
 /// A line of `CLUSTER NODES`.
 struct RedisNode {
     shard: RedisShard,
@@ -51,9 +58,24 @@ pub fn shards(
 }
 
 /// All nodes that have not failed, in the view of the node at `url`.
-pub fn live_nodes(server: &mut RedisConnection, url: &RedisUrl) -> io::Result<Vec<RedisUrl>> {
+pub fn live_nodes(server: &mut RedisConnection, url: &RedisUrl) -> io::Result<Vec<ListedNode>> {
     let nodes = read_nodes(server, url)?.into_iter().filter(|node| !node.is_failed);
-    Ok(nodes.map(|node| node.shard.url).collect())
+    Ok(nodes.map(|node| ListedNode { url: node.shard.url, id: node.shard.id }).collect())
+}
+
+impl ListedNode {
+    /// Fails unless `server` is this node.
+    pub fn confirm(&self, server: &mut RedisConnection) -> io::Result<()> {
+        let view = read_nodes(server, &self.url).unwrap_or_default();
+        if view.iter().any(|node| node.is_myself && node.shard.id == self.id) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the server at this address is not the cluster's node {}; set cluster-announce-ip and \
+             cluster-announce-port of that node to an address that this machine reaches",
+            self.id
+        )))
+    }
 }
 
 pub fn at_node(url: &RedisUrl, error: &io::Error) -> io::Error {

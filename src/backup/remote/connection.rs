@@ -144,6 +144,11 @@ impl RedisConnection {
         }
     }
 
+    /// Waits for the next reply, and returns whether it is an error, without consuming it.
+    pub fn is_error_next(&mut self) -> io::Result<bool> {
+        Ok(self.stream.fill_buf()?.starts_with(b"-"))
+    }
+
     /// The rest of a line that starts with `marker`.
     pub fn reply(&mut self, marker: char) -> io::Result<String> {
         let line = self.line()?;

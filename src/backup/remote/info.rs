@@ -10,6 +10,8 @@ pub struct RedisInfo {
     pub replication: RedisRole,
     /// The databases that have keys, in ascending order. `None` if the server does not list them.
     pub databases: Option<Vec<u64>>,
+    /// False if the server does not report its function libraries.
+    pub has_functions: bool,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -69,7 +71,7 @@ impl RedisInfo {
             }
         };
         let is_cluster = field("mode") == Some("cluster");
-        Ok(RedisInfo { is_cluster, replication, databases: None })
+        Ok(RedisInfo { is_cluster, replication, databases: None, has_functions: false })
     }
 
     pub fn from_report(report: &InfoReport) -> io::Result<RedisInfo> {
@@ -96,6 +98,7 @@ impl RedisInfo {
             is_cluster: mode == Some("cluster") || field("cluster_enabled") == Some("1"),
             replication,
             databases: report.0.contains("# Keyspace").then(|| report.databases()),
+            has_functions: report.number("number_of_libraries").is_some_and(|count| count > 0),
         })
     }
 

@@ -33,7 +33,15 @@ impl RedisServer {
     /// The URL of the server. For a service of Sentinel, that is its current primary.
     pub fn locate(&self, timeout: Duration) -> io::Result<RedisUrl> {
         match &self.url.sentinel {
-            Some(service) => sentinel::primary(self, service, timeout),
+            Some(service) => sentinel::confirmed_primary(self, service, timeout),
+            None => Ok(self.url.clone()),
+        }
+    }
+
+    /// Like `locate`, for a caller that identifies the server itself. It never waits.
+    pub fn locate_unconfirmed(&self, timeout: Duration) -> io::Result<RedisUrl> {
+        match &self.url.sentinel {
+            Some(service) => Ok(sentinel::primary(self, service, timeout)?.url),
             None => Ok(self.url.clone()),
         }
     }

@@ -21,7 +21,7 @@ use crate::terminal::signal_error;
 /// Waits for up to --timeout (30s) until `import --follow` has almost caught up, pauses the writes
 /// of the Redis server until the lag is zero, and makes it refuse all later writes. The
 /// applications can then switch to Tandem. After a failure, the Redis server accepts writes as
-/// before.
+/// before. Refuses if Tandem is known to lack keys, commands or functions of the Redis server.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -34,8 +34,11 @@ pub struct Args {
     /// again without this option.
     #[arg(long)]
     hold: bool,
+    /// Cut over although the import has skipped data, or Tandem lacks function libraries.
+    #[arg(long)]
+    accept_differences: bool,
     /// Let the Redis server accept writes again. It does not get the writes that Tandem has had.
-    #[arg(long, conflicts_with_all = ["max_pause", "hold"])]
+    #[arg(long, conflicts_with_all = ["max_pause", "hold", "accept_differences"])]
     undo: bool,
     #[command(flatten)]
     tls: SourceTlsArgs,
@@ -60,7 +63,11 @@ impl CliCommand for Args {
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let server = self.tls.required_server(&self.url)?;
-        let options = CutoverOptions { pause_max: self.max_pause, holds: self.hold };
+        let options = CutoverOptions {
+            pause_max: self.max_pause,
+            holds: self.hold,
+            accepts_differences: self.accept_differences,
+        };
         Ok(match self.undo {
             true => ValidatedTask::client(UndoCutoverTask(server)),
             false => ValidatedTask::client(CutoverTask(server, options)),

@@ -18,8 +18,8 @@ use crate::parser::redis::SourceTlsArgs;
 
 /// Compare all keys with those of a Redis server.
 ///
-/// Compares types, contents, TTLs and consumer groups, also while `import --follow` runs. Exits
-/// with 1 if a key differs. The default of --timeout is 30s.
+/// Compares types, contents, TTLs, consumer groups and functions, also while `import --follow`
+/// runs. Exits with 1 if any differs. The default of --timeout is 30s.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -26,7 +26,8 @@ use tandem_redis::follow::{CutoverRecord, FollowCheckpoint, FollowPhase, FollowS
 
 use self::servers::SourceNode;
 use crate::elapsed;
-use crate::lag::catch_up;
+use crate::functions::FunctionLibraries;
+use crate::lag::{POLL_INTERVAL, catch_up};
 use crate::source::{ShardClient, Source};
 
 pub use self::undo::undo;
@@ -43,6 +44,8 @@ pub struct CutoverOptions {
     pub pause_max: Duration,
     /// The primaries stay paused until the next cutover, instead of refusing writes.
     pub holds: bool,
+    /// The data that Tandem is known to lack causes only a warning.
+    pub accepts_differences: bool,
 }
 
 pub enum CutoverOutcome {
@@ -93,6 +96,14 @@ fn unchanged(error: io::Error) -> BackupError {
     }
 }
 
+fn differs(differences: &[String]) -> String {
+    format!(
+        "Tandem lacks data of the source: {}. `tandem verify` lists the differences, and \
+         --accept-differences cuts over despite them",
+        differences.join("; ")
+    )
+}
+
 fn failure(cause: impl Display) -> io::Error {
     io::Error::other(cause.to_string())
 }
@@ -106,6 +117,9 @@ impl<'a> Cutover<'a> {
     ) -> Result<Cutover<'a>, BackupError> {
         let (mut source, session) = (Source::new(server, context.timeout), context.session());
         let mut shards = source.clients().map_err(unchanged)?;
+        if let Some(note) = source.note_on(&shards[0].primary) {
+            context.frontend.warn(&note);
+        }
         let nodes = servers::connect(&source, &mut shards, context.frontend).map_err(unchanged)?;
         let signals = context.frontend.catch_signals()?;
         Ok(Cutover { context, options, source, session, shards, nodes, lock, signals })
@@ -127,23 +141,23 @@ impl<'a> Cutover<'a> {
                 )));
             }
         };
-        self.prepare(&found.scope).map_err(unchanged)?;
+        let current = self.prepare(&found.scope).map_err(unchanged)?;
+        let differences = self.differences(&current, self.context.timeout).map_err(unchanged)?;
+        if !differences.is_empty() && !self.options.accepts_differences {
+            let cause = differs(&differences);
+            return Err(BackupError::refused(format!("{cause}; the source is unchanged")));
+        }
 
         let started = clock::now();
-        let ended = self.stop_writes().map_err(|error| self.give_up(&error))?;
+        let differences = self.stop_writes().map_err(|error| self.give_up(&error))?;
         let paused = elapsed(started);
-        if ended.skipped > 0 {
-            self.context.frontend.warn(&format!(
-                "the import has skipped {}, so keys may differ; `tandem verify` lists them",
-                counted(ended.skipped, "command")
-            ));
-        }
+        differences.iter().for_each(|difference| self.context.frontend.warn(difference));
         self.finish()?;
         Ok(CutoverOutcome::Completed { paused })
     }
 
     /// Checks what could fail during the pause, and waits for a lag of at most half its limit.
-    fn prepare(&mut self, scope: &FollowScope) -> io::Result<()> {
+    fn prepare(&mut self, scope: &FollowScope) -> io::Result<FollowCheckpoint> {
         self.check_databases(scope)?;
         self.nodes.iter_mut().try_for_each(SourceNode::check)?;
         let (started, mut has_warned) = (clock::now(), false);
@@ -158,14 +172,45 @@ impl<'a> Cutover<'a> {
                         self.context.frontend.warn(&format!("waiting: {error}"));
                     }
                 }
-                result => return result.map(drop),
+                result => return result,
             }
         }
     }
 
-    /// Returns the last checkpoint of the import.
-    fn stop_writes(&mut self) -> io::Result<FollowCheckpoint> {
-        let (started, CutoverOptions { pause_max, holds }) = (clock::now(), self.options);
+    /// What Tandem is known to lack, at a checkpoint that has caught up.
+    fn differences(
+        &mut self,
+        checkpoint: &FollowCheckpoint,
+        timeout: Duration,
+    ) -> io::Result<Vec<String>> {
+        let mut differences = Vec::new();
+        if checkpoint.omitted_keys() > 0 {
+            let keys = counted(checkpoint.omitted_keys(), "unsupported key");
+            differences.push(format!("the import omits {keys}"));
+        }
+        if checkpoint.skipped > 0 {
+            let items = counted(checkpoint.skipped, "unsupported item");
+            differences
+                .push(format!("the import has skipped {items} of the snapshot or the stream"));
+        }
+        let copies_functions = checkpoint.scope.database.is_none();
+        match FunctionLibraries::of_source(&mut self.shards)? {
+            Ok(source) if source.is_empty() => {}
+            Ok(source) => {
+                let own = FunctionLibraries::of_cluster(&self.session.with_timeout(timeout))?;
+                let missing = source.missing_in(&own).into_iter();
+                differences.extend(missing.map(|it| format!("{it} (copy it with FUNCTION LOAD)")));
+            }
+            Err(_) if copies_functions => {}
+            Err(cause) => differences.push(cause),
+        }
+        Ok(differences)
+    }
+
+    /// Returns the differences that were accepted.
+    fn stop_writes(&mut self) -> io::Result<Vec<String>> {
+        let (started, CutoverOptions { pause_max, holds, accepts_differences }) =
+            (clock::now(), self.options);
         let left = || pause_max.saturating_sub(elapsed(started));
         self.shards.iter().try_for_each(|shard| shard.connection.set_read_timeout(pause_max))?;
         for node in self.nodes.iter_mut().filter(|node| node.is_primary) {
@@ -181,7 +226,11 @@ impl<'a> Cutover<'a> {
         self.check_databases(&scope)?;
         // A failover since the lookup would have left another primary.
         let mut current = Source { timeout: pause_max / 4, ..self.source.clone() };
-        if !current.primaries()?.iter().eq(self.shards.iter().map(|shard| &shard.primary)) {
+        if !current
+            .unconfirmed_primaries()?
+            .iter()
+            .eq(self.shards.iter().map(|shard| &shard.primary))
+        {
             return Err(failure("the source has failed over"));
         }
 
@@ -189,21 +238,32 @@ impl<'a> Cutover<'a> {
         let servers =
             self.nodes.iter().map(|node| (node.url.host.clone(), node.url.port)).collect();
         let record = CutoverRecord { servers, held_ids: held.collect::<io::Result<_>>()? };
-        let mut unknown = None;
+        let (mut unknown, mut differences) = (None, Vec::new());
         loop {
             // After an error, the checkpoint shows whether the import has ended.
             let time = if unknown.is_some() { left().max(PAUSE_MARGIN) } else { left() };
             let checkpoint = catch_up(&self.session, &mut self.shards, time);
             let checkpoint = checkpoint.map_err(|error| unknown.take().unwrap_or(error))?;
             match checkpoint.phase {
-                FollowPhase::CutOver(_) => return Ok(checkpoint),
+                FollowPhase::CutOver(_) => return Ok(differences),
                 FollowPhase::Reopened(_) => return Err(failure("it was undone")),
-                _ => unknown.map_or_else(|| self.check_may_continue(), Err)?,
+                _ => unknown.take().map_or_else(|| self.check_may_continue(), Err)?,
+            }
+            if !checkpoint.is_confirmed() {
+                if left() < pause_max / 10 {
+                    return Err(failure("the importer has not confirmed its last writes in time"));
+                }
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            differences = self.differences(&checkpoint, left())?;
+            if !differences.is_empty() && !accepts_differences {
+                return Err(failure(differs(&differences)));
             }
             let session = self.session.with_timeout(left());
             unknown = match block_on(checkpoint.end(&session, FollowPhase::CutOver(record.clone())))
             {
-                Ok(true) => return Ok(checkpoint),
+                Ok(true) => return Ok(differences),
                 Ok(false) => None,
                 Err(cause) => Some(failure(format!("{cause}; the import may have ended"))),
             };
@@ -212,7 +272,8 @@ impl<'a> Cutover<'a> {
 
     /// Reopens every server that responds, the primaries first.
     fn give_up(&mut self, error: &io::Error) -> BackupError {
-        let reopened = self.nodes.iter_mut().rev().map(|node| node.reopen(&self.source));
+        let nodes = self.nodes.iter_mut().rev();
+        let reopened = nodes.map(|node| node.reconnect(&self.source).and_then(|()| node.reopen()));
         let message = match Vec::from_iter(reopened).into_iter().find_map(Result::err) {
             None => {
                 format!("{error}; the source accepts writes, and the applications must not switch")

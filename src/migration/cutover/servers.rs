@@ -3,16 +3,20 @@
 //!
 //! A server is fenced by requiring more replicas than it can have. That also holds for scripts, and
 //! for a replica that is promoted. Redis checks it before a pause, so a fenced server never pauses.
+//!
+//! A replica's address comes from another server, so nothing is changed there before the server
+//! that responds has shown that it is that replica.
 
 use std::io;
 use std::time::Duration;
 
 use tandem_backup::Frontend;
+use tandem_backup::remote::cluster::ListedNode;
 use tandem_backup::remote::connection::RedisConnection;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::remote::url::RedisUrl;
 
-use crate::source::{ShardClient, Source, at, setting};
+use crate::source::{ShardClient, Source, at, has_same_stream, setting};
 
 const REPLICAS_SETTING: &str = "min-replicas-to-write";
 
@@ -22,10 +26,22 @@ const FENCE_REPLICAS: u64 = 1_000_000;
 /// A pause of ten years.
 const ENDLESS_PAUSE: Duration = Duration::from_secs(10 * 365 * 86_400);
 
+/// The error of `CONFIG REWRITE` on a server that has no settings to restore at a restart.
+const NO_CONFIG_FILE: &str = "without a config file";
+
+/// A server that another server has listed.
+pub enum ListedReplica {
+    ClusterNode(ListedNode),
+    /// Has the `INFO` of its primary.
+    Standalone(RedisUrl, InfoReport),
+}
+
 pub struct SourceNode {
     pub url: RedisUrl,
     pub is_primary: bool,
     pub was_fenced: bool,
+    /// The server's `INFO` when it was opened.
+    pub report: InfoReport,
     connection: RedisConnection,
     /// The scripts of Redis 6.2 ignore the setting, so such a server also stays paused.
     needs_pause: bool,
@@ -37,7 +53,7 @@ impl SourceNode {
     pub fn open(source: &Source, url: &RedisUrl, is_primary: bool) -> io::Result<SourceNode> {
         let mut connection = source.open(url)?;
         let report =
-            InfoReport::read(&mut connection, "server").map_err(|error| at(url, &error))?;
+            InfoReport::read(&mut connection, "default").map_err(|error| at(url, &error))?;
         let needs_pause = report.field("redis_version").is_some_and(|it| it.starts_with("6."));
         let value = setting(&mut connection, REPLICAS_SETTING)?.ok_or_else(|| {
             let cause = "it refuses CONFIG GET; allow CONFIG and CLIENT for this user, or stop the \
@@ -49,6 +65,7 @@ impl SourceNode {
             url: url.clone(),
             is_primary,
             was_fenced,
+            report,
             connection,
             needs_pause,
             replicas,
@@ -91,9 +108,25 @@ impl SourceNode {
         self.call("CONFIG REWRITE")
     }
 
-    /// Uses a new connection, because the old one may still get a reply that has timed out.
-    pub fn reopen(&mut self, source: &Source) -> io::Result<()> {
-        self.connection = source.open(&self.url)?;
+    /// Makes sure that a restart does not restore the fence.
+    pub fn erase_saved_fence(&mut self) -> io::Result<()> {
+        match self.save_settings() {
+            Err(error) if error.to_string().contains(NO_CONFIG_FILE) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Replaces a connection that may still get a reply that has timed out.
+    pub fn reconnect(&mut self, source: &Source) -> io::Result<()> {
+        let again = SourceNode::open(source, &self.url, self.is_primary)?;
+        if again.report.field("run_id") != self.report.field("run_id") {
+            return Err(at(&self.url, &io::Error::other("it has restarted, or was replaced")));
+        }
+        self.connection = again.connection;
+        Ok(())
+    }
+
+    pub fn reopen(&mut self) -> io::Result<()> {
         self.set_replicas(self.replicas)?;
         self.call("CLIENT UNPAUSE")
     }
@@ -107,6 +140,35 @@ impl SourceNode {
     }
 }
 
+impl ListedReplica {
+    pub fn url(&self) -> &RedisUrl {
+        match self {
+            ListedReplica::ClusterNode(ListedNode { url, .. })
+            | ListedReplica::Standalone(url, _) => url,
+        }
+    }
+
+    /// Fails unless `node` is this replica.
+    pub fn confirm(&self, node: &mut SourceNode) -> io::Result<()> {
+        let confirmed = match self {
+            ListedReplica::ClusterNode(listed) => listed.confirm(&mut node.connection),
+            // The address may also lead back to the primary.
+            ListedReplica::Standalone(_, primary)
+                if node.report.field("role") != Some("master")
+                    && has_same_stream(&node.report, primary) =>
+            {
+                Ok(())
+            }
+            ListedReplica::Standalone(..) => Err(io::Error::other(
+                "the server at this address is not a synchronized replica of the source; wait for \
+                 the replica, or set its replica-announce-ip and replica-announce-port to an \
+                 address that this machine reaches",
+            )),
+        };
+        confirmed.map_err(|error| at(self.url(), &error))
+    }
+}
+
 /// Connects to the replicas, and then to the primaries.
 pub fn connect(
     source: &Source,
@@ -115,8 +177,9 @@ pub fn connect(
 ) -> io::Result<Vec<SourceNode>> {
     let has_failover = source.server.url.sentinel.is_some() || !source.nodes.is_empty();
     let mut nodes = Vec::new();
-    for url in &replicas(source, shards)? {
-        match SourceNode::open(source, url, false) {
+    for replica in &replicas(source, shards)? {
+        let opened = SourceNode::open(source, replica.url(), false);
+        match opened.and_then(|mut node| replica.confirm(&mut node).map(|()| node)) {
             Ok(node) => nodes.push(node),
             Err(error) if has_failover => return Err(error),
             Err(error) => frontend.warn(&format!("a replica is left unchanged: {error}")),
@@ -128,9 +191,10 @@ pub fn connect(
     Ok(nodes)
 }
 
-pub fn replicas(source: &Source, shards: &mut [ShardClient]) -> io::Result<Vec<RedisUrl>> {
-    let is_primary = |url: &&RedisUrl| shards.iter().any(|shard| shard.primary.url == **url);
-    let mut replicas = Vec::from_iter(source.nodes.iter().filter(|url| !is_primary(url)).cloned());
+pub fn replicas(source: &Source, shards: &mut [ShardClient]) -> io::Result<Vec<ListedReplica>> {
+    let is_primary = |node: &&ListedNode| shards.iter().any(|shard| shard.primary.url == node.url);
+    let others = source.nodes.iter().filter(|node| !is_primary(node));
+    let mut replicas = Vec::from_iter(others.cloned().map(ListedReplica::ClusterNode));
     if let [ShardClient { primary, connection, .. }] = shards
         && primary.slots.is_none()
     {
@@ -140,7 +204,8 @@ pub fn replicas(source: &Source, shards: &mut [ShardClient]) -> io::Result<Vec<R
             let part = |name| line.split(',').find_map(|part| part.strip_prefix(name));
             // An importer announces no port.
             let port = part("port=")?.parse().ok().filter(|port| *port != 0)?;
-            Some(primary.url.at(part("ip=")?, port))
+            let url = primary.url.at(part("ip=")?, port);
+            Some(ListedReplica::Standalone(url, InfoReport(report.0.clone())))
         }));
     }
     Ok(replicas)

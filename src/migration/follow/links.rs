@@ -155,7 +155,7 @@ impl SharedLinks {
         let mut connection = self.source.server.open(&primary.url, self.source.timeout)?;
         let from = link.lock().received.clone();
         let id = psync::resume(&mut connection, &from)?.map_err(|discontinuity| {
-            self.interrupt(Interruption::Resync(discontinuity.cause().to_owned()));
+            self.interrupt(discontinuity.into());
             io::Error::other(discontinuity.cause())
         })?;
         let (url, offset) = (&primary.url, from.offset);
@@ -207,7 +207,8 @@ impl SharedLinks {
     }
 
     fn look_up(&self, source: &mut Source) -> io::Result<()> {
-        let (primaries, links) = (source.primaries()?, self.state.lock().shards.clone());
+        let (primaries, links) =
+            (source.unconfirmed_primaries()?, self.state.lock().shards.clone());
         let slots = links.iter().map(|link| link.lock().primary.slots.clone());
         if !slots.eq(primaries.iter().map(|primary| primary.slots.clone())) {
             self.interrupt(Interruption::slots_moved());

@@ -5,8 +5,9 @@
 //!           --links--> spool --shard--> ReplicationStream <-repair-'
 //! ```
 //!
-//! The process can be killed at any time. If any shard cannot continue, all are loaded again. This
-//! thread may block, because the cluster's client and the links have threads of their own.
+//! The process can be killed at any time. If any shard cannot continue, all are loaded again, but
+//! only from servers that have all writes of the stored data. This thread may block, because the
+//! cluster's client and the links have threads of their own.
 
 mod admission;
 mod links;
@@ -24,21 +25,29 @@ use std::time::Duration;
 
 use tandem_backup::import::{ImportOptions, RdbFile};
 use tandem_backup::remote::RedisServer;
+use tandem_backup::remote::info::InfoReport;
+use tandem_backup::text::counted;
 use tandem_backup::{BackupContext, BackupError, Stage};
 use tandem_redis::follow::{
-    FollowCheckpoint, FollowEnd, FollowOptions, ShardPosition, StreamApplier, StreamPosition,
+    FollowCheckpoint, FollowEnd, FollowOptions, FollowPhase, ShardPosition, StreamApplier,
+    StreamPosition,
 };
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
 use self::admission::FollowStart;
 use self::links::Links;
+use self::psync::Discontinuity;
 use self::shard::ShardFollower;
+use self::snapshot::SnapshotBatch;
 use self::warnings::Warnings;
-use crate::source::{Source, StreamHead, at, has_same_slots};
+use crate::source::{Source, SourcePrimary, StreamHead, at, has_same_slots};
 
 /// An idle importer looks for a cutover at this interval.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After this much silence, the importer confirms its last batch.
+const CONFIRM_DELAY: Duration = Duration::from_millis(2);
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -68,7 +77,7 @@ pub struct StreamStatus {
     pub stale_keys: u64,
     /// The commands since the start of this process.
     pub applied: u64,
-    /// The unsupported commands since the snapshot.
+    /// The unsupported commands and snapshot items, and the keys that are omitted.
     pub skipped: u64,
 }
 
@@ -78,6 +87,8 @@ enum Interruption {
     /// The source could not be reached.
     Source(String),
     Resync(String),
+    /// The source may lack writes that Tandem has, so a snapshot could delete their only copy.
+    SourceLost(Discontinuity),
     Ended(FollowEnd),
     /// The import cannot start.
     Refused(BackupError),
@@ -130,6 +141,16 @@ impl From<FollowEnd> for Interruption {
     }
 }
 
+impl From<Discontinuity> for Interruption {
+    fn from(discontinuity: Discontinuity) -> Interruption {
+        if discontinuity.may_lose_data() {
+            Interruption::SourceLost(discontinuity)
+        } else {
+            Interruption::Resync(discontinuity.cause().to_owned())
+        }
+    }
+}
+
 impl From<io::Error> for Interruption {
     fn from(error: io::Error) -> Interruption {
         Interruption::Source(error.to_string())
@@ -152,12 +173,14 @@ impl Follower<'_> {
             Ok(applier) => applier,
             Err(interruption) => return result_of(interruption),
         };
+        let mut needs_snapshot = applier.as_ref().is_none_or(|it| it.positions().is_empty());
         loop {
             let links = Links::new(&self.source, self.warnings.clone());
             let shards = match &applier {
-                Some(applier) if !applier.positions().is_empty() => self.resume(&links, applier),
+                Some(applier) if !needs_snapshot => self.resume(&links, applier),
                 _ => self.synchronize(&links, &mut applier),
             };
+            needs_snapshot &= shards.is_err();
             let interruption = match (shards, &mut applier) {
                 (Ok(shards), Some(applier)) => self.block_on(self.stream(&links, shards, applier)),
                 (shards, _) => shards.err().expect("a stream has an applier"),
@@ -168,11 +191,17 @@ impl Follower<'_> {
                     self.warnings.warn(&format!("cannot reach the source: {cause}; retrying"));
                     std::thread::sleep(RETRY_DELAY);
                 }
-                (Interruption::Resync(cause), Some(applier)) => {
+                (Interruption::Resync(cause), Some(_)) => {
                     self.task.context.frontend.warn(&format!("{cause}; loading a new snapshot"));
-                    if let Err(end) = self.block_on(applier.discard_positions()) {
-                        return result_of(end.into());
-                    }
+                    needs_snapshot = true;
+                }
+                // The new primary may lack only pings and messages, which `synchronize` finds out.
+                (Interruption::SourceLost(Discontinuity::Diverged), Some(_)) if !needs_snapshot => {
+                    self.warnings.warn("the source cannot continue its stream; checking its data");
+                    needs_snapshot = true;
+                }
+                (Interruption::SourceLost(loss), Some(applier)) => {
+                    return Err(source_lost(loss, applier.checkpoint()));
                 }
                 // Before the first write, the source's errors are final: the URL may be wrong.
                 (interruption, _) => return result_of(interruption),
@@ -217,7 +246,7 @@ impl Follower<'_> {
         links: &Links,
         applier: &StreamApplier,
     ) -> Result<Vec<ShardFollower>, Interruption> {
-        let (primaries, positions) = (self.source.primaries()?, applier.positions());
+        let (primaries, positions) = (self.source.unconfirmed_primaries()?, applier.positions());
         if !has_same_slots(&primaries, positions) {
             return Err(Interruption::slots_moved());
         }
@@ -226,8 +255,7 @@ impl Follower<'_> {
             let (mut connection, from) = (self.source.open(&primary.url)?, head_of(position));
             let resumed =
                 psync::resume(&mut connection, &from).map_err(|it| at(&primary.url, &it))?;
-            let replication_id =
-                resumed.map_err(|it| Interruption::Resync(it.cause().to_owned()))?;
+            let replication_id = resumed?;
             let link = links.add(primary, connection, StreamHead { replication_id, ..from });
             shards.push(ShardFollower::new(shards.len(), link, position));
         }
@@ -245,10 +273,23 @@ impl Follower<'_> {
         let FollowTask { context, import, report, .. } = *self.task;
         let (mut files, mut positions, mut shards) = (Vec::new(), Vec::new(), Vec::new());
         let primaries = self.source.primaries()?;
+        if let Some(note) = self.source.note_on(&primaries[0]) {
+            self.warnings.warn(&note);
+        }
+        // Without an applier, the databases are empty or `--replace` discards their keys.
+        let origins = applier.iter().flat_map(|applier| applier.checkpoint().origins());
+        let origins = Vec::from_iter(origins.map(|origin| head_of(&origin)));
+        let check =
+            |reports: &[InfoReport]| psync::find_loss(reports, &origins).map_or(Ok(()), Err);
+        // This check only avoids useless snapshots: a server may restart before it sends its own.
+        check(&self.histories(&primaries)?)?;
+        let mut histories = Vec::new();
         report(FollowStatus::Receiving);
         let progress = context.frontend.start(Stage::CopyRedis, None);
         for primary in primaries {
             let mut connection = self.source.open(&primary.url)?;
+            let history = psync::read_history(&mut connection);
+            histories.push(history.map_err(|error| at(&primary.url, &error))?);
             let started = psync::start(&mut connection, progress.clone());
             let (file, head) = started.map_err(|error| at(&primary.url, &error))?;
             let position = ShardPosition {
@@ -265,12 +306,17 @@ impl Follower<'_> {
             positions.push(position);
         }
         drop(progress);
+        check(&histories)?;
         links.monitor(&self.source);
         std::thread::scope(|scope| {
             let (mut keys, mut is_first) = (0, true);
             for batch in snapshot::parse(scope, import, context, files) {
-                let parts = batch.map_err(Interruption::Refused)?;
-                links.check()?;
+                let SnapshotBatch { parts, skipped } = batch.map_err(Interruption::Refused)?;
+                match links.check() {
+                    // The snapshot may now be the only copy, so it is loaded completely.
+                    Ok(()) | Err(Interruption::SourceLost(_)) => {}
+                    Err(interruption) => return Err(interruption),
+                }
                 report(FollowStatus::Loading { keys });
                 if applier.is_none() {
                     // The cluster may have changed during the transfer, so this checks it again.
@@ -278,10 +324,10 @@ impl Follower<'_> {
                 }
                 let applier = applier.as_mut().expect("it was just created");
                 if std::mem::take(&mut is_first) {
-                    self.block_on(applier.discard_positions())?;
+                    self.block_on(applier.discard_positions(&positions))?;
                     self.block_on(applier.delete_all())?;
                 }
-                self.block_on(applier.load(&parts))?;
+                self.block_on(applier.load(&parts, skipped))?;
                 keys += parts.chunk_by(|one, other| one.key == other.key).count() as u64;
             }
             Ok::<_, Interruption>(())
@@ -291,6 +337,13 @@ impl Follower<'_> {
         Ok(shards)
     }
 
+    fn histories(&self, primaries: &[SourcePrimary]) -> io::Result<Vec<InfoReport>> {
+        let read = |SourcePrimary { url, .. }: &SourcePrimary| {
+            psync::read_history(&mut self.source.open(url)?).map_err(|error| at(url, &error))
+        };
+        primaries.iter().map(read).collect()
+    }
+
     async fn stream(
         &self,
         links: &Links,
@@ -298,8 +351,19 @@ impl Follower<'_> {
         applier: &mut StreamApplier,
     ) -> Interruption {
         loop {
-            if let Err(interruption) = self.advance(links, &mut shards, applier).await {
-                return interruption;
+            match self.advance(links, &mut shards, applier).await {
+                Ok(()) => {}
+                Err(lost @ Interruption::SourceLost(_)) => {
+                    return match drain(&mut shards, applier).await {
+                        Err(Interruption::Ended(FollowEnd::Unapplied(cause))) => {
+                            self.warnings.warn(&cause);
+                            lost
+                        }
+                        Err(ended @ Interruption::Ended(_)) => ended,
+                        _ => lost,
+                    };
+                }
+                Err(interruption) => return interruption,
             }
         }
     }
@@ -324,14 +388,44 @@ impl Follower<'_> {
         applier.forget_deadlines_before(
             shards.iter().map(|shard| shard.horizon_ms).min().unwrap_or(0),
         );
-        (status.applied, status.skipped) = (applier.applied, applier.skipped());
+        status.applied = applier.applied;
+        status.skipped = applier.checkpoint().skipped + applier.checkpoint().omitted_keys();
         status.stale_keys = applier.stale_keys().len() as u64;
         (self.task.report)(FollowStatus::Streaming(status));
-        if !is_busy && !links.wait(IDLE_INTERVAL) {
-            applier.check_ownership().await?;
+        // A busy stream needs no confirmations, because a cutover pauses it first.
+        if !is_busy && !links.wait(CONFIRM_DELAY) {
+            applier.confirm().await?;
+            if !links.wait(IDLE_INTERVAL) {
+                applier.check_ownership().await?;
+            }
         }
         Ok(())
     }
+}
+
+/// Applies all writes that have been received.
+async fn drain(
+    shards: &mut [ShardFollower],
+    applier: &mut StreamApplier,
+) -> Result<(), Interruption> {
+    for shard in shards {
+        while shard.advance(applier).await? {}
+    }
+    Ok(())
+}
+
+fn source_lost(loss: Discontinuity, checkpoint: &FollowCheckpoint) -> BackupError {
+    let kept = match (&checkpoint.phase, checkpoint.stale_keys) {
+        (FollowPhase::Loading, _) => "a part of a snapshot".to_owned(),
+        (_, 0) => "the imported data".to_owned(),
+        (_, stale) => format!("the imported data, with {}", counted(stale, "stale key")),
+    };
+    BackupError::refused(format!(
+        "{}. Tandem keeps {kept}, which may be the only copy. To switch to it, delete the keys \
+         tandem:import and tandem:import:ttls of database 15, and point the applications at a \
+         sidecar. To delete it and copy the source again, repeat this command once with --replace",
+        loss.cause()
+    ))
 }
 
 fn result_of(interruption: Interruption) -> Result<(), BackupError> {
@@ -348,6 +442,7 @@ fn result_of(interruption: Interruption) -> Result<(), BackupError> {
             BackupError::refused("another importer has taken over, or the checkpoint was deleted")
         }
         Interruption::Source(cause) | Interruption::Resync(cause) => BackupError::local(cause),
+        Interruption::SourceLost(loss) => BackupError::refused(loss.cause()),
         Interruption::Refused(error) => error,
     })
 }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
 use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
-use tandem_backup::remote::info::InfoReport;
+use tandem_backup::remote::info::{InfoReport, RedisInfo};
 use tandem_backup::remote::snapshot;
 use tandem_backup::{Metered, Progress};
 use tandem_rdb::spool::{TemporaryFile, temporary_file_error};
@@ -23,13 +23,21 @@ impl Discontinuity {
     pub fn cause(self) -> &'static str {
         match self {
             Discontinuity::Unrelated => {
-                "the source has restarted, was replaced, or has \
-                 freed its backlog (see repl-backlog-ttl)"
+                "the source has restarted, was replaced, or has freed its backlog (see \
+                 repl-backlog-ttl)"
             }
-            Discontinuity::Diverged => "the new primary lacks some writes of the former one",
+            Discontinuity::Diverged => "the source has lost writes in a failover or a restart",
             Discontinuity::BacklogGone => {
                 "the source's backlog no longer has the next write (see repl-backlog-size)"
             }
+        }
+    }
+
+    /// Whether Tandem may have writes that the server lacks.
+    pub fn may_lose_data(self) -> bool {
+        match self {
+            Discontinuity::Unrelated | Discontinuity::Diverged => true,
+            Discontinuity::BacklogGone => false,
         }
     }
 
@@ -44,10 +52,38 @@ impl Discontinuity {
                 return Some(Discontinuity::Diverged);
             }
         }
+        // A server keeps its replication ID if its virtual machine is restored from a snapshot.
+        if report.number("master_repl_offset").is_some_and(|end| from.offset > end) {
+            return Some(Discontinuity::Diverged);
+        }
         let has_next = report.number("repl_backlog_active") == Some(1)
             && report.number("repl_backlog_first_byte_offset").is_some_and(|first| first <= next);
         (!has_next).then_some(Discontinuity::BacklogGone)
     }
+}
+
+/// The `INFO` of a primary. One that is still loading its data does not know its history yet.
+pub fn read_history(connection: &mut RedisConnection) -> io::Result<InfoReport> {
+    let report = InfoReport::read(connection, "default")?;
+    RedisInfo::from_report(&report)?;
+    StreamHead::of(&report)?;
+    Ok(report)
+}
+
+/// Returns why the snapshots of these primaries may lack the writes up to one of `origins`. Slots
+/// may have moved, so any primary may continue an origin.
+pub fn find_loss(reports: &[InfoReport], origins: &[StreamHead]) -> Option<Discontinuity> {
+    origins.iter().find_map(|origin| {
+        let mut loss = Discontinuity::Unrelated;
+        for report in reports {
+            if Discontinuity::of(report, origin).filter(|it| it.may_lose_data())?
+                == Discontinuity::Diverged
+            {
+                loss = Discontinuity::Diverged;
+            }
+        }
+        Some(loss)
+    })
 }
 
 /// Continues the stream after `from`, and returns the server's replication ID.
@@ -55,8 +91,7 @@ pub fn resume(
     connection: &mut RedisConnection,
     from: &StreamHead,
 ) -> io::Result<Result<String, Discontinuity>> {
-    let report = InfoReport::read(connection, "replication")?;
-    StreamHead::of(&report)?;
+    let report = read_history(connection)?;
     if let Some(discontinuity) = Discontinuity::of(&report, from) {
         return Ok(Err(discontinuity));
     }
@@ -74,7 +109,6 @@ pub fn start(
     connection: &mut RedisConnection,
     progress: Progress,
 ) -> io::Result<(File, StreamHead)> {
-    StreamHead::of(&InfoReport::read(connection, "replication")?)?;
     let reply = request(connection, "?", "-1")?;
     let ["+FULLRESYNC", id, offset] = Vec::from_iter(reply.split(' '))[..] else {
         return Err(unexpected_reply());
@@ -117,11 +151,13 @@ mod tests {
     fn a_stream_continues_only_within_its_history_and_the_backlog() {
         let report = InfoReport(
             "master_replid:new\nmaster_replid2:old\nsecond_repl_offset:200\n\
+             master_repl_offset:300\n\
              repl_backlog_active:1\nrepl_backlog_first_byte_offset:101\n"
                 .to_owned(),
         );
         for (id, offset, expected) in [
             ("new", 300, None),
+            ("new", 301, Some(Diverged)),
             ("new", 100, None),
             ("new", 99, Some(BacklogGone)),
             ("old", 199, None),
@@ -130,6 +166,8 @@ mod tests {
         ] {
             let from = StreamHead { replication_id: id.to_owned(), offset };
             assert_eq!(Discontinuity::of(&report, &from), expected, "{id} {offset}");
+            let shards = ["master_replid:third", &report.0].map(|it| InfoReport(it.to_owned()));
+            assert_eq!(find_loss(&shards, &[from]), expected.filter(|it| *it != BacklogGone));
         }
     }
 }

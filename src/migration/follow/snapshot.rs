@@ -2,17 +2,26 @@
 
 use std::sync::mpsc;
 
-use tandem_backup::import::{ImportOptions, RdbContent, RdbEntry, RdbFile, replicated_entries};
+use tandem_backup::import::{
+    ImportOptions, RdbContent, RdbEntry, RdbFile, ReplicatedItem, replicated_entries,
+};
 use tandem_backup::{BackupContext, BackupError, KeyFailure};
 use tandem_protocol::collections::raw::RawCursor;
 use tandem_redis::follow::{SnapshotContent, SnapshotPart, StreamApplier};
 
 /// The first message is empty, and means that all files are valid. An error is the last message.
-pub type SnapshotBatches = mpsc::Receiver<Result<Vec<SnapshotPart>, BackupError>>;
+pub type SnapshotBatches = mpsc::Receiver<Result<SnapshotBatch, BackupError>>;
+
+#[derive(Default)]
+pub struct SnapshotBatch {
+    pub parts: Vec<SnapshotPart>,
+    /// The unsupported items that have no key.
+    pub skipped: u64,
+}
 
 struct SnapshotSender {
-    sender: mpsc::SyncSender<Result<Vec<SnapshotPart>, BackupError>>,
-    parts: Vec<SnapshotPart>,
+    sender: mpsc::SyncSender<Result<SnapshotBatch, BackupError>>,
+    batch: SnapshotBatch,
     bytes: usize,
 }
 
@@ -25,7 +34,7 @@ pub fn parse<'scope>(
 ) -> SnapshotBatches {
     let (sender, batches) = mpsc::sync_channel(1);
     on_thread.spawn(move || {
-        let mut out = SnapshotSender { sender, parts: Vec::new(), bytes: 0 };
+        let mut out = SnapshotSender { sender, batch: SnapshotBatch::default(), bytes: 0 };
         let result = replicated_entries(import, context, files).and_then(|mut entries| {
             out.flush()?;
             entries.try_for_each(|entry| out.add(entry.map_err(BackupError::local)?))?;
@@ -38,11 +47,19 @@ pub fn parse<'scope>(
 }
 
 impl SnapshotSender {
-    fn add(&mut self, RdbEntry { key, content, deadline_ms }: RdbEntry) -> Result<(), BackupError> {
+    fn add(&mut self, item: ReplicatedItem) -> Result<(), BackupError> {
+        let ReplicatedItem::Entry(RdbEntry { key, content, deadline_ms }) = item else {
+            self.batch.skipped += 1;
+            return Ok(());
+        };
         let collection = match content {
             RdbContent::String(value) => {
                 let (bytes, content) = (value.len(), SnapshotContent::String(value));
                 return self.push(SnapshotPart { key, content, deadline_ms }, bytes);
+            }
+            RdbContent::Unsupported => {
+                let content = SnapshotContent::Omitted;
+                return self.push(SnapshotPart { key, content, deadline_ms }, 0);
             }
             RdbContent::Collection(collection) => collection,
         };
@@ -60,19 +77,19 @@ impl SnapshotSender {
 
     fn push(&mut self, part: SnapshotPart, value_bytes: usize) -> Result<(), BackupError> {
         let bytes = part.key.len() + value_bytes;
-        let is_full = self.parts.len() == StreamApplier::LOAD_PARTS_MAX
+        let is_full = self.batch.parts.len() == StreamApplier::LOAD_PARTS_MAX
             || self.bytes + bytes > StreamApplier::LOAD_BYTES_MAX;
-        if is_full && !self.parts.is_empty() {
+        if is_full && !self.batch.parts.is_empty() {
             self.flush()?;
         }
-        self.parts.push(part);
+        self.batch.parts.push(part);
         self.bytes += bytes;
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), BackupError> {
         self.bytes = 0;
-        let sent = self.sender.send(Ok(std::mem::take(&mut self.parts)));
+        let sent = self.sender.send(Ok(std::mem::take(&mut self.batch)));
         sent.map_err(|_| BackupError::local("the import has stopped"))
     }
 }

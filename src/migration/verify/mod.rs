@@ -1,4 +1,4 @@
-//! Compares every key of the source with Tandem, while both may be changing.
+//! Compares every key and function of the source with Tandem, while both may be changing.
 //!
 //! A key that differs is compared again once the importer has caught up. It is reported only if
 //! `WATCH` shows that the source has not changed it during such a comparison.
@@ -19,6 +19,7 @@ use tandem_rdb::reader::describe_key;
 use tandem_redis::follow::{FollowCheckpoint, FollowScope};
 
 use self::content::KeyContent;
+use crate::functions::FunctionLibraries;
 use crate::lag::catch_up;
 use crate::source::{ShardClient, Source};
 use crate::wall_ms;
@@ -102,6 +103,7 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
             progress: context.frontend.start(Stage::Compare, None),
         };
         verifier.catch_up()?;
+        verifier.compare_functions()?;
         (0..verifier.shards.len()).try_for_each(|shard| verifier.scan_source(shard))?;
         verifier.scan_tandem()?;
         verifier.settle_suspects()?;
@@ -118,6 +120,30 @@ impl Verifier<'_> {
         if self.is_followed {
             catch_up(&self.session, &mut self.shards, self.context.timeout)?;
         }
+        Ok(())
+    }
+
+    /// With a database in the URL, the cluster may also have the libraries of other applications.
+    fn compare_functions(&mut self) -> io::Result<()> {
+        let mut found = FunctionLibraries::of_source(&mut self.shards)?;
+        for _ in 0..WATCHED_ATTEMPTS {
+            self.catch_up()?;
+            let own = FunctionLibraries::of_cluster(&self.session)?;
+            let differences = match &found {
+                Ok(source) if self.scope.database.is_some() => source.missing_in(&own),
+                Ok(source) => [source.missing_in(&own), source.extra_in(&own)].concat(),
+                Err(cause) => vec![cause.clone()],
+            };
+            let again = FunctionLibraries::of_source(&mut self.shards)?;
+            if again == found {
+                self.result.different += differences.len() as u64;
+                self.result.differences.extend(differences.into_iter().take(LISTED_MAX));
+                return Ok(());
+            }
+            found = again;
+        }
+        self.result.changing += 1;
+        self.result.changing_keys.push("a function library".to_owned());
         Ok(())
     }
 

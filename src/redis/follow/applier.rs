@@ -11,7 +11,7 @@ use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_import_key};
 use super::FollowEnd;
 use super::batch::BatchPlanner;
 use super::checkpoint::{FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, message_of};
-use super::deadlines::DeadlineIndex;
+use super::index::KeyIndex;
 use super::stream::{ReplicatedCommand, ReplicationStream};
 use super::writer::{CheckpointWriter, CommitAttempt, FollowOptions};
 use crate::commands::errors::error_reply;
@@ -40,6 +40,8 @@ pub struct SnapshotPart {
 pub enum SnapshotContent {
     String(Bytes),
     Elements(RawChunk),
+    /// Tandem cannot store the key.
+    Omitted,
 }
 
 /// It must run in a `LocalSet`.
@@ -51,6 +53,8 @@ pub struct StreamApplier {
     /// The number of commands that this process has applied.
     pub applied: u64,
 }
+
+type KeyVisitor = fn(&mut BatchPlanner<'_>, &Bytes);
 
 /// What a batch was planned from.
 #[derive(Default)]
@@ -90,10 +94,10 @@ impl StreamApplier {
         }
     }
 
-    /// The number of commands that were skipped on request, since the snapshot.
+    /// The stored value.
     #[must_use]
-    pub fn skipped(&self) -> u64 {
-        self.writer.checkpoint.skipped
+    pub fn checkpoint(&self) -> &FollowCheckpoint {
+        &self.writer.checkpoint
     }
 
     /// The stored keys that need `ReplicationStream::insert_repair`.
@@ -112,15 +116,29 @@ impl StreamApplier {
         self.writer.check_ownership().await
     }
 
-    /// Discards the positions, so that no cutover completes until a snapshot has been loaded.
+    /// Records that no applied command has an unrecorded error, which a cutover waits for.
     ///
     /// # Errors
     /// The import has ended.
-    pub async fn discard_positions(&mut self) -> Result<(), FollowEnd> {
-        self.writer.index = DeadlineIndex::default();
-        let delete =
-            |planner: &mut BatchPlanner<'_>| planner.add_operation(JOURNAL_KEY, KeyOp::Delete);
-        self.writer.write(&FollowPhase::Loading, delete).await
+    pub async fn confirm(&mut self) -> Result<(), FollowEnd> {
+        if self.writer.checkpoint.is_confirmed() {
+            return Ok(());
+        }
+        self.writer.write(&self.writer.checkpoint.phase.clone(), |_| {}).await
+    }
+
+    /// Discards the positions, so that no cutover completes until the snapshot at the positions
+    /// `snapshot` has been loaded.
+    ///
+    /// # Errors
+    /// The import has ended.
+    pub async fn discard_positions(&mut self, snapshot: &[ShardPosition]) -> Result<(), FollowEnd> {
+        self.writer.index = KeyIndex::default();
+        let discard = |planner: &mut BatchPlanner<'_>| {
+            planner.add_operation(JOURNAL_KEY, KeyOp::Delete);
+            planner.batch.new_snapshot = Some(snapshot.to_vec());
+        };
+        self.writer.write(&FollowPhase::Loading, discard).await
     }
 
     /// Deletes all keys that the import copies.
@@ -140,32 +158,35 @@ impl StreamApplier {
         self.delete(self.writer.options.scope.databases(), &|_| true).await
     }
 
-    /// Writes the next parts of a snapshot, after `discard_positions` and `delete_all`.
+    /// Writes the next parts of a snapshot, after `discard_positions` and `delete_all`. `skipped`
+    /// counts the unsupported items that are no `SnapshotContent::Omitted`.
     ///
     /// # Errors
     /// The import has ended.
-    pub async fn load(&mut self, parts: &[SnapshotPart]) -> Result<(), FollowEnd> {
+    pub async fn load(&mut self, parts: &[SnapshotPart], skipped: u64) -> Result<(), FollowEnd> {
         let add = |planner: &mut BatchPlanner<'_>, part: &SnapshotPart| {
             let SnapshotPart { key, content, deadline_ms } = part;
             let ttl = deadline_ms.map_or(Ttl::Endless, |deadline| planner.ttl_until(deadline));
             let update =
                 |action, value| KeyOp::Update(Update { only: Only::Always, action }, value);
             match content {
+                _ if is_import_key(key) => planner.batch.skipped += 1,
+                SnapshotContent::Omitted => planner.omit(key),
                 SnapshotContent::String(value) => {
                     planner.add_operation(key.clone(), update(Action::Put(ttl), value.clone()));
                 }
                 SnapshotContent::Elements(chunk) => {
                     let append = Operation::Raw(RawOperation::Append(chunk.clone()));
-                    planner.add_operation(key.clone(), KeyOp::Collection(append.encode()));
-                    if ttl != Ttl::Endless {
-                        let expire = update(Action::Expire(ttl, When::Always), Bytes::new());
-                        planner.add_operation(key.clone(), expire);
-                    }
+                    let expire = (ttl != Ttl::Endless)
+                        .then(|| update(Action::Expire(ttl, When::Always), Bytes::new()));
+                    planner.add_elements(key, KeyOp::Collection(append.encode()), expire);
                 }
             }
         };
-        let parts = || parts.iter().filter(|part| !is_import_key(&part.key));
-        let add_all = |planner: &mut BatchPlanner<'_>| parts().for_each(|part| add(planner, part));
+        let add_all = |planner: &mut BatchPlanner<'_>| {
+            planner.batch.skipped = skipped;
+            parts.iter().for_each(|part| add(planner, part));
+        };
         self.writer.write(&FollowPhase::Loading, add_all).await
     }
 
@@ -188,6 +209,9 @@ impl StreamApplier {
         has_name: &dyn Fn(&[u8]) -> bool,
         stream: &mut ReplicationStream,
     ) -> Result<(), FollowEnd> {
+        if !self.writer.checkpoint.details.as_ref().is_some_and(|it| it.tracks_all_keys) {
+            self.complete_index().await?;
+        }
         let Some(first) = stream.units.front_mut() else { return Ok(()) };
         if first.commands.iter().any(|command| SLOT_COMMANDS.iter().any(|name| command.is(name))) {
             return Err(FollowEnd::SlotsMoved);
@@ -201,7 +225,7 @@ impl StreamApplier {
             self.delete(databases, has_name).await?;
             first.commands.clear();
         }
-        let (batch, planned) = self.writer.plan(|planner| self.plan(planner, stream));
+        let (mut batch, planned) = self.writer.plan(|planner| self.plan(planner, stream));
         if let Some((unit, command, cause)) = planned.unsupported.first()
             && !self.writer.options.skips_unsupported
         {
@@ -214,6 +238,13 @@ impl StreamApplier {
         }
         let mut positions = self.positions().to_vec();
         positions[shard].applied = stream.units[planned.count - 1].end;
+        let origins = self.writer.checkpoint.origins();
+        let mut last_writes = Vec::from_iter(origins.iter().map(|origin| origin.applied.offset));
+        if let Some(unit) = stream.units.range(..planned.count).rfind(|unit| unit.bytes > 0) {
+            last_writes[shard] = unit.end.offset;
+        }
+        batch.last_writes = Some(last_writes);
+        batch.may_fail = !planned.sources.is_empty();
         let is_alone = planned.count == 1;
         let outcome =
             self.writer.commit(batch, FollowPhase::Streaming(positions), is_alone).await?;
@@ -262,7 +293,7 @@ impl StreamApplier {
             }
             for command in &unit.commands {
                 if let Err(cause) = planner.add_replicated(command) {
-                    planner.batch.skipped += 1;
+                    planner.skip(command);
                     planned.unsupported.push((planned.count, command, cause));
                 }
                 planned.sources.resize(planner.batch.commands.len(), command);
@@ -273,12 +304,13 @@ impl StreamApplier {
     }
 
     /// A command that has succeeded on the source has failed in a committed batch. Its keys are
-    /// marked, so that a restart reads them from the source again.
+    /// marked, so that they are read from the source again.
     async fn on_errors(
         &mut self,
         sources: &[&ReplicatedCommand],
         errors: Vec<(usize, RespReply)>,
     ) -> Result<(), FollowEnd> {
+        let indices = Vec::from_iter(errors.iter().map(|(index, _)| *index));
         let mut failed = Vec::new();
         for (index, error) in errors {
             let cause = message_of(&error);
@@ -287,10 +319,8 @@ impl StreamApplier {
         }
         let Some((command, cause)) = failed.first() else { return Ok(()) };
         let skips = self.writer.options.skips_unsupported;
-        let record = |planner: &mut BatchPlanner<'_>| match skips {
-            true => planner.batch.skipped = failed.len() as u64,
-            false => failed.iter().for_each(|(command, _)| planner.mark_keys_stale(command)),
-        };
+        let record =
+            |planner: &mut BatchPlanner<'_>| planner.mark_failures(sources, &indices, skips);
         self.writer.write(&self.writer.checkpoint.phase.clone(), record).await?;
         if !skips {
             return Err(unapplied(command, cause));
@@ -305,30 +335,58 @@ impl StreamApplier {
         }
     }
 
+    /// Adds the keys without a TTL to the index of a checkpoint of version 1.
+    async fn complete_index(&mut self) -> Result<(), FollowEnd> {
+        let databases = self.writer.options.scope.databases();
+        self.for_each_key(&databases, &|_| true, |planner, key| planner.mark_existing(key)).await?;
+        let complete = |planner: &mut BatchPlanner<'_>| planner.batch.completes_index = true;
+        self.writer.write(&self.writer.checkpoint.phase.clone(), complete).await
+    }
+
     async fn delete(
         &mut self,
         databases: Vec<Database>,
         has_name: &dyn Fn(&[u8]) -> bool,
     ) -> Result<(), FollowEnd> {
-        let (session, phase) =
-            (self.writer.session().clone(), self.writer.checkpoint.phase.clone());
+        let delete: KeyVisitor = |planner, key| planner.add_operation(key.clone(), KeyOp::Delete);
+        let mut omitted = Vec::from_iter(self.writer.index.omitted_keys().cloned());
+        omitted.retain(|key| {
+            let (database, name) = Database::split(key);
+            databases.contains(&database) && has_name(name)
+        });
+        self.write_for_each(&omitted, delete).await?;
+        self.for_each_key(&databases, has_name, delete).await
+    }
+
+    /// Commits what `visit` plans for each stored key of a shard.
+    async fn for_each_key(
+        &mut self,
+        databases: &[Database],
+        has_name: &dyn Fn(&[u8]) -> bool,
+        visit: KeyVisitor,
+    ) -> Result<(), FollowEnd> {
+        let session = self.writer.session().clone();
         let failed = |error| error_reply(&error);
-        for database in databases {
+        for &database in databases {
             let range = async || DatabaseRange::new(&session, database, b"").await.map_err(failed);
             let mut scan = self.writer.retry(range).await?.scan();
             while let Some(mut keys) =
                 self.writer.retry(async || scan.next(&session).await.map_err(failed)).await?
             {
                 keys.retain(|key| !is_import_key(key) && has_name(Database::split(key).1));
-                let longest = keys.iter().map(Bytes::len).max().unwrap_or(1);
-                for keys in keys.chunks((BATCH_BYTES_MAX / longest).clamp(1, BATCH_COMMANDS_MAX)) {
-                    let delete = |planner: &mut BatchPlanner<'_>| {
-                        keys.iter()
-                            .for_each(|key| planner.add_operation(key.clone(), KeyOp::Delete));
-                    };
-                    self.writer.write(&phase, delete).await?;
-                }
+                self.write_for_each(&keys, visit).await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn write_for_each(&mut self, keys: &[Bytes], visit: KeyVisitor) -> Result<(), FollowEnd> {
+        let phase = self.writer.checkpoint.phase.clone();
+        let longest = keys.iter().map(Bytes::len).max().unwrap_or(1);
+        for keys in keys.chunks((BATCH_BYTES_MAX / longest).clamp(1, BATCH_COMMANDS_MAX)) {
+            let plan =
+                |planner: &mut BatchPlanner<'_>| keys.iter().for_each(|key| visit(planner, key));
+            self.writer.write(&phase, plan).await?;
         }
         Ok(())
     }

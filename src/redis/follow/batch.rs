@@ -1,4 +1,4 @@
-//! Plans one transaction: its commands, the keys that must not have expired, and the new deadlines.
+//! Plans one transaction: its commands, the keys that must exist, and the changes of the index.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,45 @@ use tandem_client::{Action, Only, Ttl, Update};
 use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 
-use super::checkpoint::{FollowScope, message_of};
-use super::deadlines::{DeadlineIndex, KeyHash, TrackedChanges, TrackedState};
+use super::checkpoint::{FollowScope, ShardPosition, message_of};
+use super::index::{KeyHash, KeyIndex, TrackedChanges, TrackedState};
 use super::stream::ReplicatedCommand;
 use crate::commands::databases::DatabaseProcedure;
 use crate::commands::dump::DumpProcedure;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::reply_format::ReplyFormat;
-use crate::commands::{CommandCall, CommandFlag, find, is_keyword, unsupported};
+use crate::commands::{CommandCall, CommandFlag, find, unsupported};
 use crate::execution::cluster::ClusterAccess;
 use crate::resp::reply::RespReply;
+
+/// A key that one of these commands has changed exists afterwards.
+const KEEPING_COMMANDS: [&str; 24] = [
+    "append",
+    "decr",
+    "decrby",
+    "geoadd",
+    "hincrby",
+    "hmset",
+    "hset",
+    "hsetnx",
+    "incr",
+    "incrby",
+    "lpush",
+    "persist",
+    "pexpireat",
+    "pfadd",
+    "rpush",
+    "sadd",
+    "set",
+    "setbit",
+    "xack",
+    "xadd",
+    "xclaim",
+    "xgroup",
+    "zadd",
+    "zincrby",
+];
 
 /// The commands of a transaction, and what they need.
 #[derive(Default)]
@@ -25,17 +53,27 @@ pub struct FollowBatch {
     pub commands: Vec<ParsedCommand>,
     /// The keys whose values the commands need.
     pub read_keys: Vec<Bytes>,
-    /// Those of them that have a TTL, and must still exist at the commit.
-    pub expiring: BTreeSet<Bytes>,
+    /// Those of them that the source had before the batch, which must still exist at the commit.
+    pub required: BTreeSet<Bytes>,
+    /// The keys that the commands may delete, or whose TTL they may remove, as a side effect.
+    pub uncertain: BTreeSet<Bytes>,
     pub changes: TrackedChanges,
-    /// The number of commands that are left out on request.
+    /// The number of commands and snapshot items that are left out on request.
     pub skipped: u64,
+    /// The batch discards the import, for a snapshot at these positions.
+    pub new_snapshot: Option<Vec<ShardPosition>>,
+    /// The new value of `CheckpointDetails::last_writes`.
+    pub last_writes: Option<Vec<u64>>,
+    /// The batch has commands of a stream, which may fail.
+    pub may_fail: bool,
+    /// After the batch, the index has all keys.
+    pub completes_index: bool,
 }
 
 /// Builds a batch while the wall clock stands still at `now_ms`.
 pub struct BatchPlanner<'a> {
     pub cluster: &'a ClusterAccess,
-    pub index: &'a DeadlineIndex,
+    pub index: &'a KeyIndex,
     pub scope: &'a FollowScope,
     pub now_ms: i64,
     /// A key that expires within this time is treated as expired.
@@ -44,7 +82,7 @@ pub struct BatchPlanner<'a> {
 }
 
 impl BatchPlanner<'_> {
-    /// Adds a command of the stream, unless it is out of scope or depends on a stale key.
+    /// Adds a command of the stream, unless it is out of scope or needs a stale or omitted key.
     ///
     /// # Errors
     /// Why Tandem cannot apply it.
@@ -85,15 +123,17 @@ impl BatchPlanner<'_> {
             }
             parsed => {
                 let keys = self.keys_of(&call, &parsed);
-                // The keys that its patterns name may have expired, so its result is read instead.
-                // So is that of a geo search for any members, which depends on the order of visits.
-                let is_arbitrary = spec.name.starts_with("geo")
-                    && spec.name != "geoadd"
-                    && call.args[2..].iter().any(|it| is_keyword(it, "any"));
-                match spec.has(CommandFlag::ReadsUndeclaredKeys) {
-                    _ if is_arbitrary => keys.iter().for_each(|key| self.mark_stale(key)),
-                    true => keys.iter().skip(1).for_each(|key| self.mark_stale(key)),
-                    false => self.add_parsed(parsed, keys),
+                // The result of these commands is read from the source instead. That of a geo
+                // search depends on the server's order of visits, unstable sort and rounding. The
+                // keys that the patterns of `SORT` name may be missing.
+                let stores_last = spec.name.starts_with("georadius")
+                    || spec.has(CommandFlag::ReadsUndeclaredKeys);
+                if spec.name == "geosearchstore" {
+                    keys.iter().take(1).for_each(|key| self.mark_stale(key));
+                } else if stores_last {
+                    keys.iter().skip(1).for_each(|key| self.mark_stale(key));
+                } else {
+                    self.add_parsed(parsed, &keys, KEEPING_COMMANDS.contains(&spec.name));
                 }
                 Ok(())
             }
@@ -107,15 +147,84 @@ impl BatchPlanner<'_> {
         self.batch.commands.push(ParsedCommand::SingleKey(operation));
     }
 
-    /// Marks the keys of a command that has failed.
-    pub fn mark_keys_stale(&mut self, command: &ReplicatedCommand) {
-        if let (Some(spec), Some(database)) =
-            (find(&command.args[0]), Database::new(command.database))
-        {
-            let call = CommandCall { spec, args: command.args.clone(), database };
-            let keys = self.keys_of(&call, &self.cluster.parse(&call));
-            keys.iter().for_each(|key| self.mark_stale(key));
+    /// Adds elements to a collection of a snapshot, unless its earlier elements were evicted.
+    pub fn add_elements(&mut self, key: &Bytes, append: KeyOp, expire: Option<KeyOp>) {
+        if !self.is_unusable(key) {
+            self.require(key);
+            std::iter::once(append)
+                .chain(expire)
+                .for_each(|op| self.add_operation(key.clone(), op));
         }
+    }
+
+    /// Records a key that Tandem has.
+    pub fn mark_existing(&mut self, key: &[u8]) {
+        if self.state(key) == TrackedState::Untracked {
+            self.set(key, TrackedState::Exists);
+        }
+    }
+
+    /// Records a command that is left out on request. Its keys are read from the source, and a key
+    /// that cannot be restored either is omitted, so that no key has only some of its changes.
+    pub fn skip(&mut self, command: &ReplicatedCommand) {
+        match &self.named_keys(command)[..] {
+            [key] if command.is("restore") => self.omit(key),
+            [key] if self.is_omitted(key) => self.batch.skipped += 1,
+            keys => {
+                self.batch.skipped += 1;
+                keys.iter().for_each(|key| self.mark_stale(key));
+            }
+        }
+    }
+
+    /// Deletes a key that Tandem cannot store.
+    pub fn omit(&mut self, key: &[u8]) {
+        let key = Bytes::copy_from_slice(key);
+        self.add_operation(key.clone(), KeyOp::Delete);
+        self.set(&key, TrackedState::Omitted(key.clone()));
+    }
+
+    /// Marks the keys of the commands of a committed batch that have failed, and of the later ones
+    /// that have used those keys. `failed` has ascending indices of `commands`.
+    pub fn mark_failures(
+        &mut self,
+        commands: &[&ReplicatedCommand],
+        failed: &[usize],
+        skips: bool,
+    ) {
+        let mut wrong = BTreeSet::new();
+        for (index, command) in commands.iter().enumerate() {
+            let (keys, has_failed) =
+                (self.named_keys(command), failed.binary_search(&index).is_ok());
+            if has_failed && skips {
+                self.skip(command);
+            } else if has_failed || keys.iter().any(|key| wrong.contains(key)) {
+                keys.iter().for_each(|key| self.mark_stale(key));
+            } else {
+                continue;
+            }
+            wrong.extend(keys);
+        }
+    }
+
+    /// The stored keys in a command that may be invalid. An unknown command usually starts with its
+    /// key.
+    fn named_keys(&self, command: &ReplicatedCommand) -> Vec<Bytes> {
+        let Some(database) = Database::new(command.database) else { return Vec::new() };
+        let mut keys = Vec::new();
+        if let Some(spec) = find(&command.args[0]) {
+            let call = CommandCall { spec, args: command.args.clone(), database };
+            match transfer(&self.cluster.parse(&call)) {
+                Some((from, to)) => keys.extend([from.clone(), to.clone()]),
+                None => keys.extend(self.cluster.stored_keys(&call)),
+            }
+        } else if let Some(name) = command.args.get(1)
+            && self.cluster.check_key(database, name).is_ok()
+        {
+            keys.push(database.key(name));
+        }
+        keys.retain(|key| self.scope.has_key(key));
+        keys
     }
 
     fn keys_of(&self, call: &CommandCall, parsed: &ParsedCommand) -> Vec<Bytes> {
@@ -138,24 +247,22 @@ impl BatchPlanner<'_> {
         Ttl::Milliseconds(deadline_ms.saturating_sub(self.now_ms).try_into().unwrap_or(0))
     }
 
-    fn add_parsed(&mut self, mut parsed: ParsedCommand, keys: Vec<Bytes>) {
+    fn add_parsed(&mut self, mut parsed: ParsedCommand, keys: &[Bytes], keeps_keys: bool) {
         let restored = restored_ttl(&parsed);
         let replaces = restored.is_some()
             || parsed.consists_of_steps() && parsed.operations().all(|it| replaces(&it.op));
-        let is_unusable =
-            |key: &Bytes| !self.scope.has_key(key) || !replaces && self.is_stale_or_expired(key);
-        if keys.iter().any(is_unusable) {
+        if !replaces && matches!(keys, [key] if self.is_omitted(key)) {
+            return;
+        }
+        if keys.iter().any(|key| !self.scope.has_key(key) || !replaces && self.is_unusable(key)) {
             return keys.iter().for_each(|key| self.mark_stale(key));
         }
         for key in keys.iter().filter(|_| !replaces) {
-            let hash = KeyHash::of(key);
-            if !self.batch.changes.contains_key(&hash)
-                && self.index.state(hash) != TrackedState::Untracked
-                && !planted(Mutant::ImportIgnoresExpiry)
-            {
-                self.batch.expiring.insert(key.clone());
-            }
+            self.require(key);
             self.batch.read_keys.push(key.clone());
+            if !keeps_keys {
+                self.batch.uncertain.insert(key.clone());
+            }
         }
         if let Some((from, to)) = transfer(&parsed) {
             self.set(to, self.state(from));
@@ -171,13 +278,25 @@ impl BatchPlanner<'_> {
         self.batch.commands.push(parsed);
     }
 
+    /// Makes the commit depend on a key that the source had. From now on, the key may exist.
+    fn require(&mut self, key: &Bytes) {
+        let hash = KeyHash::of(key);
+        if !self.batch.changes.contains_key(&hash)
+            && self.index.state(hash) != TrackedState::Untracked
+            && !planted(Mutant::ImportIgnoresExpiry)
+        {
+            self.batch.required.insert(key.clone());
+        }
+        self.mark_existing(key);
+    }
+
     /// Records the operation's TTL. A delete becomes blind, because the source sends one just when
     /// Tandem expires the key, which would be a conflict for an optimistic transaction.
     fn track(&mut self, operation: &mut KeyCommand) {
         let Some((update, _)) = operation.op.update() else { return };
         match update.action {
             Action::Put(ttl) | Action::Expire(ttl, _) => self.set_ttl(&operation.key, ttl),
-            Action::Delete => self.set_ttl(&operation.key, Ttl::Endless),
+            Action::Delete => self.set(&operation.key, TrackedState::Untracked),
             _ => {}
         }
         if operation.op == KeyOp::Delete {
@@ -186,12 +305,17 @@ impl BatchPlanner<'_> {
         }
     }
 
-    fn is_stale_or_expired(&self, key: &[u8]) -> bool {
+    fn is_omitted(&self, key: &[u8]) -> bool {
+        matches!(self.state(key), TrackedState::Omitted(_))
+    }
+
+    /// Whether Tandem is known to lack the value that the key has on the source.
+    fn is_unusable(&self, key: &[u8]) -> bool {
         match self.state(key) {
-            TrackedState::Untracked => false,
+            TrackedState::Untracked | TrackedState::Exists => false,
             TrackedState::Expires(_) if planted(Mutant::ImportIgnoresExpiry) => false,
             TrackedState::Expires(deadline) => deadline <= self.now_ms + self.margin_ms,
-            TrackedState::Stale(_) => true,
+            TrackedState::Stale(_) | TrackedState::Omitted(_) => true,
         }
     }
 
@@ -205,7 +329,7 @@ impl BatchPlanner<'_> {
             Ttl::Milliseconds(left) => {
                 self.set(key, TrackedState::Expires(self.now_ms.saturating_add_unsigned(left)));
             }
-            Ttl::Endless => self.set(key, TrackedState::Untracked),
+            Ttl::Endless => self.set(key, TrackedState::Exists),
             _ => {}
         }
     }

@@ -17,8 +17,9 @@ use crate::resp::reply::RespReply;
 pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(IMPORT_CHECKPOINT_KEY);
 pub(super) const JOURNAL_KEY: Bytes = Bytes::from_static(IMPORT_JOURNAL_KEY);
 
-/// The first byte of the stored value (docs/formats.md).
-const VERSION: u8 = 1;
+/// The first byte of the stored value (docs/formats.md). Version 2 appends `CheckpointDetails`.
+const VERSION_1: u8 = 1;
+const VERSION_2: u8 = 2;
 
 /// What an import copies.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -38,8 +39,25 @@ pub struct FollowCheckpoint {
     pub phase: FollowPhase,
     /// The number of keys that must be read from the source again.
     pub stale_keys: u64,
-    /// The unsupported commands that were skipped since the snapshot.
+    /// The unsupported commands and snapshot items that were skipped, apart from omitted keys.
     pub skipped: u64,
+    /// None in version 1, which must keep its encoding for the compare-and-swap.
+    #[serde(skip)]
+    pub(super) details: Option<CheckpointDetails>,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) struct CheckpointDetails {
+    /// The keys that the source has and Tandem cannot store.
+    pub omitted_keys: u64,
+    /// Whether the journal has all keys. That of version 1 has only the keys with a TTL.
+    pub tracks_all_keys: bool,
+    /// The positions of the snapshot that is being loaded.
+    pub loading: Vec<ShardPosition>,
+    /// For each shard, the offset after which its stream has changed no data, if that is known.
+    pub last_writes: Vec<u64>,
+    /// The last transaction has applied commands, whose errors only the next one can record.
+    pub is_unconfirmed: bool,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -118,24 +136,64 @@ impl FollowCheckpoint {
         swap(session, Some(self), &self.next(phase)).await.map_err(|error| message_of(&error))
     }
 
+    /// The number of keys that the source has and Tandem cannot store.
+    #[must_use]
+    pub fn omitted_keys(&self) -> u64 {
+        self.details.as_ref().map_or(0, |details| details.omitted_keys)
+    }
+
+    /// Whether the counts of stale, omitted and skipped data include all applied commands.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.details.as_ref().is_none_or(|details| !details.is_unconfirmed)
+    }
+
+    /// The points of the source's history that the stored data comes from. Only a snapshot that
+    /// includes all of them may replace the data.
+    #[must_use]
+    pub fn origins(&self) -> Vec<ShardPosition> {
+        let details = self.details.clone().unwrap_or_default();
+        let FollowPhase::Streaming(positions) = &self.phase else { return details.loading };
+        let mut origins = positions.clone();
+        for (origin, last_write) in origins.iter_mut().zip(details.last_writes) {
+            origin.applied.offset = last_write;
+        }
+        origins
+    }
+
     pub(super) async fn fetch(session: &Session) -> Result<Option<FollowCheckpoint>, RespReply> {
         let read = session.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
-        let decode = |value: &[u8]| postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok();
         let invalid = || {
             RespReply::error(
                 "ERR the key tandem:import in database 15 is not a checkpoint of this version; \
                  delete it, or use the version that wrote it",
             )
         };
-        read.item.map(|item| decode(&item.value).ok_or_else(invalid)).transpose()
+        read.item.map(|item| FollowCheckpoint::decode(&item.value).ok_or_else(invalid)).transpose()
     }
 
     pub(super) fn next(&self, phase: FollowPhase) -> FollowCheckpoint {
-        FollowCheckpoint { sequence: self.sequence + 1, phase, scope: self.scope.clone(), ..*self }
+        let (scope, details) = (self.scope.clone(), self.details.clone());
+        FollowCheckpoint { sequence: self.sequence + 1, phase, scope, details, ..*self }
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_extend(self, vec![VERSION]).expect("a checkpoint has an encoding").into()
+        let encoded = match &self.details {
+            None => postcard::to_extend(self, vec![VERSION_1]),
+            Some(details) => postcard::to_extend(&(self, details), vec![VERSION_2]),
+        };
+        encoded.expect("a checkpoint has an encoding").into()
+    }
+
+    fn decode(value: &[u8]) -> Option<FollowCheckpoint> {
+        match value.split_first()? {
+            (&VERSION_1, record) => postcard::from_bytes(record).ok(),
+            (&VERSION_2, record) => {
+                let (checkpoint, details) = postcard::from_bytes(record).ok()?;
+                Some(FollowCheckpoint { details: Some(details), ..checkpoint })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -162,4 +220,25 @@ pub(super) fn message_of(error: &RespReply) -> String {
     let RespReply::Error(failure) = error else { return "unexpected reply".to_owned() };
     let text = failure.to_string();
     text.split_once(' ').map_or(text.clone(), |(_code, message)| message.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a checkpoint of either version is encoded as it was stored, so it can be swapped.
+    //! Method: the bytes of version 1, and the same checkpoint with details.
+
+    use super::*;
+
+    #[test]
+    fn both_versions_keep_their_encoding() {
+        let stored = b"\x01\x07\x09\x01u\x00\x01\x01\x00\x02id\x64\x03\x04\x05";
+        let old = FollowCheckpoint::decode(stored).expect("it is version 1");
+        assert_eq!((old.origins()[0].applied.offset, old.stale_keys, old.skipped), (100, 4, 5));
+        assert_eq!(old.encode(), stored[..]);
+
+        let details = CheckpointDetails { loading: old.origins(), ..Default::default() };
+        let new = FollowCheckpoint { details: Some(details), ..old.next(FollowPhase::Loading) };
+        assert_eq!(new.origins(), old.origins());
+        assert_eq!(FollowCheckpoint::decode(&new.encode()), Some(new));
+    }
 }

@@ -10,7 +10,7 @@
 mod applier;
 mod batch;
 mod checkpoint;
-mod deadlines;
+mod index;
 mod rewrite;
 mod stream;
 mod writer;

@@ -14,9 +14,10 @@ use tandem_protocol::mutants::{Mutant, planted};
 use super::FollowEnd;
 use super::batch::{BatchPlanner, FollowBatch};
 use super::checkpoint::{
-    CHECKPOINT_KEY, FollowCheckpoint, FollowPhase, FollowScope, JOURNAL_KEY, message_of, swap,
+    CHECKPOINT_KEY, CheckpointDetails, FollowCheckpoint, FollowPhase, FollowScope, JOURNAL_KEY,
+    message_of, swap,
 };
-use super::deadlines::{DeadlineIndex, KeyHash, TrackedState};
+use super::index::{JournalWrite, KeyHash, KeyIndex, TrackedState};
 use crate::commands::CommandCall;
 use crate::commands::errors::{commit_failed, error_reply, is_unavailable};
 use crate::commands::key_command::{KeyCommand, KeyOp};
@@ -50,6 +51,9 @@ const JOURNAL_READ_ELEMENTS: usize = 64;
 /// The limit on what one transaction of the source reads, and on what it writes.
 const TRANSACTION_BYTES_MAX: usize = 2 << 30;
 
+/// The reply to `PTTL`.
+const TTL_OF_MISSING_KEY: i64 = -2;
+
 pub struct FollowOptions {
     pub scope: FollowScope,
     /// The timeout of each request. Requests are retried for as long as the cluster is unavailable.
@@ -67,12 +71,19 @@ pub enum CommitAttempt {
     Refused(String),
 }
 
+/// A key whose state a batch reads after its commands.
+struct KeyProbe {
+    key: KeyHash,
+    /// Its deadline, unless a command has removed the key or its TTL.
+    deadline_ms: Option<i64>,
+}
+
 pub struct CheckpointWriter {
     executor: Executor,
     pub options: FollowOptions,
     /// The stored value.
     pub checkpoint: FollowCheckpoint,
-    pub index: DeadlineIndex,
+    pub index: KeyIndex,
     margin_ms: i64,
 }
 
@@ -98,8 +109,9 @@ impl CheckpointWriter {
             phase: continued.map_or(FollowPhase::Loading, |found| found.phase.clone()),
             stale_keys: continued.map_or(0, |found| found.stale_keys),
             skipped: continued.map_or(0, |found| found.skipped),
+            details: Some(continued.and_then(|found| found.details.clone()).unwrap_or_default()),
         };
-        let index = DeadlineIndex::default();
+        let index = KeyIndex::default();
         let mut writer = CheckpointWriter { executor, options, checkpoint, index, margin_ms: 0 };
         writer.retry(async || cluster.fetch_format_2().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
@@ -155,15 +167,11 @@ impl CheckpointWriter {
         phase: FollowPhase,
         may_be_large: bool,
     ) -> Result<CommitAttempt, FollowEnd> {
+        let first_probe = batch.commands.len();
+        let probes = self.add_probes(&mut batch);
         let element_bytes_max = self.session().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
         let mut journal = self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
-        let skipped = self.checkpoint.skipped + batch.skipped;
-        let skipped = if phase == FollowPhase::Loading { 0 } else { skipped };
-        let next = FollowCheckpoint {
-            stale_keys: journal.stale_keys,
-            skipped,
-            ..self.checkpoint.next(phase)
-        };
+        let next = self.next_checkpoint(&mut batch, &journal, phase);
         if !journal.appended.is_empty() {
             let appended = std::mem::take(&mut journal.appended);
             batch.commands.push(self.on_journal("RPUSH", appended));
@@ -176,12 +184,12 @@ impl CheckpointWriter {
             KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
         batch.commands.push(ParsedCommand::SingleKey(put));
 
-        let expiring = Vec::from_iter(batch.expiring.iter().cloned());
+        let required = Vec::from_iter(batch.required.iter().cloned());
         let replies = match self.execute(batch, may_be_large).await {
             Ok(Some(replies)) => replies,
             Ok(None) => {
                 self.check_ownership().await?;
-                self.find_missing(expiring).await?;
+                self.find_missing(required).await?;
                 self.margin_ms = (2 * self.margin_ms).clamp(MARGIN_MS_MIN, MARGIN_MS_MAX);
                 return Ok(CommitAttempt::Retry);
             }
@@ -198,10 +206,79 @@ impl CheckpointWriter {
             }
         };
         self.index.on_committed(journal);
+        for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {
+            self.on_probed(probe, reply);
+        }
         (self.checkpoint, self.margin_ms) = (next, 0);
         let errors = replies.into_iter().enumerate();
         let errors = errors.filter(|(_, reply)| matches!(reply, RespReply::Error(_)));
         Ok(CommitAttempt::Committed(errors.collect()))
+    }
+
+    fn next_checkpoint(
+        &self,
+        batch: &mut FollowBatch,
+        journal: &JournalWrite,
+        phase: FollowPhase,
+    ) -> FollowCheckpoint {
+        let mut next = self.checkpoint.next(phase);
+        let details = next.details.get_or_insert_default();
+        if let Some(loading) = batch.new_snapshot.take() {
+            *details = CheckpointDetails { tracks_all_keys: true, loading, ..Default::default() };
+            next.skipped = 0;
+        } else if next.phase != FollowPhase::Loading {
+            details.loading.clear();
+        }
+        if let Some(last_writes) = batch.last_writes.take() {
+            details.last_writes = last_writes;
+        }
+        details.is_unconfirmed = batch.may_fail;
+        details.tracks_all_keys |= batch.completes_index;
+        details.omitted_keys = journal.omitted_keys;
+        next.stale_keys = journal.stale_keys;
+        next.skipped += batch.skipped;
+        next
+    }
+
+    /// Ends the batch with a `PTTL` of each uncertain key. The replies may be lost, so the journal
+    /// gets the state that is safe whatever they are.
+    fn add_probes(&self, batch: &mut FollowBatch) -> Vec<KeyProbe> {
+        let mut probes = Vec::new();
+        for key in std::mem::take(&mut batch.uncertain) {
+            let hash = KeyHash::of(&key);
+            let state = batch.changes.get(&hash).cloned().unwrap_or_else(|| self.index.state(hash));
+            let deadline_ms = match state {
+                TrackedState::Exists => None,
+                TrackedState::Expires(deadline_ms) => {
+                    batch.changes.insert(hash, TrackedState::Exists);
+                    Some(deadline_ms)
+                }
+                TrackedState::Untracked | TrackedState::Stale(_) | TrackedState::Omitted(_) => {
+                    continue;
+                }
+            };
+            let ttl = KeyCommand::new(&key, KeyOp::Stat, ReplyFormat::Ttl { seconds: false });
+            batch.commands.push(ParsedCommand::SingleKey(ttl));
+            probes.push(KeyProbe { key: hash, deadline_ms });
+        }
+        probes
+    }
+
+    fn on_probed(&mut self, KeyProbe { key, deadline_ms }: KeyProbe, reply: &RespReply) {
+        let now_ms = wall_ms();
+        let state = match (reply, deadline_ms) {
+            (RespReply::Integer(0..), Some(deadline)) => TrackedState::Expires(deadline),
+            // The batch may have given the key a deadline that has already passed.
+            (RespReply::Integer(TTL_OF_MISSING_KEY), Some(deadline))
+                if deadline <= now_ms + CLOCK_TOLERANCE_MS =>
+            {
+                TrackedState::Expires(deadline.min(now_ms))
+            }
+            // The key was renamed, or has lost its last element.
+            (RespReply::Integer(TTL_OF_MISSING_KEY), _) => TrackedState::Untracked,
+            _ => return,
+        };
+        self.index.correct(key, state);
     }
 
     /// Fails unless the stored checkpoint is still this importer's.
@@ -255,7 +332,7 @@ impl CheckpointWriter {
     ) -> Result<Option<Vec<RespReply>>, RespReply> {
         if batch.commands.iter().all(ParsedCommand::consists_of_steps) {
             let exists =
-                batch.expiring.iter().map(|key| Condition::new(key.clone(), Only::Present));
+                batch.required.iter().map(|key| Condition::new(key.clone(), Only::Present));
             let is_current = Condition::new(CHECKPOINT_KEY, Only::Value(self.checkpoint.encode()));
             let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
             let conditions = exists.chain(is_current).collect();
@@ -274,17 +351,17 @@ impl CheckpointWriter {
 
     async fn execute_optimistically(
         &self,
-        FollowBatch { commands, mut read_keys, expiring, .. }: FollowBatch,
+        FollowBatch { commands, mut read_keys, required, .. }: FollowBatch,
     ) -> Result<Option<Vec<RespReply>>, RespReply> {
         let mut transaction = self.session().transaction();
-        read_keys.extend([CHECKPOINT_KEY, JOURNAL_KEY]);
+        read_keys.extend(required.iter().cloned().chain([CHECKPOINT_KEY, JOURNAL_KEY]));
         read_keys.sort_unstable();
         read_keys.dedup();
         read_in_advance(&self.executor.cluster, read_keys, &mut transaction).await?;
         let stored = transaction.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
         let mut exists =
             |key| matches!(transaction.try_step(&Step::stat(key)), Ok(StepResult::Stat(_)));
-        if stored != Some(self.checkpoint.encode()) || !expiring.into_iter().all(&mut exists) {
+        if stored != Some(self.checkpoint.encode()) || !required.into_iter().all(&mut exists) {
             return Ok(None);
         }
         let commands = commands.into_iter().map(|command| (command, Database::DEFAULT)).collect();
@@ -300,24 +377,19 @@ impl CheckpointWriter {
         Ok((outcome != Commit::Conflict).then(|| replies.collect()))
     }
 
-    /// Corrects the index for those of the keys that do not exist.
+    /// Marks those of the keys as stale that have expired, or were evicted or deleted in Tandem.
     async fn find_missing(&mut self, keys: Vec<Bytes>) -> Result<(), FollowEnd> {
         let stats = self.retry(async || {
             let stats = keys.iter().map(|key| Command::Stat { key: key.clone() });
             let replies = self.session().execute_all(stats.collect()).await;
             replies.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error_reply(&error))
         });
-        let (stats, now_ms) = (stats.await?, wall_ms());
-        for (key, stat) in keys.iter().map(|key| KeyHash::of(key)).zip(stats) {
-            let (Reply::Absent { .. }, TrackedState::Expires(deadline)) =
-                (stat, self.index.state(key))
-            else {
-                continue;
-            };
-            // Long before its deadline, the key was renamed or has lost its last element.
-            let has_expired = deadline <= now_ms + CLOCK_TOLERANCE_MS;
-            let expired = has_expired.then_some(TrackedState::Expires(deadline.min(now_ms)));
-            self.index.set(key, expired.unwrap_or(TrackedState::Untracked));
+        let stats = stats.await?;
+        for (key, stat) in keys.iter().zip(stats) {
+            if matches!(stat, Reply::Absent { .. }) {
+                let stale = TrackedState::Stale(Bytes::copy_from_slice(key));
+                self.index.correct(KeyHash::of(key), stale);
+            }
         }
         Ok(())
     }

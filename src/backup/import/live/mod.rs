@@ -23,6 +23,8 @@ use crate::transfer::spool::{TemporaryFile, temporary_file_error};
 const REPLICA_WARNING: &str =
     "the server is a replica, so the copy lacks any writes that it has not received";
 
+const FUNCTIONS_WARNING: &str = "--scan omits the server's functions; load them with FUNCTION LOAD";
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum LiveCopyMethod {
     Replication,
@@ -37,7 +39,7 @@ pub struct LiveSource {
 
 pub struct LiveCopy {
     pub files: Vec<RdbFile>,
-    pub warning: Option<&'static str>,
+    pub warnings: Vec<&'static str>,
 }
 
 /// Copies a server, or all shards of the cluster that it belongs to.
@@ -46,10 +48,12 @@ pub fn copy(source: &LiveSource, timeout: Duration, progress: &Progress) -> io::
     let url = source.server.locate(timeout)?;
     let mut server = open(&url)?;
     let info = RedisInfo::read(&mut server)?;
+    let omits_functions = info.has_functions && source.method == LiveCopyMethod::Scan;
+    let mut warnings = Vec::from_iter(omits_functions.then_some(FUNCTIONS_WARNING));
     if !info.is_cluster {
         let file = copy_server(source, server, &info, None, progress)?;
-        let warning = (info.replication != RedisRole::Primary).then_some(REPLICA_WARNING);
-        return Ok(LiveCopy { files: vec![file], warning });
+        warnings.extend((info.replication != RedisRole::Primary).then_some(REPLICA_WARNING));
+        return Ok(LiveCopy { files: vec![file], warnings });
     }
     drop(server);
 
@@ -64,7 +68,7 @@ pub fn copy(source: &LiveSource, timeout: Duration, progress: &Progress) -> io::
     }
     // A key that has moved between two shards may be in neither of their copies.
     let cause = match cluster::shards(&url, &open) {
-        Ok(after) if after == shards => return Ok(LiveCopy { files, warning: None }),
+        Ok(after) if after == shards => return Ok(LiveCopy { files, warnings }),
         Ok(_) => "a slot has moved or a primary has failed over; repeat the import".to_owned(),
         Err(error) => error.to_string(),
     };

@@ -35,7 +35,7 @@ pub struct RdbImportOptions {
     pub now_ms: fn() -> u64,
 }
 
-/// The items of a file. What cannot be imported is an `ImportItem::Missing`.
+/// The items of a file. What cannot be imported is `Missing`, or a `MissingKey`.
 pub fn items<'a>(
     from: impl Read + 'a,
     options: RdbImportOptions,
@@ -112,6 +112,7 @@ impl<R: Read> RdbItemReader<R> {
         let value_max = self.options.limits.value_bytes_max as usize;
         let (mut string, mut builder) = (None, Ok(CollectionBuilder::new(source.kind, value_max)));
         let mut key = self.target_key(source);
+        let valid_key = key.clone().ok();
         self.reader.value(&mut |part| match part {
             _ if key.is_err() => {}
             RdbValuePart::String(value) => string = Some(value),
@@ -131,7 +132,11 @@ impl<R: Read> RdbItemReader<R> {
         let ttl = left_ms.map(Duration::from_millis);
         let unsupported = |cause: &str| {
             let key = describe_key(&source.name, source.database);
-            ImportItem::Missing(format!("{key}: it {cause}"))
+            let message = format!("{key}: it {cause}");
+            match valid_key {
+                Some(key) => ImportItem::MissingKey(key, message),
+                None => ImportItem::Missing(message),
+            }
         };
         out.push(match (key, string, content) {
             (Err(cause), ..) => unsupported(&cause),

@@ -58,7 +58,9 @@ pub(super) fn shown(item: Result<ImportItem, String>) -> String {
         }
         Ok(ImportItem::Skipped) => "skipped".to_owned(),
         Ok(ImportItem::Note(message)) => format!("note: {message}"),
-        Ok(ImportItem::Missing(message)) => format!("missing: {message}"),
+        Ok(ImportItem::Missing(message) | ImportItem::MissingKey(_, message)) => {
+            format!("missing: {message}")
+        }
         Err(message) => format!("error: {message}"),
     }
 }

@@ -129,7 +129,7 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
         }
         copied.map_err(|error| error.to_string())
     })?;
-    let mut items = Vec::from_iter(copied.warning.map(str::to_owned));
+    let mut items = Vec::from_iter(copied.warnings.into_iter().map(str::to_owned));
     for mut part in copied.files {
         part.file.rewind().expect("it is a file");
         let options = RdbImportOptions {
@@ -221,6 +221,13 @@ fn a_replica_is_copied_only_while_it_is_connected() {
     }
     let disconnecting = MockRedis { change: Some([":up", ":down"]), ..replica };
     assert_refused(&[disconnecting], &[LiveCopyMethod::Scan], "not synchronized");
+}
+
+#[test]
+fn a_scan_warns_that_it_omits_functions() {
+    let server = standalone("role:master\r\nnumber_of_libraries:1");
+    let items = import(&[server], "", LiveCopyMethod::Scan).expect("the replies are valid");
+    assert!(items.contains("omits the server's functions"), "{items}");
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! A Redis server that the sidecars' processes follow, as `import --follow` does (rule 69).
 //!
 //! Both processes take the import over from each other, and crash with their sidecars. The source
-//! keeps extending short TTLs, so keys expire in Tandem whenever the import lags. In the end,
+//! keeps extending short TTLs, so keys expire in Tandem whenever the import lags. Keys are also
+//! deleted in Tandem, as an eviction would. In the end, the source writes to each list, and
 //! `redis-import` requires Tandem's lists to equal those of the source.
 
 use std::cell::RefCell;
@@ -10,8 +11,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::Client;
+use tandem_client::{Action, BatchOutcome, Client, Only, Session, Update};
 use tandem_os::clock;
+use tandem_protocol::message::{Batch, Step, StepResult};
 use tandem_redis::follow::{
     FollowCheckpoint, FollowEnd, FollowOptions, FollowScope, ReplicatedCommand, ReplicationStream,
     ShardPosition, StreamApplier, StreamPosition,
@@ -22,6 +24,9 @@ use tokio::time::sleep;
 const WRITES: u64 = 16;
 const WRITE_INTERVAL: Duration = Duration::from_millis(30);
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The probability that an importer's key is deleted in Tandem after a batch, in parts per million.
+const EVICTION_PPM: u64 = 100_000;
 
 /// The source of the current round.
 pub type SharedSource = Rc<RefCell<Option<Rc<RefCell<SourceServer>>>>>;
@@ -122,6 +127,8 @@ impl SourceServer {
             if list.deadline_ms.take().is_some() {
                 self.stream += &format!("PERSIST {key}\n");
             }
+            list.elements.push("last".to_owned());
+            self.stream += &format!("RPUSH {key} last\n");
         }
         self.has_stopped = true;
     }
@@ -145,8 +152,25 @@ pub async fn follow(shared: SharedSource, client: Client, timeout: Duration, mut
     loop {
         sleep(IDLE_INTERVAL * rng.between(1, 40) as u32).await;
         let Some(source) = shared.borrow().clone() else { continue };
+        let evictions = Rng::new(!rng.clone().next_u64());
         // It ends if the other process takes over, or the cluster refuses a write.
-        drop(take_over(&source, &client, timeout).await);
+        drop(take_over(&source, &client, timeout, evictions).await);
+    }
+}
+
+/// Deletes a version of a key that precedes the source's last writes, however late it arrives.
+async fn evict(source: &RefCell<SourceServer>, session: &Session, key: Bytes) {
+    let read = Batch { conditions: Vec::new(), steps: vec![Step::stat(key.clone())] };
+    if let Ok(BatchOutcome::Committed { results, .. }) = session.execute_batch(read).await
+        && let [StepResult::Stat(metadata)] = &results[..]
+        && let Some(revision) = metadata.revision
+        && !source.borrow().has_stopped
+        && !source.borrow().is_imported
+    {
+        let delete =
+            Update { only: Only::Revision(revision), action: Action::UNCONDITIONAL_DELETE };
+        let steps = vec![Step::update(key, delete, Bytes::new())];
+        drop(session.execute_batch(Batch { conditions: Vec::new(), steps }).await);
     }
 }
 
@@ -154,6 +178,7 @@ async fn take_over(
     source: &RefCell<SourceServer>,
     client: &Client,
     timeout: Duration,
+    mut evictions: Rng,
 ) -> Result<(), FollowEnd> {
     let session = client.session().with_timeout(timeout);
     let found = FollowCheckpoint::read(&session).await.map_err(FollowEnd::Failed)?;
@@ -167,7 +192,7 @@ async fn take_over(
     }
     let replication_id = source.borrow().replication_id.clone();
     if applier.positions().first().is_none_or(|it| it.replication_id != replication_id) {
-        applier.discard_positions().await?;
+        applier.discard_positions(&[]).await?;
         let applied = StreamPosition { offset: 0, database: 0 };
         applier.set_positions(vec![ShardPosition { slots: None, replication_id, applied }]).await?;
     }
@@ -192,6 +217,12 @@ async fn take_over(
         match stream.oldest_received_ms() {
             Some(_) => applier.apply(0, &|_| true, &mut stream).await?,
             None => sleep(IDLE_INTERVAL).await,
+        }
+        let keys = Vec::from_iter(source.borrow().lists.keys().cloned());
+        if evictions.chance(EVICTION_PPM)
+            && let Some(key) = evictions.pick(&keys)
+        {
+            evict(source, &session, key.clone().into()).await;
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The expiry times of the source's keys, and the keys that are stale.
+//! The keys that the source has, with their expiry times, and the keys that are stale or omitted.
 //!
-//! Tandem expires a key on time, although the stream lags. A later command of the stream may still
-//! have found the key on the source, and extended its TTL. This index distinguishes such a key
-//! from one that did not exist. An entry for a key without a TTL is harmless.
+//! Tandem may evict a key, and it expires a key on time, although the stream lags. A later command
+//! of the stream may still have found the key on the source. This index distinguishes such a key
+//! from one that did not exist. An entry for a key that does not exist costs at most a repair.
 //!
 //! A journal in the cluster has the changes of the index, and is written with each transaction.
 //! Each write also repeats as many old entries, in a cycle, and a completed cycle trims what
 //! preceded it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -21,20 +21,28 @@ pub struct KeyHash([u8; 16]);
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum TrackedState {
-    /// The key has no TTL, or does not exist.
+    /// The key does not exist.
     Untracked,
     /// A Unix time in milliseconds.
     Expires(i64),
     /// The commands on this stored key are skipped until one replaces the key.
     Stale(Bytes),
+    /// The key has no TTL, or its TTL is unknown.
+    Exists,
+    /// Tandem cannot store this key. Its commands are skipped until one replaces the key.
+    Omitted(Bytes),
 }
 
 pub type TrackedChanges = BTreeMap<KeyHash, TrackedState>;
 
 #[derive(Default)]
-pub struct DeadlineIndex {
+pub struct KeyIndex {
     deadlines: BTreeMap<KeyHash, i64>,
+    existing: BTreeSet<KeyHash>,
     stale: BTreeMap<KeyHash, Bytes>,
+    omitted: BTreeMap<KeyHash, Bytes>,
+    /// The corrections that the next write adds to the journal.
+    unwritten: TrackedChanges,
     cycle: JournalCycle,
     /// No command that is still to come has found a key that expires before this time.
     horizon_ms: i64,
@@ -56,6 +64,7 @@ pub struct JournalWrite {
     /// The number of elements to remove from the start.
     pub trimmed: usize,
     pub stale_keys: u64,
+    pub omitted_keys: u64,
     changes: TrackedChanges,
     cycle: JournalCycle,
 }
@@ -66,13 +75,20 @@ impl KeyHash {
     }
 }
 
-impl DeadlineIndex {
+impl KeyIndex {
     pub fn state(&self, key: KeyHash) -> TrackedState {
-        match (self.deadlines.get(&key), self.stale.get(&key)) {
-            (Some(&deadline), _) => TrackedState::Expires(deadline),
-            (None, Some(name)) => TrackedState::Stale(name.clone()),
-            (None, None) => TrackedState::Untracked,
+        if self.existing.contains(&key) {
+            return TrackedState::Exists;
         }
+        let expires = self.deadlines.get(&key).copied().map(TrackedState::Expires);
+        expires
+            .or_else(|| self.stale.get(&key).cloned().map(TrackedState::Stale))
+            .or_else(|| self.omitted.get(&key).cloned().map(TrackedState::Omitted))
+            .unwrap_or(TrackedState::Untracked)
+    }
+
+    pub fn omitted_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.omitted.values()
     }
 
     pub fn stale_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
@@ -83,14 +99,23 @@ impl DeadlineIndex {
         self.horizon_ms = horizon_ms;
     }
 
-    /// Changes only the memory.
-    pub fn set(&mut self, key: KeyHash, state: TrackedState) {
+    /// Changes the memory now, and the journal with its next write.
+    pub fn correct(&mut self, key: KeyHash, state: TrackedState) {
+        self.set(key, state.clone());
+        self.unwritten.insert(key, state);
+    }
+
+    fn set(&mut self, key: KeyHash, state: TrackedState) {
+        self.existing.remove(&key);
+        self.omitted.remove(&key);
         self.deadlines.remove(&key);
         self.stale.remove(&key);
         match state {
             TrackedState::Untracked => {}
             TrackedState::Expires(deadline) => drop(self.deadlines.insert(key, deadline)),
             TrackedState::Stale(name) => drop(self.stale.insert(key, name)),
+            TrackedState::Exists => drop(self.existing.insert(key)),
+            TrackedState::Omitted(name) => drop(self.omitted.insert(key, name)),
         }
     }
 
@@ -109,9 +134,16 @@ impl DeadlineIndex {
 
     /// The write that records `changes`, in elements of at most `element_bytes_max`.
     pub fn prepare(&self, mut changes: TrackedChanges, element_bytes_max: usize) -> JournalWrite {
-        let is_stale = |state: &&TrackedState| matches!(state, TrackedState::Stale(_));
-        let replaced = changes.keys().filter(|key| self.stale.contains_key(key)).count();
-        let stale_keys = self.stale.len() - replaced + changes.values().filter(is_stale).count();
+        for (key, state) in &self.unwritten {
+            changes.entry(*key).or_insert_with(|| state.clone());
+        }
+        let count = |keys: &BTreeMap<KeyHash, Bytes>, is_added: fn(&TrackedState) -> bool| {
+            let replaced = changes.keys().filter(|key| keys.contains_key(key)).count();
+            let added = changes.values().filter(|state| is_added(state)).count();
+            (keys.len() - replaced + added) as u64
+        };
+        let stale_keys = count(&self.stale, |state| matches!(state, TrackedState::Stale(_)));
+        let omitted_keys = count(&self.omitted, |state| matches!(state, TrackedState::Omitted(_)));
         let (mut cycle, mut trimmed, mut encoded) = (self.cycle, 0, Vec::new());
         let repeated = self.entries_after(cycle.after, changes.len());
         let is_complete = repeated.len() < changes.len();
@@ -135,19 +167,22 @@ impl DeadlineIndex {
             let length = cycle.length - trimmed;
             cycle = JournalCycle { after: None, earlier: length, length };
         }
-        JournalWrite { appended, trimmed, stale_keys: stale_keys as u64, changes, cycle }
+        JournalWrite { appended, trimmed, stale_keys, omitted_keys, changes, cycle }
     }
 
     pub fn on_committed(&mut self, write: JournalWrite) {
         write.changes.into_iter().for_each(|(key, state)| self.set(key, state));
         self.cycle = write.cycle;
+        self.unwritten.clear();
     }
 
     fn entries_after(&self, after: Option<KeyHash>, count: usize) -> TrackedChanges {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let deadlines = self.deadlines.range(range).take(count).map(|(key, _)| *key);
         let stale = self.stale.range(range).take(count).map(|(key, _)| *key);
-        let mut keys = Vec::from_iter(deadlines.chain(stale));
+        let omitted = self.omitted.range(range).take(count).map(|(key, _)| *key);
+        let existing = self.existing.range(range).take(count).copied();
+        let mut keys = Vec::from_iter(deadlines.chain(stale).chain(omitted).chain(existing));
         keys.sort_unstable();
         keys.into_iter().take(count).map(|key| (key, self.state(key))).collect()
     }
@@ -173,27 +208,32 @@ mod tests {
             seed = xxh3_64(&seed.to_le_bytes());
             seed % bound
         };
-        let (mut index, mut journal) = (DeadlineIndex::default(), Vec::new());
+        let (mut index, mut journal) = (KeyIndex::default(), Vec::new());
         for round in 0..1_000 {
-            let changes = (0..below(6)).map(|_| {
+            let count = below(6) as usize;
+            let mut changes = std::iter::repeat_with(|| {
                 let key = Bytes::from(below(50).to_string());
                 let states = [
                     TrackedState::Untracked,
                     TrackedState::Expires(round),
                     TrackedState::Stale(key.clone()),
+                    TrackedState::Exists,
+                    TrackedState::Omitted(key.clone()),
                 ];
-                (KeyHash::of(&key), states[below(3) as usize].clone())
+                (KeyHash::of(&key), states[below(5) as usize].clone())
             });
-            let write = index.prepare(changes.collect(), 50);
+            changes.by_ref().take(count % 2).for_each(|(key, state)| index.correct(key, state));
+            let write = index.prepare(changes.take(count).collect(), 50);
             journal.extend(write.appended.clone());
             journal.drain(..write.trimmed);
-            let stale_keys = write.stale_keys;
+            let counts = (write.stale_keys, write.omitted_keys);
             index.on_committed(write);
-            assert_eq!(index.stale.len() as u64, stale_keys);
+            assert_eq!((index.stale.len() as u64, index.omitted.len() as u64), counts);
 
-            let (mut restored, mut rest) = (DeadlineIndex::default(), Vec::new());
+            let (mut restored, mut rest) = (KeyIndex::default(), Vec::new());
             journal.iter().for_each(|element| restored.replay(element, &mut rest));
             assert_eq!((&restored.deadlines, &restored.stale), (&index.deadlines, &index.stale));
+            assert_eq!((&restored.existing, &restored.omitted), (&index.existing, &index.omitted));
             assert!(rest.is_empty() && journal.len() < 150, "{} elements", journal.len());
             if round % 100 == 0 {
                 index = restored;
