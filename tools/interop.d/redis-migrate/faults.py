@@ -83,13 +83,16 @@ def unsupported_commands_stop(migration: Migration) -> None:
     until_copied("KEYS *", "after before inside")
     importer.kill()
 
-    # A command that fails in Tandem stops the import too, and a restart repairs its key.
+    # A command that fails in Tandem stops the import too, and a restart repairs its key and the copy.
     importer = migration.follow()
     ask(PORT, "SET list string")
-    ask(SOURCE_PORT, "RPUSH list a")
+    ask(SOURCE_PORT, "MULTI", "RPUSH list a", "COPY list copy", "EXEC")
     expect(importer.wait(60), 5, "the importer's exit code")
     expect_text(migration.log.read_text(), 'cannot apply RPUSH "list"')
-    migration.cut_over(migration.follow())
+    importer = migration.follow()
+    expect_text(migration.tandem("cutover", SOURCE_URL, code=5), "has skipped 1 unsupported item")
+    migration.tandem("cutover", SOURCE_URL, "--accept-differences", "--max-pause", "20s")
+    migration.cut_over(importer)
 
 
 def failed_cutovers_change_nothing(migration: Migration) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import faults
 import guide
+import integrity
 import queues
 import sources
 import speed
@@ -20,6 +21,7 @@ from migration import Migration
 SCENARIOS: dict[str, list[Callable[[Migration], None]]] = {
     "guide": [guide.run],
     "faults": faults.SCENARIOS,
+    "integrity": integrity.SCENARIOS,
     "sources": sources.SCENARIOS,
     "commands": [workload.random_commands],
     "queues": [queues.run],
@@ -42,7 +44,7 @@ def main() -> int:
         parser.error(f"unknown scenario {min(unknown)}; choose from {', '.join(SCENARIOS)}")
     stores.stop_on_sigterm()
     with stores.tandem(options.build) as store:
-        for name in options.names or ["guide", "faults", "sources", "commands"]:
+        for name in options.names or ["guide", "faults", "integrity", "sources", "commands"]:
             for scenario in SCENARIOS[name]:
                 started = time.monotonic()
                 try:

@@ -71,6 +71,7 @@ class Migration(ExitStack):
         version = subprocess.check_output([options.server, "--version"], text=True)
         self.is_redis_6 = " v=6." in version
         expect(text_of(stores.PORT, "FLUSHALL"), "OK", "FLUSHALL")
+        expect(text_of(stores.PORT, "FUNCTION FLUSH"), "OK", "FUNCTION FLUSH")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
