@@ -16,7 +16,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FallocateFlags, RenameFlags, SeekFrom, fallocate, renameat_with, seek};
+use rustix::fs::{
+    Advice, CWD, FallocateFlags, RenameFlags, SeekFrom, fadvise, fallocate, renameat_with, seek,
+};
 use rustix::io::{Errno, retry_on_intr};
 
 /// Bytes that are read or written at a time.
@@ -109,10 +111,24 @@ fn data_end(file: &File) -> io::Result<u64> {
 /// The length of `bytes` without trailing zeros.
 #[must_use]
 pub fn written(bytes: &[u8]) -> usize {
-    let is_empty = |step: &&[u8]| step.iter().all(|&byte| byte == 0);
-    let empty: usize = bytes.rchunks(4_096).take_while(is_empty).map(<[u8]>::len).sum();
+    static ZEROS: [u8; 4_096] = [0; 4_096];
+    let is_empty = |step: &&[u8]| **step == ZEROS[..step.len()];
+    let empty: usize = bytes.rchunks(ZEROS.len()).take_while(is_empty).map(<[u8]>::len).sum();
     let rest = &bytes[..bytes.len() - empty];
     rest.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
+}
+
+/// Whether a read failed because the stored data is damaged. File systems with checksums also
+/// report `EBADMSG` and `EUCLEAN`.
+#[must_use]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+/// Asks the kernel to drop a file's clean pages, so that the next read comes from the disk.
+pub fn evict(path: &Path) {
+    // The next read reports any error.
+    let _ = File::open(path).and_then(|file| Ok(fadvise(file, 0, None, Advice::DontNeed)?));
 }
 
 /// Atomically replaces a file's content. Readers, and a process after a crash, see
@@ -134,7 +150,7 @@ pub fn replace(
         return Err(io::ErrorKind::IsADirectory.into());
     }
     let new = spare(path);
-    write(&new, content.as_ref(), access, lasting)?;
+    overwrite(&new, content.as_ref(), access, lasting)?;
     let is_kept = match renameat_with(CWD, new.as_path(), CWD, path, RenameFlags::EXCHANGE) {
         Ok(()) => true,
         // There is no old file, or the file system cannot exchange two files.
@@ -149,7 +165,7 @@ pub fn replace(
     }
     if !is_kept {
         // If this fails, the next replacement needs new space.
-        let _ = write(&new, content.as_ref(), access, lasting);
+        let _ = overwrite(&new, content.as_ref(), access, lasting);
     }
     Ok(())
 }
@@ -161,15 +177,20 @@ pub fn was_replaced(path: &Path) -> bool {
 }
 
 /// The file that holds the space for the next replacement of `path`.
-fn spare(path: &Path) -> PathBuf {
+#[must_use]
+pub fn spare(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");
     path.with_file_name(name)
 }
 
-/// Overwrites a file without truncating it first, so that its space is reused.
-fn write(
+/// Overwrites a file without truncating it first, so that its space is reused. Unlike `replace`,
+/// this is not atomic.
+///
+/// # Errors
+/// An I/O error.
+pub fn overwrite(
     path: &Path,
     content: &[u8],
     access: FileReadPermission,

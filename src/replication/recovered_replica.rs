@@ -4,7 +4,9 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
 use tandem_protocol::message::{DedupSnapshot, LogEnd, RecordedOutcome, StoredKeySetReport};
-use tandem_protocol::types::{Configuration, Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry};
+use tandem_protocol::types::{
+    Configuration, Epoch, Expiry, Incarnation, Key, KeySet, Op, ReplicationLogEntry, ServerId,
+};
 
 use super::history::EpochHistory;
 use super::lease::PersistedPromise;
@@ -18,6 +20,15 @@ pub struct PersistentState {
     pub persisted: Vec<PersistedPromise>,
     /// The replica is a complete copy once its log reaches this op. `None` during a resync.
     pub complete_at: Option<Op>,
+}
+
+/// The durable record that a worker's disk has lost writes that it had synced (rule 75).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum WriteLoss {
+    /// No incarnation has written to the log since, so the next registration reports the loss.
+    Unreported,
+    /// This incarnation has reported the loss, which concerns only earlier incarnations.
+    Before(Incarnation),
 }
 
 /// One key set, as a durable engine recovers it.
@@ -61,6 +72,22 @@ impl RecoveredReplica {
         StoredKeySetReport { set: self.set, configuration, end: self.log_end() }
     }
 
+    /// As `stored`, on a disk of `server` that may have lost writes. Such a replica does not count
+    /// as complete until it is a member again, because a rebuild would let it stand in for the
+    /// incarnation that acknowledged those writes.
+    #[must_use]
+    pub fn stored_after(&self, server: ServerId, loss: Option<WriteLoss>) -> StoredKeySetReport {
+        let mut members = self.persistent_state.configuration.iter().flat_map(|it| it.members());
+        let is_current = match loss {
+            None => true,
+            Some(WriteLoss::Unreported) => false,
+            Some(WriteLoss::Before(first)) => {
+                members.any(|it| it.server == server && it.incarnation >= first)
+            }
+        };
+        StoredKeySetReport { end: self.log_end().filter(|_| is_current), ..self.stored() }
+    }
+
     /// Whether the window starts right after the commit point and has no gaps.
     #[must_use]
     pub fn is_contiguous(&self) -> bool {
@@ -88,5 +115,40 @@ impl ReplicaSnapshots {
     #[must_use]
     pub fn into_sets(self) -> Vec<RecoveredReplica> {
         self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: after a loss of writes, a replica counts as complete only once it has rejoined.
+    //! Method: a complete replica whose configuration names one incarnation of its server.
+
+    use super::*;
+    use crate::worker::harness::configuration;
+
+    #[test]
+    fn a_replica_that_lost_writes_is_not_reported_as_complete() {
+        let configuration = configuration(1, 1, &[2]);
+        let member = configuration.primary;
+        let replica = RecoveredReplica {
+            set: KeySet(0),
+            persistent_state: PersistentState {
+                configuration: Some(configuration),
+                persisted: Vec::new(),
+                complete_at: Some(Op(0)),
+            },
+            committed: Op(0),
+            committed_epoch: Epoch(0),
+            dedup: DedupSnapshot::default(),
+            window: Vec::new(),
+            expiries: Vec::new(),
+            history: EpochHistory::default(),
+            outcomes: Vec::new(),
+        };
+        let is_complete = |loss| replica.stored_after(member.server, loss).end.is_some();
+        assert!(is_complete(None));
+        assert!(!is_complete(Some(WriteLoss::Unreported)));
+        assert!(!is_complete(Some(WriteLoss::Before(Incarnation(member.incarnation.0 + 1)))));
+        assert!(is_complete(Some(WriteLoss::Before(member.incarnation))));
     }
 }

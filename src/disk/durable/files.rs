@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
@@ -21,7 +21,7 @@ pub trait LogFile: Debug + Send {
 }
 
 /// The directory that contains the log's files.
-pub trait LogDirectory: Debug + Send {
+pub trait LogDirectory: Debug + Send + Sync {
     /// The names of the files.
     fn names(&self) -> io::Result<Vec<String>>;
 
@@ -36,6 +36,11 @@ pub trait LogDirectory: Debug + Send {
 
     /// Reads an entire file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+
+    /// Reads `length` bytes at `offset`, or fewer at the end of the file.
+    fn read_at(&self, name: &str, offset: usize, length: usize) -> io::Result<Vec<u8>> {
+        Ok(self.read(name)?.into_iter().skip(offset).take(length).collect())
+    }
 
     /// Renames a file atomically.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -106,7 +111,13 @@ impl FsLogDirectory {
     /// Opens the directory at `path`, creating it if necessary.
     pub fn open(path: &Path) -> io::Result<FsLogDirectory> {
         persist::create_directory(path)?;
-        Ok(FsLogDirectory(path.into()))
+        Ok(FsLogDirectory::existing(path))
+    }
+
+    /// The directory at `path`, without any write to the disk.
+    #[must_use]
+    pub fn existing(path: &Path) -> FsLogDirectory {
+        FsLogDirectory(path.into())
     }
 }
 
@@ -151,6 +162,14 @@ impl LogDirectory for FsLogDirectory {
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         fs::read(self.0.join(name))
+    }
+
+    fn read_at(&self, name: &str, offset: usize, length: usize) -> io::Result<Vec<u8>> {
+        let mut file = File::open(self.0.join(name))?;
+        file.seek(SeekFrom::Start(offset as u64))?;
+        let mut bytes = Vec::with_capacity(length);
+        file.take(length as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

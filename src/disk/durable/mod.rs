@@ -144,6 +144,8 @@ pub struct GroupCommitBatch {
     /// Batches are numbered from 1.
     pub number: u64,
     pub payload: VectoredBuffer,
+    /// The incarnation that this batch or an earlier one has recorded, since the engine was opened.
+    pub incarnation: Option<Incarnation>,
 }
 
 /// The durable engine of one worker.
@@ -152,6 +154,8 @@ pub struct DurableEngine {
     reads: DiskReadQueue,
     counter: KeyCounter,
     identity: Option<Incarnation>,
+    /// Whether `set_incarnation` was called.
+    is_registered: bool,
     /// The encoded records of the next batch.
     batch: VectoredBuffer,
     /// Whether a completion is waiting for `batch`, so that it must be written soon.
@@ -254,6 +258,7 @@ impl DurableEngine {
             reads: DiskReadQueue::new(limits.allow_large(), IoProbe::SYSTEM),
             counter,
             identity,
+            is_registered: false,
             batch: VectoredBuffer::default(),
             urgent: false,
             batches: 0,
@@ -288,6 +293,7 @@ impl DurableEngine {
     /// Records that all later state belongs to `incarnation`.
     pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         self.identity = Some(incarnation);
+        self.is_registered = true;
         self.urgent = true;
         LogRecord::Identity(incarnation).encode(&mut self.batch);
     }
@@ -419,7 +425,9 @@ impl DurableEngine {
         self.urgent = false;
         self.batches += 1;
         self.since_checkpoint += self.batch.len() as u64;
-        GroupCommitBatch { number: self.batches, payload: std::mem::take(&mut self.batch) }
+        let incarnation = self.identity.filter(|_| self.is_registered);
+        let payload = std::mem::take(&mut self.batch);
+        GroupCommitBatch { number: self.batches, payload, incarnation }
     }
 
     /// Records that all batches up to `number` are durable, and returns their completions.

@@ -5,10 +5,11 @@
 //!   frame    start marker, length, length checksum, payload checksum, payload, end marker
 //! ```
 //!
-//! The format distinguishes a torn write from corruption. A torn frame lacks entire sectors or its
-//! tail, which still read as zeros. A frame with no such gap and a wrong checksum once reached the
-//! disk completely, so it is corrupt.
+//! A torn frame lacks entire sectors or its tail, which still read as zeros. A frame with no such
+//! gap and a wrong checksum once reached the disk completely, so it is corrupt. A synced frame that
+//! has lost a sector looks torn too: see `scan`.
 
+use tandem_os::persist::written;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::durable::log::LogError;
@@ -144,7 +145,7 @@ pub enum LogFrame<'a> {
 pub fn frame(number: u64, bytes: &[u8], at: usize) -> LogFrame<'_> {
     let rest = &bytes[at..];
     if rest.first().is_none_or(|&first| first == 0) {
-        return if rest.iter().all(|&byte| byte == 0) { LogFrame::End } else { LogFrame::Torn };
+        return if written(rest) == 0 { LogFrame::End } else { LogFrame::Torn };
     }
     let torn_or_corrupt = |part: &[u8]| {
         let torn = part.last() == Some(&0) || has_hole(part, at);

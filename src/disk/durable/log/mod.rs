@@ -4,6 +4,10 @@
 //! ```text
 //!   00000000000000a1.log   header | frame | frame | ... | zeros
 //!   00000000000000a2.log   header | frame | ...         <- active file
+//!   00000000000000a2.parity   rebuilds bad pages of that file (`parity`)
+//!   synced                 how far the log is known to be synced (`markers`)
+//!   lost-writes            exists after damage beyond repair (`markers`)
+//!   *.log.cut-1            a file that was cut off by such damage (`recovery`)
 //!   next.log.new           the preallocated next file
 //!   reserve                space for starting on a full disk
 //! ```
@@ -17,13 +21,29 @@
 //! new file, so that a hole in synced data is never mistaken for the end of the log. If the disk is
 //! full, it appends to the newest file instead, and if that file is full too, it uses the reserve.
 
+mod check;
 pub(super) mod frames;
+mod markers;
+mod pages;
+mod parity;
+mod protector;
 mod recovery;
+mod scan;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 
+use tandem_os::persist::written;
+use tandem_protocol::types::Incarnation;
+use tandem_replication::recovered_replica::WriteLoss;
+
+pub use self::check::{LogCheck, verify};
+use self::markers::{LOSS_NAME, SyncedPosition};
+use self::parity::parity_name;
+pub use self::protector::LogProtector;
+use self::protector::SyncProgress;
 use super::files::{LogDirectory, LogFile};
 #[cfg(test)]
 use super::tests::is_planted;
@@ -31,6 +51,9 @@ use crate::durable::log::frames::{FORMAT, HEADER_BYTES, PreviousLogFileInfo, hea
 use crate::durable::log::recovery::{LogSegment, RecoveredLog};
 
 const NEW_NAME: &str = "next.log.new";
+
+/// Part of the name of each file that was cut off by damage.
+const CUT_INFIX: &str = ".cut-";
 
 /// A file that only reserves space. A start on a full disk removes it, or turns it into a log file.
 /// It is slightly larger than a log file, which leaves space for the other writes during startup.
@@ -44,7 +67,7 @@ const START_BYTES: u64 = 1 << 20;
 /// An error from reading or writing the log.
 #[derive(Debug)]
 pub enum LogError {
-    /// A file is missing or corrupt.
+    /// A file has intact records that contradict each other, or an invalid header.
     Corrupt {
         file: String,
         detail: String,
@@ -132,7 +155,7 @@ impl ReplayError {
 /// A log that is open for writing.
 #[derive(Debug)]
 pub struct WriteAheadLog {
-    directory: Box<dyn LogDirectory>,
+    directory: Arc<dyn LogDirectory>,
     file: Box<dyn LogFile>,
     /// The number of the active file.
     number: u64,
@@ -146,16 +169,26 @@ pub struct WriteAheadLog {
     /// Whether the reserve file exists.
     reserved: bool,
     file_bytes: u64,
+    /// The marker of the synced position, if the disk had space for it.
+    synced_marker: Option<Box<dyn LogFile>>,
+    progress: Arc<SyncProgress>,
+    write_loss: Option<WriteLoss>,
+}
+
+impl Drop for WriteAheadLog {
+    fn drop(&mut self) {
+        self.progress.close();
+    }
 }
 
 impl WriteAheadLog {
     /// Opens the log in `directory`, and passes every payload from file number `from` onwards to
     /// `found`, oldest first. All these payloads are durable on return. Older files are kept until
-    /// `forget_below`.
+    /// `remove_below`. After damage beyond repair, only the earlier payloads are passed, and
+    /// `write_loss` reports that.
     ///
     /// # Errors
-    /// The files are corrupt, or cannot be made durable. At most torn writes have been removed by
-    /// then.
+    /// A payload cannot be replayed, or the files cannot be made durable.
     pub fn open(
         directory: Box<dyn LogDirectory>,
         from: u64,
@@ -165,31 +198,83 @@ impl WriteAheadLog {
         let names = directory.names().map_err(|error| io_error("(log directory)", error))?;
         // A reserve that is truncated, or was sized for smaller files, cannot serve as a log file.
         let reserved = directory.length(RESERVE_NAME).is_ok_and(|it| it >= file_bytes);
-        let numbers = numbers(&names);
-        let retained: Vec<u64> = numbers.iter().copied().filter(|&it| it >= from).collect();
-        check_complete(&retained, from)?;
-        let mut opened = RecoveredLog::read(&*directory, &retained, found)?;
+        let mut files = numbers(&names);
+        let retained = files.split_off(files.partition_point(|&it| it < from));
+        let mut opened = RecoveredLog::read(&*directory, from, &retained, found)?;
         if !is_planted(InjectedLogBug::NotSyncedAtOpen) {
             opened.make_durable(&*directory)?;
         }
+        let write_loss = markers::read_loss(&*directory);
+        let write_loss = write_loss.map_err(|error| io_error(LOSS_NAME, error))?;
+        // A crash, or an earlier version, may have left the parity of removed files.
+        let unused = numbers_of(&names, ".parity").filter(|&it| it < from).map(parity_name);
+        for name in unused.chain(names.iter().filter(|it| *it == pages::REPAIR_NAME).cloned()) {
+            pages::remove(&*directory, &name).map_err(|error| io_error(&name, error))?;
+        }
+        // Starting a file below also makes the marker's directory entry durable.
+        let synced_marker = SyncedPosition::open(&*directory).ok();
+        let progress = Arc::new(SyncProgress::default());
+        opened.segments.iter().for_each(|it| progress.on_synced(it.number, it.end));
         let newest = opened.segments.last();
         let current = ActiveLogFile::begin(&*directory, from, newest, file_bytes, reserved)?;
         let ActiveLogFile { file, number, end, bytes, took_reserve } = current;
-        let files = numbers.into_iter().filter(|&it| it < number).collect();
+        files.extend(opened.segments.iter().map(|it| it.number).filter(|&it| it < number));
         let reserved = reserved && !took_reserve;
         let mut log = WriteAheadLog {
-            directory,
+            directory: directory.into(),
             file,
             number,
             end,
             bytes,
-            files,
+            files: files.into(),
             spare: None,
             reserved,
             file_bytes,
+            synced_marker,
+            progress,
+            write_loss,
         };
+        log.record_synced();
         log.preallocate()?;
         Ok(log)
+    }
+
+    /// The background work of this log, for another thread.
+    #[must_use]
+    pub fn protector(&self) -> LogProtector {
+        LogProtector::new(self.directory.clone(), self.progress.clone())
+    }
+
+    /// Whether this log has lost synced writes.
+    #[must_use]
+    pub fn write_loss(&self) -> Option<WriteLoss> {
+        self.write_loss
+    }
+
+    /// Durably records that the worker may lack writes that it has acknowledged.
+    ///
+    /// # Errors
+    /// `Full`, or an I/O error.
+    pub fn mark_write_loss(&mut self) -> Result<(), LogError> {
+        self.store_loss(WriteLoss::Unreported)
+    }
+
+    /// A synced record names `incarnation`, whose registration has reported any loss. Call this
+    /// before anything is acknowledged.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn on_incarnation_synced(&mut self, incarnation: Incarnation) -> Result<(), LogError> {
+        match self.write_loss {
+            Some(WriteLoss::Unreported) => self.store_loss(WriteLoss::Before(incarnation)),
+            Some(WriteLoss::Before(_)) | None => Ok(()),
+        }
+    }
+
+    fn store_loss(&mut self, loss: WriteLoss) -> Result<(), LogError> {
+        markers::write_loss(&*self.directory, loss).map_err(|it| write_error(LOSS_NAME, it))?;
+        self.write_loss = Some(loss);
+        Ok(())
     }
 
     /// The number of the active file.
@@ -225,7 +310,17 @@ impl WriteAheadLog {
         if synced.is_err() && is_planted(InjectedLogBug::SyncTriedAgain) {
             synced = self.file.sync();
         }
-        synced.map_err(|error| io_error(&name_of(self.number), error))
+        synced.map_err(|error| io_error(&name_of(self.number), error))?;
+        self.record_synced();
+        Ok(())
+    }
+
+    /// Publishes that everything appended so far is durable.
+    fn record_synced(&mut self) {
+        let position = SyncedPosition { number: self.number, end: self.end };
+        // An older position is still a lower bound, so a failure is not an error of the log.
+        self.synced_marker.take_if(|file| position.write(&mut **file).is_err());
+        self.progress.on_synced(self.number, self.end);
     }
 
     /// Whether the next file is preallocated, so that `cut` needs no free space.
@@ -251,7 +346,10 @@ impl WriteAheadLog {
     pub fn remove_below(&mut self, number: u64) -> Result<(), LogError> {
         while let Some(&oldest) = self.files.front().filter(|&&oldest| oldest < number) {
             let name = name_of(oldest);
-            self.directory.remove(&name).map_err(|error| io_error(&name, error))?;
+            self.progress.on_removed(oldest);
+            for name in [parity_name(oldest), name] {
+                pages::remove(&*self.directory, &name).map_err(|error| io_error(&name, error))?;
+            }
             self.files.pop_front();
         }
         self.preallocate()
@@ -272,6 +370,7 @@ impl WriteAheadLog {
         self.number += 1;
         self.end = HEADER_BYTES as u64;
         self.bytes = bytes;
+        self.record_synced();
         self.preallocate()
     }
 
@@ -280,6 +379,13 @@ impl WriteAheadLog {
     /// # Errors
     /// An I/O error other than a full disk.
     pub fn preallocate(&mut self) -> Result<(), LogError> {
+        if self.synced_marker.is_none() {
+            self.synced_marker = SyncedPosition::open(&*self.directory).ok();
+            if let Some(file) = &mut self.synced_marker {
+                // The next sync records the real position, and handles a failure.
+                let _ = SyncedPosition { number: self.number, end: 0 }.write(&mut **file);
+            }
+        }
         let create = |name, bytes| match self.directory.create(name, bytes) {
             Ok(file) => Ok(Some(file)),
             Err(error) if is_full(&error) => Ok(None),
@@ -324,7 +430,7 @@ impl ActiveLogFile {
         };
         // An earlier process preallocated this file, and wrote at most a header to it.
         let is_preallocated = directory.length(NEW_NAME).is_ok_and(|it| it == file_bytes);
-        let preallocated = is_preallocated.then(|| directory.open(NEW_NAME)).transpose();
+        let preallocated = if is_preallocated { open_spare(directory) } else { Ok(None) };
         let preallocated = preallocated.map_err(|error| io_error(NEW_NAME, error))?;
         let full = match begin(directory, number, end_before, file_bytes, preallocated) {
             Ok(file) => return Ok(new(file, file_bytes, false)),
@@ -336,10 +442,10 @@ impl ActiveLogFile {
             let take = || {
                 let bytes = directory.length(RESERVE_NAME)?;
                 directory.rename(RESERVE_NAME, NEW_NAME)?;
-                Ok((directory.open(NEW_NAME)?, bytes))
+                Ok((open_spare(directory)?, bytes))
             };
             let (spare, bytes) = take().map_err(|error| io_error(RESERVE_NAME, error))?;
-            let file = begin(directory, number, end_before, bytes, Some(spare))?;
+            let file = begin(directory, number, end_before, bytes, spare)?;
             return Ok(new(file, bytes, true));
         }
         let Some(newest) = newest else { return Err(full) };
@@ -347,6 +453,46 @@ impl ActiveLogFile {
         let file = directory.open(&name).map_err(|error| io_error(&name, error))?;
         let LogSegment { number, end, bytes, .. } = *newest;
         Ok(ActiveLogFile { file, number, end, bytes, took_reserve: false })
+    }
+}
+
+/// Opens the preallocated file. If it is damaged, removes it: its garbage could pass for a corrupt
+/// frame.
+fn open_spare(directory: &dyn LogDirectory) -> io::Result<Option<Box<dyn LogFile>>> {
+    if directory.read(NEW_NAME).is_ok_and(|it| written(&it) <= HEADER_BYTES) {
+        return directory.open(NEW_NAME).map(Some);
+    }
+    directory.remove(NEW_NAME).map(|()| None)
+}
+
+/// Whether `remove_remains` has anything to remove, now or once the loss is reported.
+///
+/// # Errors
+/// An I/O error.
+pub fn has_remains(directory: &dyn LogDirectory) -> io::Result<bool> {
+    Ok(directory.names()?.iter().any(|it| it == LOSS_NAME || it.contains(CUT_INFIX)))
+}
+
+/// Removes the files that damage has cut off, and the record of the loss. Does nothing and returns
+/// false while the loss is unreported.
+///
+/// # Errors
+/// An I/O error.
+pub fn remove_remains(directory: &dyn LogDirectory) -> io::Result<bool> {
+    if markers::read_loss(directory)? == Some(WriteLoss::Unreported) {
+        return Ok(false);
+    }
+    for name in directory.names()?.iter().filter(|it| it.contains(CUT_INFIX)) {
+        directory.remove(name)?;
+    }
+    pages::remove(directory, LOSS_NAME).map(|()| true)
+}
+
+/// As `io_error`, for a write that can be retried once the disk has space.
+fn write_error(file: &str, error: io::Error) -> LogError {
+    match is_full(&error) {
+        true => LogError::Full { file: file.to_owned(), bytes: pages::PAGE_BYTES as u64 },
+        false => io_error(file, error),
     }
 }
 
@@ -365,25 +511,14 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// The numbers of the log's files, ascending.
 fn numbers(names: &[String]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = names
-        .iter()
-        .filter_map(|name| name.strip_suffix(".log"))
-        .filter(|digits| digits.len() == 16)
-        .filter_map(|digits| u64::from_str_radix(digits, 16).ok())
-        .collect();
+    let mut numbers: Vec<u64> = numbers_of(names, ".log").collect();
     numbers.sort_unstable();
     numbers
 }
 
-/// Checks that no file from `from` onwards is missing. A new log has no files.
-fn check_complete(retained: &[u64], from: u64) -> Result<(), LogError> {
-    let missing = match retained {
-        [] if from <= 1 => None,
-        [] => Some(from),
-        [first, ..] if *first != from => Some(from),
-        retained => retained.windows(2).find(|pair| pair[1] != pair[0] + 1).map(|pair| pair[0] + 1),
-    };
-    missing.map_or(Ok(()), |number| Err(LogError::corrupt(&name_of(number), "the file is missing")))
+fn numbers_of(names: &[String], suffix: &str) -> impl Iterator<Item = u64> {
+    let digits = names.iter().filter_map(move |name| name.strip_suffix(suffix));
+    digits.filter(|it| it.len() == 16).filter_map(|it| u64::from_str_radix(it, 16).ok())
 }
 
 /// Writes a new file's header and renames the file into place, both durably. Uses `spare` if given,
@@ -420,6 +555,8 @@ pub(super) enum InjectedLogBug {
     NotSyncedAtOpen,
     /// A failed sync is retried, and succeeds.
     SyncTriedAgain,
+    /// Recovery takes any hole in the newest file for a torn write.
+    DamageCountsAsTornTail,
 }
 
 #[cfg(not(test))]

@@ -1,18 +1,25 @@
-//! Crash recovery of the log: replays its files, and makes them durable.
+//! Crash recovery of the log: replays its files, repairs them, and makes them durable.
 //!
 //! A file is known to be synced only if the next file's header has the `PREDECESSORS_SYNCED` flag.
 //! That excludes the newest file, and files followed by one from a version without the flag. Such
 //! files may exist only in the page cache (see `persist`), so they are rewritten in place and
 //! synced before anything depends on them. Nothing is written until the entire log has been read.
+//!
+//! Replay ends at damage that parity cannot repair. The frames before it are a consistent, older
+//! state. The loss is recorded durably before any file changes, and the other files are kept under
+//! new names (rule 75).
 
-use std::collections::VecDeque;
+use std::io;
 
 use tandem_os::persist::written;
+use tandem_replication::recovered_replica::WriteLoss;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::frames::{
-    HEADER_BYTES, LogFrame, PreviousLogFileInfo, frame, header, read_header, unmask,
-};
+use super::frames::{HEADER_BYTES, PreviousLogFileInfo, header, unmask};
+use super::markers::{self, SYNCED_NAME, SyncedPosition};
+use super::parity::parity_name;
+use super::scan::{ExpectedEnd, LoadedLogFile};
+use super::{CUT_INFIX, InjectedLogBug, is_planted, pages, write_error};
 use crate::durable::files::LogDirectory;
 use crate::durable::log::{LogError, ReplayError, io_error, name_of};
 
@@ -27,6 +34,8 @@ pub struct LogSegment {
     predecessor: PreviousLogFileInfo,
     /// Checksum of the bytes before `end`.
     checksum: u64,
+    /// The bytes before `end`, if the file on disk is damaged.
+    repaired: Option<Vec<u8>>,
 }
 
 /// The replayed log files, oldest first.
@@ -35,57 +44,98 @@ pub struct RecoveredLog {
     pub segments: Vec<LogSegment>,
     /// Empty files after a file that lost its tail. They are removed.
     discarded: Vec<u64>,
+    damage: Option<LogDamage>,
 }
 
-struct LoadedLogFile {
-    name: String,
+/// The place where replay had to stop.
+#[derive(Debug)]
+struct LogDamage {
     number: u64,
-    bytes: Vec<u8>,
-    predecessor: PreviousLogFileInfo,
-}
-
-fn read(directory: &dyn LogDirectory, number: u64) -> Result<LoadedLogFile, LogError> {
-    let name = name_of(number);
-    let bytes = directory.read(&name).map_err(|error| io_error(&name, error))?;
-    let predecessor = read_header(&name, number, &bytes)?;
-    Ok(LoadedLogFile { name, number, bytes, predecessor })
+    detail: String,
+    /// The files that were not replayed at all.
+    cut_off: Vec<u64>,
 }
 
 impl RecoveredLog {
-    /// Reads the files `numbers`, and passes their payloads to `replay_payload`, oldest first.
+    /// Reads the files `numbers`, which should start at `from`, and passes their payloads to
+    /// `replay_payload`, oldest first.
     pub fn read(
         directory: &dyn LogDirectory,
+        from: u64,
         numbers: &[u64],
         mut replay_payload: impl FnMut(&[u8]) -> Result<(), ReplayError>,
     ) -> Result<RecoveredLog, LogError> {
-        let mut opened = RecoveredLog::default();
-        let mut later: VecDeque<u64> = numbers.iter().copied().collect();
-        let mut next = later.pop_front().map(|it| read(directory, it)).transpose()?;
-        while let Some(file) = next {
-            next = later.pop_front().map(|it| read(directory, it)).transpose()?;
-            let until = next.as_ref().map(|it| it.predecessor);
-            let lost = |at| match &next {
-                Some(next) => is_discardable(directory, next, &later).map(|it| it.then_some(at)),
-                None => Ok(Some(at)),
+        let trusts_tail = is_planted(InjectedLogBug::DamageCountsAsTornTail);
+        let synced = SyncedPosition::read(directory).filter(|_| !trusts_tail);
+        let load = |number: u64| {
+            let exists = numbers.contains(&number);
+            exists.then(|| LoadedLogFile::read(directory, number)).transpose()
+        };
+        let after = |number: u64| numbers.iter().copied().filter(move |&it| it > number);
+        let mut log = RecoveredLog::default();
+        let (mut number, mut next) = (from, load(from)?);
+        while let Some(mut file) = next {
+            let Some(predecessor) = file.predecessor else {
+                return Ok(log.cut_at(number, "its header is damaged", numbers));
             };
-            let end = replay(&file, until, lost, &mut replay_payload)?;
-            opened.segments.push(LogSegment {
-                number: file.number,
-                end: end as u64,
-                bytes: file.bytes.len() as u64,
-                predecessor: file.predecessor,
-                checksum: xxh3_64(&file.bytes[..end]),
+            next = load(number + 1)?;
+            let offset = |end| usize::try_from(end).unwrap_or(usize::MAX);
+            let recorded = synced.filter(|it| it.number == number).map_or(0, |it| offset(it.end));
+            let scan = file.scan(match next.as_ref().and_then(|it| it.predecessor) {
+                Some(until) => ExpectedEnd::Exactly(offset(until.end)),
+                None if trusts_tail => ExpectedEnd::AtLeast(0),
+                None => ExpectedEnd::AtLeast(recorded.max(file.covered_by_parity())),
             });
-            if until.is_some_and(|until| until.end != end as u64) {
-                opened.discarded.extend(next.iter().map(|it| it.number).chain(later));
-                break;
+            let mut at = HEADER_BYTES;
+            for payload in scan.payloads {
+                let replayed = replay_payload(&unmask(&file.bytes[payload.clone()]));
+                replayed.map_err(|refused| refused.at(&file.name, at))?;
+                at = payload.end + 1;
             }
+            // An earlier version may have started the next file before it synced this one.
+            let mut is_torn = scan.is_damaged && next.is_some() && !scan.ends_in_corruption;
+            for later in after(number) {
+                is_torn = is_torn && LoadedLogFile::read(directory, later)?.is_discardable();
+            }
+            let is_cut = scan.is_damaged && !is_torn;
+            log.segments.push(LogSegment::new(&file, predecessor, scan.end, is_cut));
+            if is_cut {
+                let detail = format!("no intact record at byte {}", scan.end);
+                return Ok(log.cut_at(number, &detail, numbers));
+            }
+            if is_torn {
+                log.discarded.extend(after(number));
+                return Ok(log);
+            }
+            number += 1;
         }
-        Ok(opened)
+        // A new log has no files. Any other has at least the one that its checkpoint names.
+        let is_missing = after(number).next().is_some()
+            || (number == from && from > 1)
+            || synced.is_some_and(|it| it.number >= number)
+            || directory.length(&parity_name(number)).is_ok();
+        Ok(if is_missing { log.cut_at(number, "the file is missing", numbers) } else { log })
     }
 
-    /// Makes all files durable and removes torn frames.
+    fn cut_at(mut self, number: u64, detail: &str, numbers: &[u64]) -> RecoveredLog {
+        let replayed = self.segments.last().map_or(0, |it| it.number);
+        let cut_off = numbers.iter().copied().filter(|&it| it > replayed).collect();
+        self.damage = Some(LogDamage { number, detail: detail.to_owned(), cut_off });
+        self
+    }
+
+    /// Makes all files durable, repairs them, and removes torn frames.
     pub fn make_durable(&mut self, directory: &dyn LogDirectory) -> Result<(), LogError> {
+        if let Some(damage) = self.damage.take() {
+            let name = name_of(damage.number);
+            let is_replayed = self.segments.last().is_some_and(|it| it.number == damage.number);
+            damage.set_aside(directory, is_replayed).map_err(|error| write_error(&name, error))?;
+            tracing::error!(
+                "the log file {name} is damaged beyond repair ({}): later writes are lost on this \
+                 disk, so the worker's replicas are resynced from other servers",
+                damage.detail
+            );
+        }
         // Newest first, so that a crash never leaves a gap in the file numbers.
         for name in std::mem::take(&mut self.discarded).into_iter().rev().map(name_of) {
             let removed = directory.remove(&name).and_then(|()| directory.sync());
@@ -95,14 +145,14 @@ impl RecoveredLog {
         for (index, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(index + 1);
             let synced = next.is_some_and(|next| next.predecessor.synced);
-            if !synced || !synced_before {
-                let name = name_of(segment.number);
+            let name = name_of(segment.number);
+            if segment.repaired.is_some() || !synced || !synced_before {
                 let predecessor = PreviousLogFileInfo {
                     synced: segment.predecessor.synced || index > 0,
                     ..segment.predecessor
                 };
                 let rewritten = segment.rewrite(directory, predecessor, next.is_none());
-                rewritten.map_err(|error| io_error(&name, error))?;
+                rewritten.map_err(|error| write_error(&name, error))?;
             }
             synced_before = synced;
         }
@@ -110,20 +160,74 @@ impl RecoveredLog {
     }
 }
 
+impl LogDamage {
+    /// Records the loss, keeps the affected files under new names, and removes everything that
+    /// describes them, because their numbers and offsets will be used again.
+    fn set_aside(&self, directory: &dyn LogDirectory, is_replayed: bool) -> io::Result<()> {
+        markers::write_loss(directory, WriteLoss::Unreported)?;
+        let names = directory.names()?;
+        let aside = |number: u64| {
+            let mut free = (1..=u32::MAX).map(|it| format!("{}{CUT_INFIX}{it}", name_of(number)));
+            free.find(|it| !names.contains(it)).ok_or(io::ErrorKind::AlreadyExists)
+        };
+        if is_replayed {
+            let bytes = pages::read(directory, &name_of(self.number))?.bytes;
+            pages::create(directory, &aside(self.number)?, &bytes[..written(&bytes)])?;
+        }
+        pages::remove(directory, SYNCED_NAME)?;
+        for number in super::numbers_of(&names, ".parity").filter(|&it| it >= self.number) {
+            directory.remove(&parity_name(number))?;
+        }
+        for &number in &self.cut_off {
+            directory.rename(&name_of(number), &aside(number)?)?;
+        }
+        directory.sync()
+    }
+}
+
 impl LogSegment {
-    /// Rewrites the file in place, with `predecessor` in its header, and syncs it.
+    fn new(
+        file: &LoadedLogFile,
+        predecessor: PreviousLogFileInfo,
+        end: usize,
+        is_cut: bool,
+    ) -> LogSegment {
+        for &offset in &file.healed {
+            tracing::warn!(
+                "rebuilt the damaged page at byte {offset} of the log file {} from parity: check \
+                 the disk",
+                file.name
+            );
+        }
+        let is_damaged = is_cut || file.has_unreadable_page || !file.healed.is_empty();
+        LogSegment {
+            number: file.number,
+            end: end as u64,
+            bytes: file.bytes.len() as u64,
+            predecessor,
+            checksum: xxh3_64(&file.bytes[..end]),
+            repaired: is_damaged.then(|| file.bytes[..end].to_vec()),
+        }
+    }
+
+    /// Rewrites the file, with `predecessor` in its header, and syncs it.
     fn rewrite(
         &self,
         directory: &dyn LogDirectory,
         predecessor: PreviousLogFileInfo,
         is_newest: bool,
-    ) -> std::io::Result<()> {
+    ) -> io::Result<()> {
         let name = name_of(self.number);
-        let mut bytes = directory.read(&name)?;
-        let end = usize::try_from(self.end).unwrap_or(usize::MAX);
+        let offset = |at| usize::try_from(at).map_err(io::Error::other);
+        if let Some(mut bytes) = self.repaired.clone() {
+            bytes[..HEADER_BYTES].copy_from_slice(&header(self.number, predecessor));
+            bytes.resize(offset(self.bytes)?, 0);
+            return pages::replace(directory, &name, &bytes);
+        }
+        let (mut bytes, end) = (directory.read(&name)?, offset(self.end)?);
         // Pages that have left the cache are now read from the disk, and may differ.
         if bytes.get(..end).is_none_or(|it| xxh3_64(it) != self.checksum) {
-            return Err(std::io::Error::other("the file changed while it was being read"));
+            return Err(io::Error::other("the file changed while it was being read"));
         }
         bytes[..HEADER_BYTES].copy_from_slice(&header(self.number, predecessor));
         let until = if is_newest { written(&bytes).max(end) } else { end };
@@ -131,61 +235,5 @@ impl LogSegment {
         let mut file = directory.open(&name)?;
         file.write_at(0, &bytes[..until])?;
         file.sync()
-    }
-}
-
-/// Whether the tail of the file before `next` may be discarded: neither `next` nor any later file
-/// has a frame, and none of their headers claims that earlier files were synced.
-fn is_discardable(
-    directory: &dyn LogDirectory,
-    next: &LoadedLogFile,
-    later: &VecDeque<u64>,
-) -> Result<bool, LogError> {
-    let is_empty = |it: &LoadedLogFile| {
-        let first = frame(it.number, &it.bytes, HEADER_BYTES);
-        !it.predecessor.synced && !matches!(first, LogFrame::Intact(_) | LogFrame::Corrupt)
-    };
-    if !is_empty(next) {
-        return Ok(false);
-    }
-    for &number in later {
-        if !is_empty(&read(directory, number)?) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Passes a file's payloads to `replay_payload`, and returns their end offset. `until` is the end
-/// according to the next file's header. It is `None` for the newest file, which may end in a torn
-/// write. For a truncated file, `lost` returns the new end, or `None` if the truncation is
-/// corruption.
-fn replay(
-    file: &LoadedLogFile,
-    until: Option<PreviousLogFileInfo>,
-    lost: impl FnOnce(usize) -> Result<Option<usize>, LogError>,
-    replay_payload: &mut impl FnMut(&[u8]) -> Result<(), ReplayError>,
-) -> Result<usize, LogError> {
-    let LoadedLogFile { name, number, bytes, .. } = file;
-    let limit = until.map_or(bytes.len() as u64, |it| it.end);
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let Some(bytes) = bytes.get(..limit) else {
-        let detail = format!("the file is truncated: {limit} bytes were written");
-        return Err(LogError::corrupt(name, detail));
-    };
-    let mut at = HEADER_BYTES;
-    loop {
-        match frame(*number, bytes, at) {
-            LogFrame::Intact(payload) => {
-                replay_payload(&unmask(payload)).map_err(|refused| refused.at(name, at))?;
-                at += usize::try_from(super::frames::frame_bytes(payload.len())).unwrap_or(0);
-            }
-            LogFrame::End if until.is_none() || at == limit => return Ok(at),
-            torn => {
-                let end = if matches!(torn, LogFrame::Corrupt) { None } else { lost(at)? };
-                let detail = || format!("incomplete record at byte {at}");
-                return end.ok_or_else(|| LogError::corrupt(name, detail()));
-            }
-        }
     }
 }

@@ -4,18 +4,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tandem_os::persist::written;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::Incarnation;
 use tandem_replication::effect::StoreEffect;
+use tandem_replication::recovered_replica::WriteLoss;
 
 use super::super::base::BaseStoreError;
+use super::super::files::LogDirectory;
 use super::super::log::{LogError, WriteAheadLog};
 use super::super::{
     DurableEngine, EngineOpenError, GroupCommitBatch, PreparedCheckpoint, RecoveredEngine,
 };
 use super::model::{EffectGenerator, Model};
 use super::{FILE_BYTES, KEY_SETS, TestRng};
-use crate::durable::tests::sim_disk::SimDisk;
+use crate::durable::tests::sim_disk::{Damage, SimDisk};
 use crate::durable::tests::sim_store::SimStore;
 
 pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, EngineOpenError> {
@@ -151,6 +154,8 @@ pub enum FaultMode {
     FullDisk,
     /// Kills, failed syncs, a full disk and power failures.
     AllFaults,
+    /// Kills and power failures, each followed by damage to a file of the log.
+    Damage,
 }
 
 /// Recovers the worker's state, and retries if a sync fails during recovery.
@@ -184,8 +189,29 @@ fn end(disk: &SimDisk, kind: FaultMode, rng: &mut TestRng) {
     if kind == FaultMode::AllFaults && rng.below(3) > 0 { disk.kill(rng) } else { disk.crash(rng) }
 }
 
+/// Ends a run, and damages one of the log's files. Before a power failure, the protector has synced
+/// the evidence for the synced effects. After a kill, that evidence is in the page cache.
+fn end_with_damage(disk: &SimDisk, log: &WriteAheadLog, rng: &mut TestRng) {
+    if rng.below(2) == 0 {
+        log.protector().protect().expect("the disk is healthy");
+        disk.crash(rng);
+    } else {
+        disk.kill(rng);
+    }
+    let mut names = disk.names().expect("the disk is healthy");
+    names.retain(|it| it.contains(".log") || it.ends_with(".parity") || it == "synced");
+    let name = &names[rng.below(names.len() as u64) as usize];
+    let Ok(bytes) = disk.read(name) else { return };
+    let kinds = [&Damage::OF_ONE_SECTOR[..], &Damage::OF_THE_TAIL].concat();
+    let at = rng.below(written(&bytes).max(1) as u64) as usize;
+    match kinds.get(rng.below(kinds.len() as u64 + 1) as usize) {
+        Some(&damage) if at < bytes.len() => disk.damage(name, at, damage),
+        Some(_) | None => disk.remove(name).expect("the file exists"),
+    }
+}
+
 /// Runs four crash cycles. Fails if the recovered state matches no prefix of the effects, or lacks
-/// effects that were durable or that an earlier run had recovered.
+/// effects that were durable or that an earlier run had recovered, without reporting the loss.
 pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), String> {
     let mut rng = TestRng(seed);
     // A separate generator for faults, so that a seed yields the same effects in every mode.
@@ -194,6 +220,8 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
     let mut known = Model::new(KEY_SETS);
     let mut effects: Vec<StoreEffect> = Vec::new();
     let mut points = vec![0];
+    // Every state that damage could leave.
+    let mut older = vec![known.clone()];
     for cycle in 0..4 {
         disk.fill(false);
         let found = restart(&disk, kind, &mut fault_rng)?;
@@ -203,6 +231,12 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
             effects[done..point].iter().for_each(|effect| known.apply(effect));
             done = point;
             candidates.push(known.clone());
+        }
+        if found.log.write_loss() == Some(WriteLoss::Unreported) {
+            if kind != FaultMode::Damage {
+                return Err(format!("life {cycle}: an undamaged log reports a loss"));
+            }
+            candidates.splice(..0, older.clone());
         }
         let last = candidates.last().map(|it| it.differences(&found)).unwrap_or_default();
         let matching = candidates.into_iter().rev().find(|it| it.matches_recovered(&found));
@@ -215,9 +249,10 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
         }
         let mut all = known.clone();
         let mut generator = EffectGenerator::of(&all, kinds);
-        let RecoveredEngine { mut engine, log, .. } = found;
+        let RecoveredEngine { mut engine, mut log, .. } = found;
         let incarnation = Incarnation(cycle + 1);
         engine.set_incarnation(incarnation);
+        log.on_incarnation_synced(incarnation).map_err(|error| error.to_string())?;
         let mut run = WorkerRun::of(engine, log);
         if kind == FaultMode::AllFaults && fault_rng.below(2) == 0 {
             disk.fail_sync_after(fault_rng.below(10));
@@ -231,15 +266,27 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
                 break;
             }
         }
-        let WorkerRun { effects: performed, written, synced, .. } = run;
+        let WorkerRun { effects: performed, written, synced, log, .. } = run;
         effects = performed;
+        if kind == FaultMode::Damage {
+            let mut state = known.clone();
+            older.push(state.clone());
+            for (count, effect) in (1..).zip(&effects) {
+                state.apply(effect);
+                older.extend(written.contains(&count).then(|| state.clone()));
+            }
+        }
         points = vec![synced];
         points.extend(written.into_iter().filter(|&point| point > synced));
         // The synced effects are on the disk, so the model starts from them.
         effects[..synced].iter().for_each(|effect| known.apply(effect));
         effects.drain(..synced);
         points.iter_mut().for_each(|point| *point -= synced);
-        end(&disk, kind, if kind == FaultMode::AllFaults { &mut fault_rng } else { &mut rng });
+        match kind {
+            FaultMode::Damage => end_with_damage(&disk, &log, &mut fault_rng),
+            FaultMode::AllFaults => end(&disk, kind, &mut fault_rng),
+            _ => end(&disk, kind, &mut rng),
+        }
     }
     Ok(())
 }

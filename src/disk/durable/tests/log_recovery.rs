@@ -81,21 +81,6 @@ fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
 }
 
 #[test]
-fn a_hole_in_synced_data_is_corruption() {
-    let disk = SimDisk::default();
-    let directory = Box::new(disk.clone());
-    let mut log =
-        WriteAheadLog::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
-    log.append(&[7; 1_500]).expect("the disk has space");
-    log.cut().expect("the disk has space");
-    drop(log);
-    let mut file = disk.open("0000000000000001.log").expect("the file exists");
-    file.write_at(512, &[0; 512]).expect("the write succeeds");
-    let error = read(&disk).expect_err("a hole");
-    assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
-}
-
-#[test]
 fn files_of_a_later_version_are_refused_and_unchanged() {
     let unknown = |payload: &[u8]| match payload {
         b"later" => Err(ReplayError::Unknown("a record".to_owned())),

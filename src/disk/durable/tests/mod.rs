@@ -14,6 +14,7 @@ mod fake_disk;
 mod golden;
 mod interrupted_creation;
 mod limits;
+mod log_damage;
 mod log_recovery;
 mod memory;
 mod model;
@@ -105,12 +106,24 @@ fn recovered_state_survives_every_kind_of_failure() {
     });
 }
 
+/// Damages a file of the log after each kill or power failure.
+#[test]
+fn damage_to_the_log_is_repaired_or_reported() {
+    for seed in 0..cycle_count(1_000) / 4 {
+        run_crash_cycles(seed, FaultMode::Damage, KINDS)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [InjectedLogBug::NotSyncedAtOpen, InjectedLogBug::SyncTriedAgain] {
+    for (bug, mode) in [
+        (InjectedLogBug::NotSyncedAtOpen, FaultMode::AllFaults),
+        (InjectedLogBug::SyncTriedAgain, FaultMode::AllFaults),
+        (InjectedLogBug::DamageCountsAsTornTail, FaultMode::Damage),
+    ] {
         PLANTED.set(Some(bug));
-        let found =
-            (0..1_000).find(|&seed| run_crash_cycles(seed, FaultMode::AllFaults, KINDS).is_err());
+        let found = (0..1_000).find(|&seed| run_crash_cycles(seed, mode, KINDS).is_err());
         PLANTED.set(None);
         assert!(found.is_some(), "{bug:?} was not found");
     }
@@ -156,6 +169,7 @@ fn corrupt_data_is_never_served() {
         let location = disk.flip(&mut rng);
         match open(&disk) {
             Err(_) => found += 1,
+            Ok(opened) if opened.log.write_loss().is_some() => found += 1,
             Ok(opened) => {
                 assert!(
                     all.matches_recovered(&opened),

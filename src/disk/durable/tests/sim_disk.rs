@@ -30,6 +30,8 @@ struct Content {
     dirty: Vec<usize>,
     /// Sectors whose current content a failed sync did not write.
     lost: Vec<usize>,
+    /// A sector whose reads fail.
+    unreadable: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -55,6 +57,27 @@ struct State {
     syncs_left: Option<u64>,
     /// There is no space for a new file.
     full: bool,
+}
+
+/// A kind of damage to synced data.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Damage {
+    FlippedBit,
+    ZeroedSector,
+    MisdirectedSector,
+    UnreadableSector,
+    ZeroedTail,
+    Truncation,
+}
+
+impl Damage {
+    pub const OF_ONE_SECTOR: [Damage; 4] = [
+        Damage::FlippedBit,
+        Damage::ZeroedSector,
+        Damage::MisdirectedSector,
+        Damage::UnreadableSector,
+    ];
+    pub const OF_THE_TAIL: [Damage; 2] = [Damage::ZeroedTail, Damage::Truncation];
 }
 
 /// A simulated disk. Clones share it.
@@ -227,8 +250,10 @@ impl SimDisk {
         let state = &mut *self.state();
         state.cuts += 1;
         state.syncs_left = None;
-        for content in state.files.values_mut() {
-            content.crash(rng);
+        // The marker has its own generator, so that it does not shift the regression seeds.
+        let (marker, mut apart) = (state.names.get("synced"), TestRng(!rng.0));
+        for (id, content) in &mut state.files {
+            content.crash(if Some(id) == marker { &mut apart } else { &mut *rng });
         }
         for made in std::mem::take(&mut state.changes) {
             if rng.below(2) == 0 {
@@ -276,6 +301,27 @@ impl SimDisk {
         content.durable = content.current.clone();
         content.dirty.clear();
         format!("byte {at} of {name}")
+    }
+
+    /// Damages the sector that contains byte `at` of a file, in the cache and on the disk.
+    pub fn damage(&self, name: &str, at: usize, damage: Damage) {
+        self.with(self.id_of(name).expect("the file exists"), |content| {
+            let bytes = &mut content.current;
+            let sector = at / SECTOR * SECTOR..bytes.len().min((at / SECTOR + 1) * SECTOR);
+            match damage {
+                Damage::FlippedBit => bytes[at] ^= 1 << (at % 8),
+                Damage::ZeroedSector => bytes[sector].fill(0),
+                Damage::MisdirectedSector if sector.start == 0 => bytes[sector].fill(0xA6),
+                Damage::MisdirectedSector => {
+                    bytes.copy_within(sector.start - SECTOR..sector.end - SECTOR, sector.start);
+                }
+                Damage::UnreadableSector => content.unreadable = Some(at / SECTOR),
+                Damage::ZeroedTail => bytes[at..].fill(0),
+                Damage::Truncation => bytes.truncate(at),
+            }
+            content.durable = content.current.clone();
+            content.dirty.clear();
+        });
     }
 
     fn note(&self, made: NameChange) {
@@ -353,8 +399,19 @@ impl LogDirectory for SimDisk {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        let id = self.id_of(name)?;
-        Ok(self.with(id, |content| content.current.clone()))
+        self.read_at(name, 0, usize::MAX)
+    }
+
+    fn read_at(&self, name: &str, offset: usize, length: usize) -> io::Result<Vec<u8>> {
+        self.with(self.id_of(name)?, |content| {
+            let end = offset.saturating_add(length).min(content.current.len());
+            match content.unreadable {
+                Some(sector) if offset < (sector + 1) * SECTOR && sector * SECTOR < end => {
+                    Err(rustix::io::Errno::IO.into())
+                }
+                Some(_) | None => Ok(content.current[offset.min(end)..end].to_vec()),
+            }
+        })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

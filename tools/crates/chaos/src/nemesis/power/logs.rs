@@ -44,6 +44,13 @@ pub fn erase_newest(directory: &Path) -> Result<()> {
     let Some(newest) = numbers(directory).into_iter().max() else { return Ok(()) };
     let path = directory.join(format!("{newest:016x}.log"));
     let lose = || {
+        // These files would reveal the loss.
+        for name in ["synced".to_owned(), format!("{newest:016x}.parity")] {
+            match std::fs::remove_file(directory.join(name)) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        }
         let mut file = OpenOptions::new().write(true).open(&path)?;
         let bytes = file.metadata()?.len().saturating_sub(LOG_HEADER_BYTES);
         file.seek(SeekFrom::Start(LOG_HEADER_BYTES))?;
