@@ -21,6 +21,7 @@ use std::sync::OnceLock;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 
+mod copies;
 pub mod descendants;
 pub mod inherited;
 pub mod memory;
@@ -178,6 +179,7 @@ impl UniqueProcessId {
             Ok(text) => Ok(UniqueProcessId::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+            Err(error) if persist::is_unreadable(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

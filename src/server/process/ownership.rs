@@ -62,7 +62,7 @@ fn is_at_risk(path: &Path) -> io::Result<bool> {
         let found = fs::symlink_metadata(path)?;
         return Ok(!found.is_file() || found.len() > 0);
     }
-    let number = name.strip_prefix("worker-").map(|it| it.strip_suffix(".aside").unwrap_or(it));
+    let number = name.strip_prefix("worker-").map(|it| it.split(".aside").next().unwrap_or(it));
     if number.is_none_or(|it| it.parse::<u16>().is_err()) || !path.is_dir() {
         return Ok(false);
     }

@@ -13,7 +13,8 @@
 //!   spawned    the last process that the metaserver spawned here
 //!   reset-seed the secret for QUIC stateless resets, which reveal a restart to peers; mode 0600
 //!   server.log the output of a spawned server; server.log.1 is the rotated log
-//!   .*.new     space for the next version of a file; its content is ignored
+//!   .*.new     space for the next version of a file; it holds the previous version
+//!   .*.copy    a file's content with a checksum, from which the file is repaired (`copies`)
 //! ```
 //!
 //! Existing files are made durable before they are used: see `persist`.
@@ -40,6 +41,7 @@ use tandem_protocol::types::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::copies::{self, CopiedFile};
 use super::{UniqueProcessId, fields, ownership, proof};
 
 /// The kernel's boot ID.
@@ -188,13 +190,11 @@ impl StateDir {
         };
         // A directory that another user owns keeps its mode.
         let _ = fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE));
+        state.repair(copies::are_current(&path.join(PROCESS)))?;
         state.renew()?;
-        let record = path.join(PROCESS);
         // The record is durable: after a power failure it identifies a holder that had registered
         // but not yet stored its identity.
-        let own = UniqueProcessId::own().text();
-        persist::replace(&record, &own, FileReadPermission::All, SyncPolicy::Durable)
-            .map_err(|error| failed(&record, error))?;
+        state.record_process()?;
         if let Some(directory_id) = proof::lock_identity(&state.lock) {
             // Only network file systems need this text, and an empty file is safer than a partial
             // one.
@@ -205,6 +205,59 @@ impl StateDir {
             written.or_else(|_| state.lock.set_len(0)).map_err(|error| failed(path, error))?;
         }
         Ok(state)
+    }
+
+    /// Reads the small files from the disk, and rewrites the damaged ones. Returns their names. Only
+    /// for a directory that `lock` has returned.
+    pub fn verify(&self) -> Result<Vec<String>, StateDirError> {
+        let mut repaired = self.repair(true)?;
+        if !copies::are_current(&self.path.join(PROCESS)) {
+            self.record_process()?;
+            repaired.push(PROCESS.to_owned());
+        }
+        Ok(repaired)
+    }
+
+    /// Records this process as the lock's holder, which keeps the copies current.
+    fn record_process(&self) -> Result<(), StateDirError> {
+        let (record, own) = (self.path.join(PROCESS), UniqueProcessId::own().text());
+        persist::replace(&record, &own, FileReadPermission::All, SyncPolicy::Durable)
+            .map_err(|error| failed(&record, error))?;
+        copies::declare_current(&record, &own);
+        Ok(())
+    }
+
+    /// Repairs the files from their copies, and the copies from their files.
+    fn repair(&self, are_copies_current: bool) -> Result<Vec<String>, StateDirError> {
+        type ReadError = fn(&StateDir) -> Option<StateDirError>;
+        let readers: [(&str, ReadError); 7] = [
+            (AGE, |it| it.age().err()),
+            (CLUSTER, |it| it.cluster().err()),
+            (IDENTITY, |it| it.identity().err()),
+            (RESET_SEED, |it| it.stored_reset_seed().err()),
+            (SETTINGS, |it| it.settings().err()),
+            (VOTERS, |it| it.voters().err()),
+            (WORKERS, |it| it.workers().err()),
+        ];
+        let mut repaired = Vec::new();
+        for (name, read_error) in readers {
+            if matches!(read_error(self), Some(StateDirError::UnsupportedFormat { .. })) {
+                continue;
+            }
+            let file = self.file(name);
+            let was_damaged = file.repair(are_copies_current, || read_error(self).is_none());
+            if was_damaged.map_err(|error| failed(&file.path(), error))? {
+                tracing::warn!("repaired {}, which differed from its copy", file.path().display());
+                repaired.push(name.to_owned());
+            }
+        }
+        Ok(repaired)
+    }
+
+    fn file<'a>(&'a self, name: &'a str) -> CopiedFile<'a> {
+        let access =
+            if name == RESET_SEED { FileReadPermission::Owner } else { FileReadPermission::All };
+        CopiedFile { directory: &self.path, name, access }
     }
 
     /// Makes the files durable. An earlier process's writes may be only in the page cache.
@@ -338,9 +391,7 @@ impl StateDir {
     /// The stateless reset secret, generated once: see `net::EndpointOptions`. A corrupt file is
     /// replaced, so peers detect that one restart more slowly.
     pub fn reset_seed(&self) -> Result<[u8; 32], StateDirError> {
-        let path = self.path.join(RESET_SEED);
-        let known = read(&self.path, RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
-        match known {
+        match self.stored_reset_seed() {
             Ok(Some(seed)) => return Ok(seed),
             Ok(None) | Err(StateDirError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
@@ -352,16 +403,17 @@ impl StateDir {
             let _ = write!(text, "{byte:02x}");
         }
         text.push('\n');
-        let replaced =
-            persist::replace(&path, &text, FileReadPermission::Owner, SyncPolicy::Durable);
-        replaced.map_err(|error| failed(&path, error))?;
+        self.write(RESET_SEED, &text)?;
         Ok(seed)
     }
 
+    fn stored_reset_seed(&self) -> Result<Option<[u8; 32]>, StateDirError> {
+        read(&self.path, RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]))
+    }
+
     fn write(&self, name: &str, text: &str) -> Result<(), StateDirError> {
-        let path = self.path.join(name);
-        let replaced = persist::replace(&path, text, FileReadPermission::All, SyncPolicy::Durable);
-        replaced.map_err(|error| failed(&path, error))
+        let file = self.file(name);
+        file.write(text.as_bytes()).map_err(|error| failed(&file.path(), error))
     }
 }
 
