@@ -115,6 +115,7 @@ pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaOptions {
         replace_after: Span::from_millis(10_000),
         new_cluster: CLUSTER,
         new_format: FormatVersion::V1,
+        crash_backoff: Span::ZERO,
         wall_ahead_ms: 1_795_000_000_000,
     }
 }

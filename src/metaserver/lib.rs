@@ -70,3 +70,4 @@ mod tests;
 
 pub use coordinator::MetaServer;
 pub use options::MetaOptions;
+pub use repair::CRASH_BACKOFF;

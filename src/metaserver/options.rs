@@ -35,6 +35,9 @@ pub struct MetaOptions {
     pub thresholds: SpaceThresholds,
     /// How long a server may be down before its replicas are reassigned.
     pub replace_after: Span,
+    /// How long a server waits for its primary roles after its second recent crash. Each further
+    /// crash doubles the time, and zero disables the backoff.
+    pub crash_backoff: Span,
     /// The cluster ID to use if the durable state is empty. The caller generates it.
     pub new_cluster: ClusterId,
     /// The format of a new cluster, unless its first server is too old for it.

@@ -148,6 +148,8 @@ mutants! {
         "a disk that was put back in time counts as the memory of the last process";
     HeirLeads "heir-leads"
         "a recovered primary has its role back, however much longer the logs of others are";
+    DamagedLogInherits "damaged-log-inherits"
+        "a replica whose log lost synced writes takes over its predecessor's role";
     AppendTruncates "append-truncates"
         "an entry that is prepared again discards the later entries from the stored log";
     CutNotDurable "cut-not-durable"

@@ -55,6 +55,8 @@ fn worlds_with_all_features_exercise_each_of_them() {
         counts.merge(&report.counts);
     }
     let expected = Count::ALL.into_iter().filter(|it| *it != Count::WatchRestartsWithAmpleHistory);
+    // Only later seeds damage logs.
+    let expected = expected.filter(|count| *count != Count::LogsDamaged);
     // The tests of `tandem-simulate` check the counters of the sidecars, which it links.
     let expected = expected.take_while(|count| *count != Count::RedisReplies);
     // The rarest situations occur in one of several worlds, and any change moves them to others.
@@ -68,6 +70,19 @@ fn worlds_with_all_features_exercise_each_of_them() {
             assert!(report.violation.is_none(), "{report}");
             counts.merge(&report.counts);
         }
+    }
+}
+
+#[test]
+fn worlds_with_damaged_logs_hold_every_invariant() {
+    for power_cuts in [0, 6] {
+        let options = SimulationOptions { power_cuts, hash: false, ..only([Feature::Images]) };
+        let is_damaged = (820..840).any(|seed| {
+            let report = simulate(seed, options);
+            assert!(report.violation.is_none(), "{report}");
+            report.counts.of(Count::LogsDamaged) > 0
+        });
+        assert!(is_damaged, "no log was damaged with {power_cuts} power cuts");
     }
 }
 

@@ -83,6 +83,11 @@ impl MetaServer {
             ToMeta::RegisterWithSets { registration, disk, sets } => {
                 self.on_enroll(now, link, PendingRegistration::new(registration, disk, sets))
             }
+            ToMeta::RegisterAfterLoss { registration, disk, sets, lost } => {
+                let mut pending = PendingRegistration::new(registration, disk, sets);
+                pending.lost = lost.into_iter().collect();
+                self.on_enroll(now, link, pending)
+            }
             // Without a catch-up in progress, the report is late.
             ToMeta::StateReport(report) => (self.catch_up.as_mut())
                 .is_some_and(|it| it.on_state_report(&mut context!(self, now), link, *report)),
@@ -229,6 +234,7 @@ impl MetaServer {
             ToMeta::Register(_)
             | ToMeta::RegisterWithDisk { .. }
             | ToMeta::RegisterWithSets { .. }
+            | ToMeta::RegisterAfterLoss { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Settings(_)
             | ToMeta::Location(_)

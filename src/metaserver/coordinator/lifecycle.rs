@@ -1,11 +1,13 @@
 //! The events in the life of a server that concern several components: connecting, registering,
 //! being suspected, and dying.
 
+use std::collections::BTreeSet;
+
 use tandem_protocol::message::{Registration, RegistrationRefusal};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::ServerRow;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{LinkId, Member, ServerId};
+use tandem_protocol::types::{KeySet, LinkId, Member, ServerId};
 
 use super::MetaServer;
 use crate::detector::HealthTransition;
@@ -77,7 +79,7 @@ impl MetaServer {
             let latest = self.ledger.server(registration.server);
             let has_data =
                 latest.is_some_and(|it| registry::has_latest_data(it, registration.inherits));
-            self.register(now, link, registration, has_data);
+            self.register(now, link, registration, has_data, &BTreeSet::new());
         }
         true
     }
@@ -176,14 +178,21 @@ impl MetaServer {
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
                 }
-                self.register(now, link, admitted.registration, has_data);
+                self.register(now, link, admitted.registration, has_data, &admitted.lost);
             }
         }
     }
 
     /// Gives a process its incarnation. `has_data` is whether it has recovered the data of the
-    /// server's previous incarnation, which is dead from now on.
-    fn register(&mut self, now: Time, link: LinkId, registration: Registration, has_data: bool) {
+    /// server's previous incarnation, which is dead from now on, except for the key sets `lost`.
+    fn register(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        registration: Registration,
+        has_data: bool,
+        lost: &BTreeSet<KeySet>,
+    ) {
         if let Some(format) = self.format.initial_format(self.state(now)) {
             let cx = &mut context!(self, now);
             self.settings.raise_format(cx, format, SettingsChangeSource::Creation);
@@ -200,17 +209,25 @@ impl MetaServer {
         self.placement.usage_mut().on_registered(server);
         self.repair.on_registered(server);
         if let Some(previous) = previous {
-            self.supersede(now, &previous, member, has_data);
+            self.supersede(now, &previous, member, has_data, lost);
         }
         self.registry.bind(&mut self.outbox, link, member);
         self.on_reconnected(server);
         self.outbox.view_delta().new_links.insert(link, InitialViewMessage::Registered(member));
     }
 
-    fn supersede(&mut self, now: Time, previous: &ServerRow, successor: Member, has_data: bool) {
+    fn supersede(
+        &mut self,
+        now: Time,
+        previous: &ServerRow,
+        successor: Member,
+        has_data: bool,
+        lost: &BTreeSet<KeySet>,
+    ) {
         let (cx, predecessor) = (&mut context!(self, now), previous.entry.member());
+        self.repair.on_restarted(cx.state(), predecessor);
         if has_data || planted(Mutant::EmptyHeir) {
-            self.repair.replace_predecessor(cx, predecessor, successor);
+            self.repair.replace_predecessor(cx, predecessor, successor, lost);
         } else {
             cx.outbox.view_delta().dead.push(predecessor);
             if !cx.ledger.has_stopped(predecessor) {

@@ -25,7 +25,9 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{DiskRow, ServerRow};
-use tandem_protocol::types::{DiskGeneration, Incarnation, LinkId, Member, StateDirectoryId};
+use tandem_protocol::types::{
+    DiskGeneration, Incarnation, KeySet, LinkId, Member, StateDirectoryId,
+};
 
 use super::Registry;
 use super::registration::refuse;
@@ -40,6 +42,8 @@ pub(crate) struct PendingRegistration {
     pub(crate) disk: DiskIdentity,
     /// The key sets on the disk. Older versions report them without configurations.
     pub(crate) sets: Vec<StoredKeySetReport>,
+    /// The key sets of which the disk may lack acknowledged writes (rule 75).
+    pub(crate) lost: BTreeSet<KeySet>,
     /// The last reason to wait that was sent to the process.
     reported_delay: Option<RegistrationDelayReason>,
 }
@@ -50,7 +54,13 @@ impl PendingRegistration {
         disk: DiskIdentity,
         sets: Vec<StoredKeySetReport>,
     ) -> PendingRegistration {
-        PendingRegistration { registration, disk, sets, reported_delay: None }
+        PendingRegistration {
+            registration,
+            disk,
+            sets,
+            lost: BTreeSet::new(),
+            reported_delay: None,
+        }
     }
 
     /// The registration of an older version, which reports only the ends of its logs.

@@ -17,6 +17,7 @@
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
 //! | `restart` | servers that restart with their data |
+//! | `crashes` | the backoff of step 4 for servers that keep crashing |
 //! | `losses`, `lost_writes` | key sets without a replica; acknowledged writes that are lost |
 //! | `set_state`, `batch` | the state of one key set; the messages of one pass |
 //!
@@ -34,6 +35,7 @@ mod causes;
 mod changes;
 mod copy_primary;
 mod copy_secondary;
+mod crashes;
 mod invalidate;
 mod learners;
 mod losses;
@@ -59,6 +61,7 @@ use crate::placement::Placement;
 use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 use batch::MessageBatch;
+use crashes::CrashHistory;
 use lost_writes::LostWriteLog;
 use set_state::{EpochRepairState, KeySetRepairState};
 use surplus::SurplusReplicaNotices;
@@ -66,6 +69,7 @@ use surplus::SurplusReplicaNotices;
 pub(crate) use abandoned::CancelledCopies;
 pub(crate) use causes::{causes_report, expire_outcomes, failures, record_failure, record_stop};
 pub(crate) use changes::ConfigChangeRequest;
+pub use crashes::CRASH_BACKOFF;
 pub(crate) use losses::accept_loss;
 #[cfg(test)]
 pub(crate) use resume::HANDOVERS_MAX;
@@ -84,6 +88,7 @@ pub(crate) struct Repair {
     stale_replicas: BTreeMap<(ServerId, KeySet), StaleReplica>,
     surplus_notices: SurplusReplicaNotices,
     lost_writes: LostWriteLog,
+    crashes: CrashHistory,
 }
 
 impl Repair {
@@ -97,6 +102,7 @@ impl Repair {
             stale_replicas: BTreeMap::new(),
             surplus_notices: SurplusReplicaNotices::default(),
             lost_writes: LostWriteLog::default(),
+            crashes: CrashHistory::default(),
         }
     }
 

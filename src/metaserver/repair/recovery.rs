@@ -88,7 +88,7 @@ impl Repair {
             RecoveryStep::CopySecondary => {
                 (copy_secondary::is_complete(self, state, it), RecoveryStep::Resume)
             }
-            RecoveryStep::Resume => (resume::is_complete(state, it), RecoveryStep::Done),
+            RecoveryStep::Resume => (resume::is_complete(self, state, it), RecoveryStep::Done),
             RecoveryStep::Done => return None,
         };
         is_complete.then_some(next)

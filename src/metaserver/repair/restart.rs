@@ -1,9 +1,11 @@
-//! Servers that restart with their data (rules 7, 10, 11 and 12).
+//! Servers that restart with their data (rules 7, 10, 11, 12 and 75).
 //!
 //! With durable servers, a proof of death concerns only a process: the next process may recover its
 //! data, until the server registers without that data or is fenced. Until then, the dead member is
 //! not removed without its primary's confirmation, and its key sets are not lost. A process that
 //! has recovered the data takes its predecessor's place in every configuration, without a copy.
+
+use std::collections::BTreeSet;
 
 use tandem_protocol::message::{LogEnd, StoredKeySetReport};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -82,14 +84,19 @@ impl Repair {
     ///
     /// A lost key set stays lost (rule 12). Its last configuration can name the predecessor,
     /// because a rebuild does not know which servers were fenced.
+    ///
+    /// The key sets in `lost` keep the dead predecessor, as after the loss of the whole disk. They
+    /// continue with another member, wait for one that may return, or are lost (rule 75).
     pub(crate) fn replace_predecessor(
         &mut self,
         cx: &mut MetaContext,
         predecessor: Member,
         restarted: Member,
+        lost: &BTreeSet<KeySet>,
     ) {
         let substitute = |member: Member| if member == predecessor { restarted } else { member };
-        for set in cx.ledger.key_sets() {
+        let is_intact = |set: &KeySet| !lost.contains(set) || planted(Mutant::DamagedLogInherits);
+        for set in cx.ledger.key_sets().filter(is_intact) {
             let Some(row) = cx.ledger.set(set) else { continue };
             let Some(old) = cx.ledger.configuration(set) else { continue };
             let was_ex_member = row.ex_member.is_some_and(|(member, _)| member == predecessor);

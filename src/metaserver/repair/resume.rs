@@ -75,7 +75,12 @@ impl Repair {
         let mut ready = configuration.secondaries.iter().copied().filter(is_ready);
         if state.ledger.is_leaving(configuration.primary.server) {
             let position = |member: &Member| target.iter().position(|&it| it == member.server);
-            return ready.min_by_key(|member| position(member).unwrap_or(target.len()));
+            return ready.min_by_key(|member| {
+                (
+                    self.is_backing_off(state, member.server),
+                    position(member).unwrap_or(target.len()),
+                )
+            });
         }
         let must_wait = is_mass_failure
             || state.now < self.set(set).resume_after
@@ -84,16 +89,20 @@ impl Repair {
         if must_wait || target.first() == Some(&configuration.primary.server) {
             return None;
         }
-        ready.find(|it| target.first() == Some(&it.server))
+        ready
+            .find(|it| target.first() == Some(&it.server) && !self.is_backing_off(state, it.server))
     }
 }
 
-/// Whether the preferred primary of every key set of `recovery` has its role, or is unavailable.
-pub(super) fn is_complete(state: ClusterStateRef, recovery: &Recovery) -> bool {
+/// Whether the preferred primary of every key set of `recovery` has its role, is unavailable, or
+/// keeps crashing.
+pub(super) fn is_complete(repair: &Repair, state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery::sets_of(recovery).all(|set| {
         let Some(configuration) = state.ledger.configuration(set) else { return true };
         state.ledger.target(set).first().is_none_or(|&preferred| {
-            configuration.primary.server == preferred || state.available(preferred).is_none()
+            configuration.primary.server == preferred
+                || state.available(preferred).is_none()
+                || repair.is_backing_off(state, preferred)
         })
     })
 }

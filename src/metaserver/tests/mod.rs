@@ -8,6 +8,7 @@ mod causes;
 mod clock;
 mod cluster_stop;
 mod copies;
+mod damaged_logs;
 mod disks;
 mod durability;
 mod elastic;

@@ -253,6 +253,14 @@ pub enum ToMeta {
     /// The keys that this worker has evicted, when that has changed and on a new link. Requires
     /// `FEATURE_FORMAT_3`.
     EvictedKeys(u64),
+    /// `RegisterWithSets` for a disk that may lack acknowledged writes of the key sets in `lost`
+    /// (rule 75). Requires `FEATURE_DAMAGED_LOGS`.
+    RegisterAfterLoss {
+        registration: Registration,
+        disk: DiskIdentity,
+        sets: Vec<StoredKeySetReport>,
+        lost: Vec<KeySet>,
+    },
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

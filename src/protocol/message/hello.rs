@@ -172,6 +172,9 @@ pub const FEATURE_LOCATION: u64 = 1 << 42;
 /// A metaserver that accepts `ClusterRequest::Sidecar`.
 pub const FEATURE_SIDECARS: u64 = 1 << 43;
 
+/// A metaserver that accepts `ToMeta::RegisterAfterLoss`.
+pub const FEATURE_DAMAGED_LOGS: u64 = 1 << 47;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -180,6 +183,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_SHORTAGES
     | FEATURE_CLOCK
     | FEATURE_STORED_SETS
+    | FEATURE_DAMAGED_LOGS
     | FEATURE_SIZES
     | FEATURE_OVERVIEW
     | FEATURE_FAILURE_TIMEOUTS

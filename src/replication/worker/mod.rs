@@ -78,8 +78,22 @@ use crate::stats::TransactionStats;
 pub enum WorkerIdentitySource {
     /// Worker 0 registers the process.
     Register(Registration),
+    /// As `Register`, if the disk may lack acknowledged writes of the key sets `lost` (rule 75).
+    RegisterAfterLoss { registration: Registration, lost: Vec<KeySet> },
     /// Any other worker starts after worker 0 has registered the process.
     Attached { member: Member, cluster: ClusterId, view: View },
+}
+
+impl WorkerIdentitySource {
+    /// The registration of a process whose disk may lack acknowledged writes of `lost`.
+    #[must_use]
+    pub fn register(registration: Registration, lost: Vec<KeySet>) -> WorkerIdentitySource {
+        if lost.is_empty() {
+            WorkerIdentitySource::Register(registration)
+        } else {
+            WorkerIdentitySource::RegisterAfterLoss { registration, lost }
+        }
+    }
 }
 
 /// The parameters of `Worker::new`.
@@ -167,7 +181,10 @@ impl Worker {
         };
         match settings.start {
             WorkerIdentitySource::Register(registration) => {
-                worker.startup.register_with(registration)
+                worker.startup.register_with(registration, Vec::new())
+            }
+            WorkerIdentitySource::RegisterAfterLoss { registration, lost } => {
+                worker.startup.register_with(registration, lost)
             }
             WorkerIdentitySource::Attached { member, view, .. } => worker.start(now, member, &view),
         }

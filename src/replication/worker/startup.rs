@@ -1,4 +1,5 @@
-//! Startup: the registration of the process, and the data that it found on disk (rules 10, 11).
+//! Startup: the registration of the process, and the data that it found on disk (rules 10, 11
+//! and 75).
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,8 @@ pub struct WorkerStartupState {
     registration: Option<Registration>,
     /// Sent with the registration.
     stored: Vec<StoredKeySetReport>,
+    /// The key sets of which the disk may lack acknowledged writes. Sent with the registration.
+    lost: Vec<KeySet>,
     /// The recovered replicas, until the process is registered.
     recovered: Vec<RecoveredReplica>,
     /// The previous incarnation, and the Unix time in seconds of its last write to the disk.
@@ -33,6 +36,7 @@ impl WorkerStartupState {
         WorkerStartupState {
             registration: None,
             stored,
+            lost: Vec::new(),
             recovered,
             previous,
             previous_sets,
@@ -41,7 +45,8 @@ impl WorkerStartupState {
     }
 
     /// Makes this worker responsible for registering the process.
-    pub fn register_with(&mut self, registration: Registration) {
+    pub fn register_with(&mut self, registration: Registration, lost: Vec<KeySet>) {
+        self.lost = lost;
         self.pid = registration.process;
         self.registration = Some(registration);
     }
@@ -50,8 +55,12 @@ impl WorkerStartupState {
     pub fn registration(&self, disk: Option<DiskIdentity>) -> Option<ToMeta> {
         let registration = self.registration.clone()?;
         Some(match disk {
-            Some(disk) => {
+            Some(disk) if self.lost.is_empty() => {
                 ToMeta::RegisterWithSets { registration, disk, sets: self.stored.clone() }
+            }
+            Some(disk) => {
+                let (sets, lost) = (self.stored.clone(), self.lost.clone());
+                ToMeta::RegisterAfterLoss { registration, disk, sets, lost }
             }
             None => ToMeta::Register(registration),
         })
@@ -61,6 +70,7 @@ impl WorkerStartupState {
     pub fn finish(&mut self, server: ServerId) -> Vec<RecoveredReplica> {
         self.registration = None;
         self.stored = Vec::new();
+        self.lost = Vec::new();
         if let Some((incarnation, _)) = self.previous {
             let was_member = |replica: &&RecoveredReplica| {
                 let configuration = replica.persistent_state.configuration.as_ref();

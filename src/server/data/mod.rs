@@ -21,6 +21,7 @@ mod failovers;
 mod files;
 mod format;
 mod in_flight;
+mod inheritance;
 mod links;
 mod load;
 mod metrics;
@@ -48,17 +49,19 @@ use tandem_net as net;
 use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{RegistrationRefusal, StoredKeySetReport};
+use tandem_protocol::placement;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
-    ClusterId, DiskGeneration, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
+    ClusterId, DiskGeneration, Epoch, KeySet, Member, ServerId, WorkerId,
 };
 use tandem_protocol::view::View;
 use tokio::sync::mpsc;
 
 use self::context::ServerContext;
 pub(crate) use self::context::check_restart;
+use self::inheritance::{Inheritance, WorkerData};
 use self::redundancy::RedundancyMonitor;
 pub use self::runtime::ANSWERS_BYTES_MAX;
 use crate::process::notify::Watchdog;
@@ -72,10 +75,10 @@ pub(super) type WorkerReportSender = mpsc::UnboundedSender<WorkerReport>;
 
 /// A message from a worker to the main thread.
 pub(super) enum WorkerReport {
-    /// The worker has opened its data. `identity` is the incarnation that wrote the data, if any.
+    /// The worker has opened its data.
     Recovered {
         worker: WorkerId,
-        identity: Option<Incarnation>,
+        data: WorkerData,
         /// The key sets that the worker found.
         stored: Vec<StoredKeySetReport>,
     },
@@ -114,6 +117,11 @@ pub(super) enum WorkerReport {
         current: Box<VersionedSettings>,
         /// The metaserver knows only of a lower format on this server.
         needs_confirmation: bool,
+    },
+    /// Asks the main thread to verify the small files of the state directory, and to rewrite the
+    /// damaged ones. `repaired` receives their names.
+    CheckStateFiles {
+        repaired: tokio::sync::oneshot::Sender<Result<Vec<String>, StateDirError>>,
     },
     /// A signal requests a shutdown.
     StopRequested,
@@ -196,9 +204,9 @@ struct MainThread {
     /// The highest format version that the workers have reported.
     format: FormatVersion,
     workers: WorkerChannels,
-    /// The incarnation that wrote each worker's data, for the workers that have reported it.
-    found: BTreeMap<WorkerId, Option<Incarnation>>,
-    inherits: Option<Incarnation>,
+    /// The data of the workers that have reported it.
+    found: BTreeMap<WorkerId, WorkerData>,
+    inheritance: Inheritance,
     /// The key sets that the workers found on disk.
     stored: Vec<StoredKeySetReport>,
     /// The number of workers that are still running.
@@ -252,7 +260,7 @@ impl MainThread {
             format: context.format.get(),
             workers,
             found,
-            inherits: None,
+            inheritance: Inheritance::default(),
             stored: Vec::new(),
             waiting,
             wants_final_disk_generation: false,
@@ -266,32 +274,27 @@ impl MainThread {
     /// Handles a report. Returns true if the process may exit.
     fn on_report(&mut self, report: WorkerReport) -> Result<bool> {
         match report {
-            WorkerReport::Recovered { worker, identity, stored } => {
-                self.found.insert(worker, identity);
+            WorkerReport::Recovered { worker, data, stored } => {
+                self.found.insert(worker, data);
                 self.stored.extend(stored);
                 if self.found.len() == self.waiting {
-                    self.inherits = self.recovered_incarnation()?;
-                    let mut stored = std::mem::take(&mut self.stored);
-                    stored.sort_unstable_by_key(|it| it.set);
-                    self.workers.register(self.inherits, stored);
+                    self.register()?;
                     notify::ready();
                     notify::status("registering with the metaserver");
                 }
             }
             WorkerReport::Registered { member, cluster, view, clock } => {
                 self.store_cluster(cluster, Epoch(0))?;
-                let oldest = self.found.values().copied().min().flatten();
-                let memory = oldest.filter(|_| self.inherits.is_some());
-                let memory = memory.unwrap_or(member.incarnation);
+                let memory = self.inheritance.oldest.unwrap_or(member.incarnation);
                 self.state.store_identity(StoredIdentity { member, memory })?;
                 tracing::info!(%member, %cluster, "registered");
                 notify::status(&format!("serving as {member}"));
-                let inherits = self.inherits;
+                let inheritance = self.inheritance.clone();
                 self.workers.attach(&thread::ProcessIdentity {
                     member,
                     cluster,
                     view,
-                    inherits,
+                    inheritance,
                     clock,
                 });
             }
@@ -325,6 +328,8 @@ impl MainThread {
                     tracing::warn!("cannot store the version of the metaservers' voters: {error}");
                 }
             }
+            // The receiver is gone if its worker has stopped.
+            WorkerReport::CheckStateFiles { repaired } => drop(repaired.send(self.state.verify())),
             WorkerReport::Deposed { reason } => bail!(refusal_message(reason)),
             // The handover is already in progress, and the restart is cancelled.
             WorkerReport::StopRequested if self.is_restarting => {
@@ -414,38 +419,26 @@ impl MainThread {
         }
     }
 
-    /// The incarnation whose data this process has recovered, if any.
-    fn recovered_incarnation(&self) -> Result<Option<Incarnation>> {
-        match self.state.identity() {
+    /// Starts the registration, once all workers have opened their data.
+    fn register(&mut self) -> Result<()> {
+        let registered = match self.state.identity() {
             Err(error @ StateDirError::Corrupt { .. }) => {
-                tracing::error!("{error}; resyncing this server's data from other replicas");
-                Ok(None)
+                tracing::warn!("{error}; using the identity in the workers' logs");
+                None
             }
-            read => {
-                let registered = read?.filter(|it| it.member.server == self.id);
-                Ok(recovered_incarnation(self.found.values().copied(), registered))
-            }
+            read => read?.filter(|it| it.member.server == self.id),
+        };
+        self.inheritance = Inheritance::of(&self.found, registered);
+        let workers = u16::try_from(self.found.len()).unwrap_or(u16::MAX);
+        let mut stored = std::mem::take(&mut self.stored);
+        stored.sort_unstable_by_key(|it| it.set);
+        for report in &mut stored {
+            report
+                .end
+                .take_if(|it| self.inheritance.lost.contains(&placement::worker(it.set, workers)));
         }
-    }
-}
-
-/// The incarnation whose data a process has recovered: the last one that registered from this
-/// directory, provided that every worker has all the data that it stored.
-///
-/// An incarnation that wrote nothing in a worker acknowledged nothing there, and that worker's log
-/// still names an earlier incarnation. The log is complete if that incarnation is not older than
-/// the oldest one that the last incarnation found ([`StoredIdentity::memory`]). Without a record of
-/// the registration, all workers must name the same incarnation.
-fn recovered_incarnation(
-    found: impl Iterator<Item = Option<Incarnation>> + Clone,
-    registered: Option<StoredIdentity>,
-) -> Option<Incarnation> {
-    let oldest = found.clone().min().flatten()?;
-    let newest = found.max().flatten();
-    match registered {
-        Some(it) if oldest < it.memory => None,
-        Some(it) => newest.max(Some(it.member.incarnation)),
-        None => newest.filter(|&newest| newest == oldest),
+        self.workers.register(self.inheritance.clone(), stored);
+        Ok(())
     }
 }
 
@@ -525,10 +518,10 @@ impl WorkerChannels {
         Ok(workers)
     }
 
-    fn register(&mut self, inherits: Option<Incarnation>, stored: Vec<StoredKeySetReport>) {
+    fn register(&mut self, inheritance: Inheritance, stored: Vec<StoredKeySetReport>) {
         if let Some(register) = self.register.take() {
             // If the worker has failed, it has already reported the error.
-            let _ = register.send(thread::RecoveredDataSummary { inherits, stored });
+            let _ = register.send(thread::RecoveredDataSummary { inheritance, stored });
         }
     }
 
@@ -611,9 +604,8 @@ fn watch_signals(
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a server counts as recovered if and only if every worker has all the data that it
-    //! acknowledged, and the final generation covers the writes of every worker.
-    //! Method: synthetic worker reports and state directory records.
+    //! Goal: the final generation covers the writes of every worker.
+    //! Method: synthetic worker reports.
 
     use super::*;
 
@@ -631,7 +623,7 @@ mod tests {
             format: FormatVersion::V1,
             workers,
             found: BTreeMap::new(),
-            inherits: None,
+            inheritance: Inheritance::default(),
             stored: Vec::new(),
             waiting: 3,
             wants_final_disk_generation: false,
@@ -660,37 +652,5 @@ mod tests {
         assert_eq!(report(ended(1)), (false, vec![]));
         assert_eq!(report(ended(2)), (false, vec![(8, true)]));
         assert_eq!(report(ended(0)), (true, vec![]));
-    }
-
-    fn recovered_from(found: &[u64], registered: Option<(u64, u64)>) -> Option<u64> {
-        let found = found.iter().map(|&it| (it > 0).then_some(Incarnation(it)));
-        let registered = registered.map(|(incarnation, memory)| StoredIdentity {
-            member: Member { server: ServerId(1), incarnation: Incarnation(incarnation) },
-            memory: Incarnation(memory),
-        });
-        recovered_incarnation(found, registered).map(|it| it.0)
-    }
-
-    #[test]
-    fn a_server_recovers_if_every_worker_has_its_data() {
-        assert_eq!(recovered_from(&[5, 5], Some((5, 3))), Some(5));
-        // The power failed before one or both workers had stored the last incarnation.
-        assert_eq!(recovered_from(&[5, 3], Some((5, 3))), Some(5));
-        assert_eq!(recovered_from(&[3, 3], Some((5, 3))), Some(5));
-        assert_eq!(recovered_from(&[7, 3], Some((9, 3))), Some(9));
-        // The power failed before the state directory named the last incarnation.
-        assert_eq!(recovered_from(&[5, 3], Some((3, 3))), Some(5));
-    }
-
-    #[test]
-    fn a_server_does_not_recover_if_a_worker_lost_data() {
-        assert_eq!(recovered_from(&[5, 0], Some((5, 3))), None);
-        assert_eq!(recovered_from(&[0, 0], Some((5, 3))), None);
-        // One worker's files are older than those that the last incarnation found.
-        assert_eq!(recovered_from(&[5, 2], Some((5, 3))), None);
-        assert_eq!(recovered_from(&[2, 2], Some((5, 3))), None);
-        // There is no record of how old the data may be.
-        assert_eq!(recovered_from(&[5, 3], None), None);
-        assert_eq!(recovered_from(&[5, 5], None), Some(5));
     }
 }

@@ -8,8 +8,9 @@ use anyhow::Result;
 use tandem_net::{self as net, EndpointOptions, QuicEndpoint};
 use tandem_os::clock;
 use tandem_protocol::message::{Registration, StoredKeySetReport, ToServer};
+use tandem_protocol::placement;
 use tandem_protocol::ttl_clock::TtlClock;
-use tandem_protocol::types::{ClusterId, DiskGeneration, Incarnation, Member, WorkerId};
+use tandem_protocol::types::{ClusterId, DiskGeneration, KeySet, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::WorkerInput;
@@ -18,10 +19,12 @@ use tokio::sync::{mpsc as queue, oneshot};
 use tokio::task::spawn_local;
 
 use super::context::ServerContext;
+use super::inheritance::Inheritance;
 use super::links::accept::LinkAcceptor;
 use super::links::{calls, dial};
 use super::runtime::WorkerRuntime;
 use super::storage::recovery::StartupData;
+use super::storage::remains;
 use super::storage::writer::DiskEvent;
 use super::{
     WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, redundancy,
@@ -38,8 +41,7 @@ pub struct ProcessIdentity {
     pub member: Member,
     pub cluster: ClusterId,
     pub view: View,
-    /// The incarnation whose data the process has recovered, if any.
-    pub inherits: Option<Incarnation>,
+    pub inheritance: Inheritance,
     pub clock: Option<TtlClock>,
 }
 
@@ -54,8 +56,7 @@ impl Tickable for Worker {
 
 /// The data that the workers of a process found on disk.
 pub struct RecoveredDataSummary {
-    /// The incarnation that wrote the data, if any.
-    pub inherits: Option<Incarnation>,
+    pub inheritance: Inheritance,
     pub stored: Vec<StoredKeySetReport>,
 }
 
@@ -133,38 +134,46 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::Recovered {
         worker,
-        identity: stored_data.identity(),
-        stored: stored_data.stored(),
+        data: stored_data.summary(),
+        stored: stored_data.stored(context.server.id),
     });
     let mut all_stored = Vec::new();
     spawn_local(context.watchdog.clone().follow(usize::from(worker.0)));
-    let (start, inherits, ttl_clock) = match start {
+    let workers = u16::try_from(context.server.workers.len()).unwrap_or(u16::MAX);
+    let (start, inheritance, ttl_clock) = match start {
         WorkerStartSignal::Register(found) => {
-            let Ok(RecoveredDataSummary { inherits, stored }) = found.await else { return Ok(()) };
+            let Ok(RecoveredDataSummary { inheritance, stored }) = found.await else {
+                return Ok(());
+            };
             all_stored = stored;
+            let inherits = inheritance.incarnation;
             let registration = Registration { inherits, ..context.registration.clone() };
-            (WorkerIdentitySource::Register(registration), inherits, None)
+            let is_lost =
+                |&set: &KeySet| inheritance.lost.contains(&placement::worker(set, workers));
+            let lost = (0..context.key_sets).map(KeySet).filter(is_lost).collect();
+            (WorkerIdentitySource::register(registration, lost), inheritance, None)
         }
         WorkerStartSignal::Attach(identity) => {
             let Ok(known) = identity.await else { return Ok(()) };
-            let ProcessIdentity { member, cluster, view, inherits, clock } = known;
-            (WorkerIdentitySource::Attached { member, cluster, view }, inherits, clock)
+            let ProcessIdentity { member, cluster, view, inheritance, clock } = known;
+            (WorkerIdentitySource::Attached { member, cluster, view }, inheritance, clock)
         }
     };
-    if inherits.is_none() {
-        stored_data = stored_data.discard_data(&context, worker)?;
+    let has_lost_writes = inheritance.lost.contains(&worker);
+    if has_lost_writes {
+        stored_data.mark_write_loss(&context, worker)?;
     }
     let (engine, recovered_replica, disk_events) = stored_data.start(&context, worker)?;
     let settings = WorkerSettings {
         worker,
-        workers: u16::try_from(context.server.workers.len()).unwrap_or(u16::MAX),
+        workers,
         timing: context.timing,
         limits: context.limits,
         start,
         recovered_replica,
         disk: context.disk,
         stored: all_stored,
-        written: inherits.zip(context.written),
+        written: inheritance.incarnation.zip(context.written).filter(|_| !has_lost_writes),
     };
     let machine = Worker::new(settings, clock::now());
     let (done, mut finished) = queue::unbounded_channel();
@@ -226,6 +235,7 @@ fn spawn_tasks(
     if worker == WorkerId(0) {
         spawn_local(redundancy::watch(driver.clone(), context.clone()));
     }
+    spawn_local(remains::remove_when_unneeded(driver.clone(), context.clone(), worker));
     spawn_local(space::watch(driver.clone(), context.clone(), worker));
     spawn_local(metrics::watch(driver.clone(), context.clone(), worker));
     spawn_local(access::watch(driver.clone(), context.access.clone()));

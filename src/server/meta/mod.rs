@@ -360,8 +360,16 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaOptions {
         replace_after: config.replace_after(),
         new_cluster,
         new_format: config.initial_format(),
+        crash_backoff: crash_backoff(),
         wall_ahead_ms: clock::wall_ahead_ms(),
     }
+}
+
+/// Tests and drills that kill a server many times set `TANDEM_CRASH_BACKOFF_MS`.
+fn crash_backoff() -> tandem_protocol::time::Span {
+    let millis = std::env::var("TANDEM_CRASH_BACKOFF_MS").ok().and_then(|it| it.parse().ok());
+    let span = |millis: u16| tandem_protocol::time::Span::from_millis(millis.into());
+    millis.map_or(tandem_metaserver::CRASH_BACKOFF, span)
 }
 
 /// Checks `cluster.toml` against the durable state, which takes precedence. Warns about a different

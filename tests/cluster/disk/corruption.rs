@@ -42,6 +42,8 @@ enum FilePart {
 enum Recovery {
     /// The corruption is harmless, or not yet detected.
     Unaffected,
+    /// The server repaired the file at startup, from its parity or its copy.
+    Repaired,
     /// The server detected the corruption at startup, and resynced from its peer.
     ResyncedAtStartup,
     /// A read detected the corruption. The process exited, and its successor resynced from its
@@ -152,10 +154,6 @@ impl Round {
     ) -> Recovery {
         self.kill();
         let directory = self.directory();
-        let aside = directory.join("worker-0.aside");
-        if aside.exists() {
-            std::fs::remove_dir_all(&aside).expect("a directory of the victim");
-        }
         let path = find(&directory).unwrap_or_else(|| panic!("{what}: no such file"));
         let at = flip_bit(&path, file_part);
         let before = self.reported();
@@ -167,10 +165,15 @@ impl Round {
         self.write(KEYS_PER_ROUND);
         self.until_primary_again();
         let reported = &self.reported()[before.len()..];
-        let ending = match (aside.exists(), reported.contains("corrupt data quarantined")) {
-            (false, _) => Recovery::Unaffected,
-            (true, false) => Recovery::ResyncedAtStartup,
-            (true, true) => Recovery::ResyncedAfterRead,
+        let has = |text| reported.contains(text);
+        let ending = if has("corrupt data quarantined") {
+            Recovery::ResyncedAfterRead
+        } else if has("may lack acknowledged writes") {
+            Recovery::ResyncedAtStartup
+        } else if has("from parity") || has("differed from its copy") {
+            Recovery::Repaired
+        } else {
+            Recovery::Unaffected
         };
         let name = path.strip_prefix(&directory).unwrap_or(&path).display();
         println!("{what} ({name}, byte {at}): {ending:?}");
@@ -233,6 +236,7 @@ fn a_flipped_bit_is_never_served() {
     // A kill may leave a log file that was just created.
     let log = |directory: &Path| {
         let mut files = files_under(&directory.join("worker-0/log"));
+        files.retain(|it| it.extension().is_some_and(|it| it == "log"));
         files.retain(|it| std::fs::metadata(it).is_ok_and(|it| it.len() > LOG_HEADER_BYTES as u64));
         files
     };
@@ -240,12 +244,12 @@ fn a_flipped_bit_is_never_served() {
         std::fs::read(it).is_ok_and(|it| it[LOG_HEADER_BYTES..].iter().any(|&byte| byte != 0))
     };
     let newest_log = move |directory: &Path| log(directory).into_iter().rfind(written);
-    let older_log = move |directory: &Path| log(directory).into_iter().nth_back(2);
+    let older_log = move |directory: &Path| log(directory).into_iter().next();
     // Depending on when the last checkpoint ran, the bit is in a file that the checkpoint covers,
     // or in the last frame, which counts as a torn write. A few more writes move it elsewhere.
     let is_found = (0..8).any(|_| {
         round.write(5);
-        round.corrupt("newest log file", newest_log, FilePart::Begin) == Recovery::ResyncedAtStartup
+        round.corrupt("newest log file", newest_log, FilePart::Begin) != Recovery::Unaffected
     });
     assert!(is_found, "the log is read at the start");
     // Log files older than the last checkpoint are kept for a while, and not read.
@@ -267,5 +271,5 @@ fn a_flipped_bit_is_never_served() {
         round.corrupt(what, last(part), FilePart::Middle);
     }
     let identity = round.corrupt("identity", last("server-1/identity"), FilePart::Begin);
-    assert_eq!(identity, Recovery::ResyncedAtStartup, "the directory's owner is unknown");
+    assert_eq!(identity, Recovery::Repaired);
 }

@@ -1,6 +1,7 @@
 //! Server storage: full, corrupt and outdated disks, and the data of released versions.
 
 mod corruption;
+mod each_file;
 mod file_systems;
 mod first_start;
 mod full_disk;

@@ -8,7 +8,9 @@
 use tandem_local::{ClusterSpec, Load, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, client, until_healthy, until_progress};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 fn check_crash_and_restart(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
@@ -66,14 +68,20 @@ fn a_server_with_a_corrupt_log_resyncs() {
     files.retain(|entry| entry.path().extension().is_some_and(|it| it == "log"));
     files.sort_by_key(|entry| entry.path());
     let last = files.last().expect("a log has files").path();
-    // Flips a bit of the first frame.
+    // Flips a bit of the first frame, which no parity repairs.
+    let _ = std::fs::remove_file(last.with_extension("parity"));
     let mut bytes = std::fs::read(&last).expect("a file of the log");
     bytes[60] ^= 1;
     std::fs::write(&last, bytes).expect("a file of the log");
     cluster.start_server(ServerId(1)).expect("the binary starts");
     until_progress(&load, 200);
     until_healthy(&client);
-    let aside = cluster.directory().join("state/server-1/worker-0.aside");
-    assert!(aside.exists(), "corrupt data is moved aside");
+    let reported = std::fs::read_to_string(cluster.directory().join("logs/server-1.log"));
+    assert!(reported.expect("the server's log").contains("damaged beyond repair"));
+    wait::until("the removal of the damaged file", RECOVERY_TIMEOUT, || {
+        let names = std::fs::read_dir(&log).expect("its log").flatten().map(|it| it.file_name());
+        let kept: Vec<_> = names.filter(|it| it.to_string_lossy().contains(".cut-")).collect();
+        if kept.is_empty() { Ok(()) } else { Err(format!("{kept:?}")) }
+    });
     load.finish(&client).expect("no guarantee is violated");
 }

@@ -5,7 +5,8 @@
 //! where their logs end. It promotes no member while the primary's heartbeats report that it
 //! serves, or while a secondary still hears from it. Any member is a safe choice, because every
 //! member has every acknowledged write. The member whose log ends with the highest `(epoch, op)` is
-//! preferred.
+//! preferred. A member without a complete copy cannot serve, so its promotion never removes a
+//! member whose data may return (rule 75).
 
 use std::cmp::Reverse;
 
@@ -157,7 +158,11 @@ impl Repair {
             return;
         }
         let (epoch, target) = (failover.configuration.epoch, state.ledger.target(failover.set));
-        match replies.iter().max_by_key(|(member, report)| rank(epoch, target, *member, report)) {
+        let would_remove_data = failover.fault == PrimaryFault::Suspected
+            || failover.configuration.members().any(|it| state.may_return(it));
+        // A member without a complete copy reports epoch 0.
+        let eligible = replies.iter().filter(|(_, it)| it.epoch > Epoch(0) || !would_remove_data);
+        match eligible.max_by_key(|(member, report)| rank(epoch, target, *member, report)) {
             Some(&(member, _)) => self.promote(cx, failover, member),
             None => self.reinstate(cx, failover),
         }
@@ -219,9 +224,13 @@ impl Repair {
             PrimaryFault::Stalled => state.is_up(old),
             PrimaryFault::Dead | PrimaryFault::Suspected => false,
         };
+        // A reinstated primary that reports no role may have no complete copy.
+        let is_unproven = primary == old && state.report(old, set).is_none();
         let mut secondaries = Vec::new();
         for member in configuration.members().filter(|&member| member != primary) {
-            let stays = if member == old { old_stays } else { !cx.ledger.is_dead(member) };
+            let is_needed = is_unproven && cx.state().may_return(member);
+            let stays =
+                if member == old { old_stays } else { is_needed || !cx.ledger.is_dead(member) };
             if stays {
                 secondaries.push(member);
             } else {

@@ -10,15 +10,15 @@ use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ABANDONED_COPIES,
     FEATURE_ACCESS, FEATURE_ACTIVITY, FEATURE_CLIENT_LIMITS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY,
-    FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC,
-    FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
-    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES,
-    FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
+    FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DAMAGED_LOGS, FEATURE_DISKS, FEATURE_DRAIN,
+    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2,
+    FEATURE_FORMAT_3, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOCATION,
+    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
     FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
     FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
     FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_VOTERS,
-    FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal, SettingsRequest,
-    ToMeta, ToServer,
+    FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, Registration, RegistrationRefusal,
+    SettingsRequest, ToMeta, ToServer,
 };
 use crate::row::FormatVersion;
 use crate::row::Row;
@@ -55,6 +55,14 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
             if features & FEATURE_LOSSES == 0 =>
         {
             None
+        }
+        // This metaserver would pass on the predecessor's roles in all key sets, or in none.
+        ToMeta::RegisterAfterLoss { registration, disk, sets, .. }
+            if features & FEATURE_DAMAGED_LOGS == 0 =>
+        {
+            let registration = Registration { inherits: None, ..registration.clone() };
+            let older = ToMeta::RegisterWithSets { registration, disk: *disk, sets: sets.clone() };
+            Some(Cow::Owned(for_metaserver(features, &older)?.into_owned()))
         }
         ToMeta::RegisterWithSets { registration, disk, sets }
             if features & FEATURE_STORED_SETS == 0 && features & FEATURE_DISKS != 0 =>
@@ -328,6 +336,25 @@ mod tests {
     use crate::types::{
         CopyRunId, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op, ServerId,
     };
+
+    #[test]
+    fn a_server_that_lost_writes_inherits_nothing_from_an_older_metaserver() {
+        let registration = Registration {
+            server: ServerId(1),
+            workers: Vec::new(),
+            cluster: None,
+            highest_epoch: Epoch(1),
+            inherits: Some(Incarnation(4)),
+            process: 1,
+        };
+        let (disk, sets, lost) = (crate::message::DiskIdentity::default(), vec![], vec![KeySet(0)]);
+        let message = ToMeta::RegisterAfterLoss { registration, disk, sets, lost };
+        assert_eq!(for_metaserver(FEATURES, &message).as_deref(), Some(&message));
+        assert!(matches!(
+            for_metaserver(FEATURES & !FEATURE_DAMAGED_LOGS, &message).as_deref(),
+            Some(ToMeta::RegisterWithSets { registration, .. }) if registration.inherits.is_none()
+        ));
+    }
 
     #[test]
     fn activity_goes_only_to_metaservers_that_know_it() {

@@ -15,5 +15,6 @@ pub mod opening;
 mod pool;
 pub mod reclaim;
 pub mod recovery;
+pub(super) mod remains;
 pub mod usage;
 pub mod writer;

@@ -1,12 +1,12 @@
-//! Opens a worker's data directory, and quarantines corrupt data.
+//! Opens a worker's data directory, and quarantines corrupt data (rule 75).
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Error, Result};
+use anyhow::{Context, Result};
 use tandem_disk::durable::files::FsLogDirectory;
-use tandem_disk::durable::log::{LogError, RESERVE_NAME, is_full};
+use tandem_disk::durable::log::{LogError, RESERVE_NAME, WriteAheadLog, is_full};
 use tandem_disk::durable::store::FjallStore;
 use tandem_disk::durable::{DurableEngine, EngineOpenError, RecoveredEngine, StoreResourceLimits};
 use tandem_os::persist;
@@ -17,10 +17,13 @@ use super::writer::FULL_RETRY;
 /// The file that marks a directory in which a read found corruption.
 const CORRUPT_MARKER: &str = "damaged";
 
+/// The suffix of a quarantined directory. Further ones also have a number.
+const ASIDE_SUFFIX: &str = ".aside";
+
 /// Opens a worker's data in `directory`. The log has files of `file_bytes`.
 ///
-/// Corrupt data is quarantined, and the worker starts empty, so its key sets are resynced from the
-/// other members. If the disk is too full even to start, this function waits for space.
+/// Corrupt data is quarantined, and the worker starts empty with a recorded loss of writes, so its
+/// key sets are resynced from the other members. If the disk is too full even to start, this function waits for space.
 ///
 /// # Errors
 /// The data cannot be read, or an incompatible version wrote it.
@@ -31,32 +34,52 @@ pub fn open(
     file_bytes: u64,
     resources: StoreResourceLimits,
 ) -> Result<RecoveredEngine> {
+    let open_with_space = || -> Result<Result<RecoveredEngine, EngineOpenError>> {
+        let mut space_wait = DiskSpaceWait::default();
+        loop {
+            match open_once(directory, key_sets, limits, file_bytes, resources) {
+                Err(error) if error.is_full() => {
+                    if !release_reserve(directory)? {
+                        space_wait.wait(directory, &error);
+                    }
+                }
+                opened => return Ok(opened),
+            }
+        }
+    };
+    let context = || format!("cannot open the data in {}", directory.display());
     if directory.join(CORRUPT_MARKER).exists() {
         tracing::error!(
             directory = %directory.display(),
             "corrupt data quarantined; resyncing from other replicas"
         );
-        discard(directory)?;
+    } else {
+        match open_with_space()? {
+            Err(error) if error.is_damage() => {
+                tracing::error!("{error}; quarantining the data and resyncing from other replicas");
+            }
+            opened => return opened.with_context(context),
+        }
     }
-    let mut opened = open_once(directory, key_sets, limits, file_bytes, resources);
+    quarantine(directory)?;
+    let mut opened = open_with_space()?.with_context(context)?;
+    mark_write_loss(directory, &mut opened.log)?;
+    Ok(opened)
+}
+
+/// Durably records that the worker in `directory` may lack acknowledged writes. On a full disk,
+/// this function waits for space.
+///
+/// # Errors
+/// A file system operation failed.
+pub fn mark_write_loss(directory: &Path, log: &mut WriteAheadLog) -> Result<()> {
     let mut space_wait = DiskSpaceWait::default();
-    while let Err(error) = &opened
-        && error.is_full()
-    {
-        if !release_reserve(directory)? {
-            space_wait.wait(directory, error);
+    loop {
+        match log.mark_write_loss() {
+            Err(error @ LogError::Full { .. }) => space_wait.wait(directory, &error),
+            marked => return Ok(marked?),
         }
-        opened = open_once(directory, key_sets, limits, file_bytes, resources);
     }
-    match opened {
-        Err(error) if error.is_damage() => {
-            tracing::error!("{error}; quarantining the data and resyncing from other replicas");
-            discard(directory)?;
-            open_once(directory, key_sets, limits, file_bytes, resources).map_err(Error::from)
-        }
-        opened => opened.map_err(Error::from),
-    }
-    .with_context(|| format!("cannot open the data in {}", directory.display()))
 }
 
 /// A start that waits for disk space.
@@ -153,20 +176,70 @@ pub fn mark_corrupt(directory: &Path) -> Result<()> {
     mark().with_context(|| format!("cannot mark {} as corrupt", directory.display()))
 }
 
-/// Quarantines a worker's data, so that no process recovers from it. Any previously quarantined
-/// data is deleted.
-///
-/// # Errors
-/// A file system operation failed.
-pub fn discard(directory: &Path) -> Result<()> {
-    let aside = persist::with_suffix(directory, ".aside");
-    let discard = || {
-        match std::fs::remove_dir_all(&aside) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
+/// Renames a worker's directory, so that no process recovers from it. It may hold the last copy of
+/// some keys, like any directory that was quarantined earlier, so only `remains` deletes it.
+fn quarantine(directory: &Path) -> Result<()> {
+    let rename = || {
+        let mut aside = persist::with_suffix(directory, ASIDE_SUFFIX);
+        let mut count = 1_u64;
+        while aside.try_exists()? {
+            count += 1;
+            aside = persist::with_suffix(directory, &format!("{ASIDE_SUFFIX}.{count}"));
         }
+        // The reserved space holds no data, and the worker's new log needs it.
+        let _ = std::fs::remove_file(directory.join("log").join(RESERVE_NAME));
         std::fs::rename(directory, &aside)?;
         persist::sync_directory(persist::parent(directory))
     };
-    discard().with_context(|| format!("cannot quarantine {}", directory.display()))
+    rename().with_context(|| format!("cannot quarantine {}", directory.display()))
+}
+
+/// The quarantined predecessors of a worker's directory.
+///
+/// # Errors
+/// The state directory cannot be listed.
+pub fn quarantined(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let first = persist::with_suffix(directory, ASIDE_SUFFIX);
+    let is_later = |path: &Path| {
+        let count = path.extension().and_then(|it| it.to_str()?.parse::<u64>().ok());
+        count.is_some() && path.file_stem() == first.file_name()
+    };
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(persist::parent(directory))? {
+        let path = entry?.path();
+        if path.file_name() == first.file_name() || is_later(&path) {
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a quarantine deletes no earlier one, and the worker knows that it has lost writes.
+    //! Method: a worker's directory is marked as corrupt and opened, twice.
+
+    use tandem_replication::recovered_replica::WriteLoss;
+
+    use super::*;
+
+    #[test]
+    fn every_quarantined_directory_is_kept() {
+        let state = tempfile::tempdir().expect("a temporary directory");
+        let directory = state.path().join("worker-1");
+        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+        let write_loss = || {
+            let opened = open(&directory, 1, &ServerLimits::default(), 4 << 10, resources);
+            opened.expect("the worker starts").log.write_loss()
+        };
+        assert_eq!(write_loss(), None);
+        for count in 1..=2 {
+            mark_corrupt(&directory).expect("the directory is writable");
+            assert_eq!(write_loss(), Some(WriteLoss::Unreported));
+            assert_eq!(quarantined(&directory).expect("the directory is readable").len(), count);
+        }
+        assert_eq!(write_loss(), Some(WriteLoss::Unreported), "the loss survives a restart");
+        let other = quarantined(&state.path().join("worker-0"));
+        assert!(other.expect("the directory is readable").is_empty());
+    }
 }

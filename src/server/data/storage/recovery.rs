@@ -6,12 +6,13 @@ use anyhow::Result;
 use tandem_config as config;
 use tandem_disk::durable::RecoveredEngine;
 use tandem_protocol::message::StoredKeySetReport;
-use tandem_protocol::types::{Incarnation, WorkerId};
-use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_protocol::types::{ServerId, WorkerId};
+use tandem_replication::recovered_replica::{RecoveredReplica, WriteLoss};
 use tandem_store::MemoryEngine;
 use tokio::sync::mpsc as queue;
 
 use super::super::context::ServerContext;
+use super::super::inheritance::WorkerData;
 use super::engine::WorkerStorage;
 use super::opening;
 use super::writer::{DiskEvent, DiskThreads};
@@ -46,35 +47,32 @@ impl StartupData {
         }
     }
 
-    /// The incarnation that wrote the data.
-    pub fn identity(&self) -> Option<Incarnation> {
+    /// The incarnation that wrote the data, and whether writes are missing.
+    pub fn summary(&self) -> WorkerData {
         match self {
-            StartupData::Empty(_) => None,
-            StartupData::Found(found) => found.identity,
+            StartupData::Empty(_) => WorkerData::default(),
+            StartupData::Found(found) => WorkerData {
+                identity: found.identity,
+                has_lost_writes: found.log.write_loss() == Some(WriteLoss::Unreported),
+            },
         }
     }
 
-    /// The key sets that this worker has stored.
-    pub fn stored(&self) -> Vec<StoredKeySetReport> {
-        let recovered_replica = match self {
-            StartupData::Empty(_) => &[][..],
-            StartupData::Found(found) => &found.recovered_replica,
-        };
+    /// The key sets that this worker of `server` has stored.
+    pub fn stored(&self, server: ServerId) -> Vec<StoredKeySetReport> {
+        let StartupData::Found(found) = self else { return Vec::new() };
         // Here, other workers' key sets have no configuration.
-        let known =
-            recovered_replica.iter().filter(|it| it.persistent_state.configuration.is_some());
-        known.map(RecoveredReplica::stored).collect()
+        let replicas = found.recovered_replica.iter();
+        let known = replicas.filter(|it| it.persistent_state.configuration.is_some());
+        known.map(|it| it.stored_after(server, found.log.write_loss())).collect()
     }
 
-    /// Quarantines the data of earlier incarnations, because the process does not recover from it.
-    pub fn discard_data(self, context: &ServerContext, worker: WorkerId) -> Result<StartupData> {
-        if self.identity().is_none() {
-            return Ok(self);
-        }
-        tracing::warn!("this worker's stored data is unusable; resyncing from other replicas");
-        drop(self);
-        opening::discard(&directory(context, worker))?;
-        StartupData::open(context, worker)
+    /// Durably records that this worker may lack acknowledged writes. Its data stays, as stale
+    /// replicas.
+    pub fn mark_write_loss(&mut self, context: &ServerContext, worker: WorkerId) -> Result<()> {
+        let StartupData::Found(found) = self else { return Ok(()) };
+        tracing::warn!("this worker may lack acknowledged writes; resyncing from other replicas");
+        opening::mark_write_loss(&directory(context, worker), &mut found.log)
     }
 
     /// Starts the engine.

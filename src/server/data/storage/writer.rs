@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   worker --batches--> writer: append all waiting batches, one sync --Synced--> worker
+//!                          +--> parity: protect the synced part of the log against damage
 //!                          +--> checkpoint: on a temporary thread --Checkpointed--> worker
 //!                                  +--> merge: compact the checkpoints' tables
 //! ```
@@ -21,13 +22,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
 use tandem_disk::durable::base::{BaseStore, BaseStoreError, MajorCompaction};
-use tandem_disk::durable::log::{LogError, WriteAheadLog};
+use tandem_disk::durable::log::{LogError, LogProtector, WriteAheadLog};
 use tandem_disk::durable::{
     CountAnswer, DiskReadResult, DurableEngine, GroupCommitBatch, Overlay, PreparedCheckpoint,
     READS_IN_FLIGHT_MAX,
 };
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Incarnation;
 use tokio::sync::mpsc as queue;
 
 use super::pool::ThreadPool;
@@ -35,6 +37,9 @@ use crate::metrics::LatencyHistogram;
 
 /// The delay before retrying work that failed on a full disk.
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
+
+/// The pause between two rounds of a `LogProtector`, each of which syncs two files.
+const PROTECT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The shortest interval between two warnings about throttled writes.
 const WARNING_INTERVAL: Span = Span::from_millis(60_000);
@@ -96,6 +101,9 @@ impl DiskThreads {
         thread
             .spawn(move || merge(&*base, &awaited, &merger))
             .context("cannot start the compaction thread")?;
+        let protector = log.protector();
+        let thread = std::thread::Builder::new().name("log:parity".to_owned());
+        thread.spawn(move || protect(protector)).context("cannot start the parity thread")?;
         let thread = std::thread::Builder::new().name("log".to_owned());
         let readers = ThreadPool::new("read", READS_IN_FLIGHT_MAX, events.clone());
         let counter = ThreadPool::new("count", 1, events.clone());
@@ -109,6 +117,7 @@ impl DiskThreads {
             syncs,
             can_cut: can_cut.clone(),
             preallocated_at: clock::now(),
+            incarnation: None,
         };
         thread
             .spawn(move || writer.run(&inbox))
@@ -192,6 +201,22 @@ fn merge(
     }
 }
 
+/// Runs `protector` after the log's syncs, until the log is closed. A failure only leaves the newest
+/// writes without parity, so the server continues.
+fn protect(mut protector: LogProtector) {
+    let mut has_failed = false;
+    while protector.wait() {
+        let outcome = protector.protect();
+        if let (Err(error), false) = (&outcome, has_failed) {
+            tracing::warn!(
+                "cannot write the parity of the log: {error}; check the disk and its free space"
+            );
+        }
+        has_failed = outcome.is_err();
+        std::thread::sleep(PROTECT_INTERVAL);
+    }
+}
+
 struct WalWriter {
     log: WriteAheadLog,
     events: queue::UnboundedSender<DiskEvent>,
@@ -207,6 +232,8 @@ struct WalWriter {
     can_cut: Arc<AtomicBool>,
     /// The time of the last attempt to preallocate a missing next file.
     preallocated_at: Time,
+    /// The incarnation that the appended batches name.
+    incarnation: Option<Incarnation>,
 }
 
 impl WalWriter {
@@ -284,6 +311,9 @@ impl WalWriter {
         }
         if last.is_some() {
             self.log.sync()?;
+            if let Some(incarnation) = self.incarnation {
+                self.log.on_incarnation_synced(incarnation)?;
+            }
         }
         self.publish_can_cut();
         Ok(last)
@@ -309,6 +339,7 @@ impl WalWriter {
         match work {
             LogWriterTask::Write(batch, _) | LogWriterTask::Checkpoint(batch, _) => {
                 self.log.append(&batch.payload.joined())?;
+                self.incarnation = batch.incarnation;
                 Ok(Some(batch.number))
             }
             LogWriterTask::Cut(_) => self.log.cut().map(|_| None),

@@ -138,7 +138,8 @@ impl RebuildReportCollector {
                     RestartedServer { registration, memory: None },
                 )?;
             }
-            ToMeta::RegisterWithSets { registration, disk, sets } => {
+            ToMeta::RegisterWithSets { registration, disk, sets }
+            | ToMeta::RegisterAfterLoss { registration, disk, sets, .. } => {
                 let memory = Some((disk, sets));
                 on_registration(rebuild, member.server, RestartedServer { registration, memory })?;
             }

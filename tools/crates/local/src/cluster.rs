@@ -253,6 +253,7 @@ impl Cluster {
         let child = Command::new(&self.binary)
             .args(arguments)
             .env("TANDEM_SHARED_DISK", "1")
+            .env("TANDEM_CRASH_BACKOFF_MS", "0")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .envs(environment.iter().copied())
             .arg("--config")

@@ -96,6 +96,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::DiskGenerationNotPersisted
         | Mutant::NumberProvesDeath
         | Mutant::HeirLeads
+        | Mutant::DamagedLogInherits
         | Mutant::OldStateDecides => Out(
             "no disk here is copied or put back in time, neither a server's nor the metaserver's",
         ),

@@ -119,6 +119,8 @@ pub struct WorldSettings {
     pub tick_late: Span,
     /// A server that is down for this long is replaced in the targets of key sets.
     pub replace_after: Span,
+    /// See `MetaOptions::crash_backoff`.
+    pub crash_backoff: Span,
     /// The delay before a process that the metaserver refused is restarted.
     pub restart_after: Span,
     /// Workers become idle after this; none = never.
@@ -150,6 +152,7 @@ impl WorldSettings {
             rates: Rates::Exact,
             tick_late: Span::ZERO,
             replace_after: Span::from_millis(2_000),
+            crash_backoff: Span::ZERO,
             restart_after: Span::from_millis(300),
             idle_after: None,
             key_rules: KeyRules::default(),

@@ -102,7 +102,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     let (mut keys, mut without_ttl) = (0_u64, 0_u64);
     let mut filter = CollectionFilter::new(format.of_lines(), task.strings_only);
     let mut exit = Exit::Success;
-    let skipped = for_each_replica(&workers, |set, mut rows| {
+    let ExportGaps { skipped, has_lost_writes } = for_each_replica(&workers, |set, mut rows| {
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
@@ -160,6 +160,12 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
         let sets = format_key_sets(&skipped);
         print_stderr(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
     }
+    if has_lost_writes {
+        print_stderr(format_args!(
+            "tandem: a log in this directory is damaged: the newest writes may be missing"
+        ));
+        exit = Exit::Refused;
+    }
     let in_doubt = system.in_doubt();
     if !in_doubt.is_empty() {
         let sets = BTreeSet::from_iter(in_doubt.iter().map(|it| it.record_set));
@@ -181,18 +187,25 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     Ok(exit)
 }
 
-/// Visits the complete replicas, with one worker's data open at a time. Returns the key sets whose
-/// data is incomplete.
+/// The data that a state directory lacks.
+struct ExportGaps {
+    /// The key sets whose data is incomplete.
+    skipped: Vec<KeySet>,
+    has_lost_writes: bool,
+}
+
+/// Visits the complete replicas, with one worker's data open at a time.
 fn for_each_replica(
     workers: &[PathBuf],
     mut visit: impl FnMut(KeySet, ReplicaRows<'_>) -> Result<()>,
-) -> Result<Vec<KeySet>> {
-    let mut skipped = Vec::new();
+) -> Result<ExportGaps> {
+    let (mut skipped, mut has_lost_writes) = (Vec::new(), false);
     for directory in workers {
         // No other request waits behind a large value here, so all values are read in place.
         let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
         let recovered = opening::open_once(directory, KEY_SETS_MAX, &limits, FILE_BYTES, RESOURCES)
             .with_context(|| format!("cannot read {}", directory.display()))?;
+        has_lost_writes |= recovered.log.write_loss().is_some();
         for replica in &recovered.recovered_replica {
             let first = || recovered.engine.range(replica.set, b"", None, PageLimits::new(1, 1));
             if replica.log_end().is_some() {
@@ -202,7 +215,7 @@ fn for_each_replica(
             }
         }
     }
-    Ok(skipped)
+    Ok(ExportGaps { skipped, has_lost_writes })
 }
 
 /// The directories of the server's workers.

@@ -26,6 +26,12 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     ];
     let sizes = SizeLimits { key_bytes_max: 1 << 10, value_bytes_max: 1 << 20 };
     let again = registration.clone();
+    let after_loss = ToMeta::RegisterAfterLoss {
+        registration: registration.clone(),
+        disk,
+        sets: sets.clone(),
+        lost: vec![SET],
+    };
     let refused = |refusal| Message::ClusterAnswer(ClusterAnswer::Refused(refusal));
     let delayed = |delay| Message::ToServer(ToServer::Delayed(delay));
     vec![
@@ -80,6 +86,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_meta.enroll_with",
             Message::ToMeta(ToMeta::RegisterWithSets { registration: again, disk, sets }),
         ),
+        ("to_meta.register_after_loss", Message::ToMeta(after_loss)),
         (
             "to_meta.takes",
             Message::ToMeta(ToMeta::SizeLimits { own: sizes, accepts: SizeLimits { ..sizes } }),

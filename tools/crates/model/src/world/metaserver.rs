@@ -64,6 +64,7 @@ fn settings(spec: &WorldSpec) -> MetaOptions {
         new_cluster: ClusterId([1; 16]),
         new_format: tandem_protocol::row::FormatVersion::V1,
         wall_ahead_ms: 0,
+        crash_backoff: Span::ZERO,
     }
 }
 

@@ -334,6 +334,7 @@ impl ModelWorld {
             ToMeta::Register(_)
             | ToMeta::RegisterWithDisk { .. }
             | ToMeta::RegisterWithSets { .. }
+            | ToMeta::RegisterAfterLoss { .. }
             | ToMeta::DiskGeneration { .. }
             | ToMeta::StaleReplicas { .. }
             | ToMeta::StaleReplicaKept { .. }

@@ -37,6 +37,9 @@ pub enum Fault {
     TakeImage(ServerId),
     /// Kills the process, and rolls the disk back to the last image.
     PutBack(ServerId),
+    /// Kills the process. Its log loses the synced writes since the last image, and the next
+    /// process detects that.
+    DamageLog(ServerId),
     /// Starts a clone of the machine from the last image, while the original still runs.
     Clone(ServerId),
     /// Kills the process after this many more effects, in the middle of a step.
@@ -164,7 +167,7 @@ impl Fault {
             Fault::Stop(_) => Some(FaultCategory::Stop),
             Fault::Stall(..) => Some(FaultCategory::Stall),
             Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) | Fault::Evict { .. } => None,
-            Fault::PutBack(_) | Fault::Clone(_) | Fault::Majority(_) => None,
+            Fault::PutBack(_) | Fault::DamageLog(_) | Fault::Clone(_) | Fault::Majority(_) => None,
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
@@ -183,6 +186,7 @@ impl Fault {
             Fault::Stop(server)
             | Fault::Stall(server, _)
             | Fault::Wipe(server)
+            | Fault::DamageLog(server)
             | Fault::PutBack(server) => [Some(Node::Server(server)), None],
             Fault::Cut(from, to) | Fault::CutBoth(from, to) | Fault::Flap(from, to, ..) => {
                 [Some(from), Some(to)]
@@ -294,6 +298,7 @@ impl World {
                 }
             }
             Fault::PutBack(server) => self.put_back(server),
+            Fault::DamageLog(server) => self.damage_log(server),
             Fault::Clone(server) => self.start_clone(server),
             Fault::KillSoon(node, effects) => self.set_crash_point(node, Some(effects)),
             Fault::Power => self.cut_power(),

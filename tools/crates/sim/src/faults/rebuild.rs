@@ -212,7 +212,8 @@ impl RebuildProcess {
             ToMeta::Register(registration) | ToMeta::RegisterWithDisk { registration, .. } => {
                 self.reports.on_restarted_server(RestartedServer { registration, memory: None })
             }
-            ToMeta::RegisterWithSets { registration, disk, sets } => self
+            ToMeta::RegisterWithSets { registration, disk, sets }
+            | ToMeta::RegisterAfterLoss { registration, disk, sets, .. } => self
                 .reports
                 .on_restarted_server(RestartedServer { registration, memory: Some((disk, sets)) }),
             _ => Ok(()),

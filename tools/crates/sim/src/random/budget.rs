@@ -27,6 +27,7 @@ impl World {
             | Fault::Wipe(victim)
             | Fault::KillSoon(Node::Server(victim), _) => self.may_lose(victim),
             Fault::PutBack(victim) => self.may_put_back(victim),
+            Fault::DamageLog(victim) => self.may_damage(victim),
             Fault::Clone(server) => !self.settings.spawn && self.has_old_image(server),
             // A rebuild needs a server that knows the cluster.
             Fault::LoseState { .. } => self.lost_state.is_none() && self.has_witness_besides(None),
@@ -68,16 +69,17 @@ impl World {
         image.is_some_and(|image| Some(image.generation) < self.meta.disk.age(server))
     }
 
-    /// Whether the victim has an image whose generation shows that it is old, and every key set has
-    /// another member whose disk has all writes that it acknowledged. That member's server may be
-    /// down.
+    /// Whether the victim has an image whose generation shows that it is old, and may lose writes.
     ///
     /// A rollback to after the last persisted generation exceeds every budget, because it cannot be
     /// detected.
     fn may_put_back(&self, victim: ServerId) -> bool {
-        if !self.has_old_image(victim) {
-            return false;
-        }
+        self.has_old_image(victim) && self.may_damage(victim)
+    }
+
+    /// Whether every key set has another member whose disk has all writes that it acknowledged. If
+    /// the victim is down, that member's server may be down too.
+    fn may_damage(&self, victim: ServerId) -> bool {
         if self.alive_at(Node::Server(victim)).is_some() {
             return self.may_lose(victim);
         }

@@ -1,4 +1,5 @@
-//! Disk rollbacks: a server or its clone starts from an earlier image of the server's disk.
+//! Disk rollbacks: a server or its clone starts from an earlier image of the server's disk. A
+//! damaged log also returns to an image, but its server detects that (rule 75).
 //!
 //! Images are taken at any time, like a hypervisor's snapshots. A disk is rolled back only if every
 //! key set has another member with a complete disk, running or not. This file has its own random
@@ -11,6 +12,10 @@ use crate::Node;
 use crate::faults::Fault;
 use crate::rng::Rng;
 
+/// Lower seeds have neither damaged logs nor a backoff after crashes, so that the recorded runs
+/// stay valid.
+pub(super) const FIRST_DAMAGE_SEED: u64 = 820;
+
 /// The images of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Images {
@@ -20,13 +25,14 @@ pub(super) struct Images {
     next: Time,
     /// A disk was rolled back, and replication has not been complete since.
     open: bool,
+    damages_logs: bool,
 }
 
 impl Images {
     pub fn new(seed: u64) -> Images {
         let mut rng = Rng::new(seed.rotate_left(41) ^ 0x6f6c_6420_6469_736b);
         let gap_max = Span::from_millis([100, 800, 3_000][rng.below(3) as usize]);
-        Images { rng, gap_max, next: Time(0), open: false }
+        Images { rng, gap_max, next: Time(0), open: false, damages_logs: seed >= FIRST_DAMAGE_SEED }
     }
 }
 
@@ -35,6 +41,30 @@ impl RandomDriver<'_> {
     /// and the other replicas reveal a rollback, so losing them now is beyond the guarantees.
     pub(super) fn is_rollback_pending(&self) -> bool {
         self.images.as_ref().is_some_and(|it| it.open) && !self.world.is_fully_replicated()
+    }
+
+    /// After some power cuts, damages the log of a server, which then starts before the others.
+    pub(super) fn damage_log_after_power_cut(&mut self) {
+        let now = self.world.now();
+        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let is_disaster_due = self.disasters.as_ref().is_some_and(|it| it.is_isolating());
+        let Some(images) = self.images.as_mut().filter(|it| it.damages_logs) else { return };
+        let Some(&victim) = images.rng.pick(&servers) else { return };
+        if images.open
+            || is_disaster_due
+            || self.world.lost_state.is_some()
+            || !images.rng.chance(500_000)
+            || !self.world.is_within_budget(Fault::DamageLog(victim))
+        {
+            return;
+        }
+        images.open = true;
+        self.world.inject(Fault::DamageLog(victim));
+        // The metaserver waits a few seconds for the other servers.
+        let late = images.rng.span(Span::ZERO, Span::from_millis(9_000));
+        self.starts.retain(|(node, _)| !matches!(node, Node::Server(_)));
+        let start = |&it| (Node::Server(it), if it == victim { now } else { now + late });
+        self.starts.extend(servers.iter().map(start));
     }
 
     /// Takes or restores an image, if that is due.
@@ -60,9 +90,11 @@ impl RandomDriver<'_> {
             return self.world.inject(Fault::Clone(server));
         }
         images.open &= !self.world.is_fully_replicated();
-        if !images.open && self.world.is_within_budget(Fault::PutBack(server)) {
+        let is_damage = images.damages_logs && images.rng.chance(500_000);
+        let fault = if is_damage { Fault::DamageLog(server) } else { Fault::PutBack(server) };
+        if !images.open && self.world.is_within_budget(fault) {
             images.open = true;
-            self.world.inject(Fault::PutBack(server));
+            self.world.inject(fault);
             if self.world.alive_at(Node::Server(server)).is_none() {
                 // Other servers may be back before this one, or after it.
                 let away = images.rng.span(Span::from_millis(2), Span::from_millis(900));

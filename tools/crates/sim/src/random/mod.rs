@@ -154,6 +154,9 @@ pub fn simulate_with(
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
+    if has(Feature::Images) && seed >= disk_images::FIRST_DAMAGE_SEED {
+        settings.crash_backoff = Span::from_millis(20);
+    }
     let finalization;
     (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));

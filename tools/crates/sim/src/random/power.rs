@@ -109,6 +109,7 @@ impl RandomDriver<'_> {
     fn cut_power(&mut self) {
         let now = self.world.now();
         self.world.inject(Fault::Power);
+        self.damage_log_after_power_cut();
         if let Some(power) = &mut self.power {
             power.plan(now);
         }

@@ -69,6 +69,7 @@ counts! {
     /// Writes that a full server refused.
     WritesRefusedForSpace "writes_refused_for_space";
     DisksPutBack "disks_put_back";
+    LogsDamaged "logs_damaged";
     Rebuilds "rebuilds";
     /// Rebuilds that gave up key sets (`--without`).
     RebuildsWithLoss "rebuilds_with_loss";

@@ -30,9 +30,10 @@ impl World {
 fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
     let at = |name, other| Some(Milestone::at(name, &[from, other]));
     match message {
-        ToMeta::Register(_) | ToMeta::RegisterWithDisk { .. } | ToMeta::RegisterWithSets { .. } => {
-            at("registering", Node::Meta)
-        }
+        ToMeta::Register(_)
+        | ToMeta::RegisterWithDisk { .. }
+        | ToMeta::RegisterWithSets { .. }
+        | ToMeta::RegisterAfterLoss { .. } => at("registering", Node::Meta),
         ToMeta::ProbeAnswer { .. } => at("probe answered", Node::Meta),
         ToMeta::RemovalConfirmed { member, .. } => {
             at("removal confirmed", Node::Server(member.server))

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{DiskGeneration, Incarnation, KeySet, Op};
 use tandem_replication::effect::StoreEffect;
-use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_replication::recovered_replica::{RecoveredReplica, WriteLoss};
 use tandem_store::MemoryEngine;
 use tandem_store::reference::ReferenceStore;
 
@@ -41,6 +41,8 @@ pub struct ServerDisk {
     pub incarnation: Option<Incarnation>,
     /// The generation of the disk (rule 10).
     pub generation: DiskGeneration,
+    /// Whether the disk has lost synced effects (rule 75).
+    pub write_loss: Option<WriteLoss>,
     durable: ReferenceStore,
     unsynced: VecDeque<StoreEffect>,
     /// Effects written so far, and how many of them are synced.
@@ -54,11 +56,28 @@ impl ServerDisk {
         ServerDisk {
             incarnation: None,
             generation: DiskGeneration(0),
+            write_loss: None,
             durable: ReferenceStore::new(key_sets, limits, TRAIL_BYTES_MAX),
             unsynced: VecDeque::new(),
             written: 0,
             synced: 0,
         }
+    }
+
+    /// Attributes all later effects to `incarnation`, whose registration has reported any loss.
+    pub fn set_incarnation(&mut self, incarnation: Incarnation) {
+        self.incarnation = Some(incarnation);
+        if self.write_loss == Some(WriteLoss::Unreported) {
+            self.write_loss = Some(WriteLoss::Before(incarnation));
+        }
+    }
+
+    /// Loses all effects after the state `prefix`. The incarnation and the generation are in other
+    /// files, so only the server's own report reveals the loss.
+    pub fn cut_back_to(&mut self, prefix: ServerDisk) {
+        let (incarnation, generation) = (self.incarnation, self.generation);
+        let write_loss = Some(WriteLoss::Unreported);
+        *self = ServerDisk { incarnation, generation, write_loss, ..prefix };
     }
 
     /// Queues a store effect, and returns its sequence number.

@@ -154,7 +154,7 @@ impl World {
                 if let Some(it) = self.servers.get_mut(&server) {
                     it.directory.cluster = Some(cluster);
                     if let Some(server_disk) = &mut it.server_disk {
-                        server_disk.incarnation = Some(member.incarnation);
+                        server_disk.set_incarnation(member.incarnation);
                     }
                 }
                 if let Some(running) = self.running_mut(server) {

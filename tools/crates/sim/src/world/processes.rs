@@ -15,7 +15,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, KeySet, ServerId, WorkerId};
 use tandem_protocol::view::{SetState, View};
 use tandem_replication::effect::WorkerInput;
-use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_replication::recovered_replica::WriteLoss;
 use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tandem_store::MemoryEngine;
 
@@ -88,12 +88,14 @@ impl World {
             inherits: server_disk.and_then(|it| it.incarnation),
             process: number.0,
         };
-        let start = WorkerIdentitySource::Register(registration);
+        let loss = server_disk.and_then(|it| it.write_loss);
+        let lost = (0..key_sets).map(KeySet).filter(|_| loss == Some(WriteLoss::Unreported));
+        let start = WorkerIdentitySource::register(registration, lost.collect());
         let recovered_replica = server_disk.map(ServerDisk::recovered_replica).unwrap_or_default();
         let engine = server_disk.map(ServerDisk::store);
         let replicas: Vec<_> = server_disk.iter().flat_map(|it| it.replicas()).collect();
         let worker = WorkerId(0);
-        let stored = recovered_replica.iter().map(RecoveredReplica::stored).collect();
+        let stored = recovered_replica.iter().map(|it| it.stored_after(server, loss)).collect();
         let settings = WorkerSettings {
             worker,
             workers: 1,
@@ -191,6 +193,7 @@ impl World {
             durable: self.settings.durable,
             thresholds: SpaceThresholds::default(),
             replace_after: self.settings.replace_after,
+            crash_backoff: self.settings.crash_backoff,
             new_cluster: self.cluster,
             new_format: self.settings.format,
             wall_ahead_ms: WALL_AHEAD_MS,
@@ -316,6 +319,19 @@ impl World {
             // The disk is in another directory now, or the machine was restarted.
             it.directory.directory_id.0[0] = it.directory.directory_id.0[0].wrapping_add(1);
         }
+    }
+
+    /// Kills a server's process, and cuts its log where the last image was taken. Without an image,
+    /// the whole store is unusable.
+    pub fn damage_log(&mut self, server: ServerId) {
+        self.kill(Node::Server(server));
+        let empty = ServerDisk::new(self.settings.key_sets, &self.limits());
+        let Some(it) = self.servers.get_mut(&server) else { return };
+        let Some(disk) = &mut it.server_disk else { return };
+        let mut prefix = it.image.clone().unwrap_or(empty);
+        prefix.crash(&mut self.rng);
+        disk.cut_back_to(prefix);
+        self.counts.add(Count::LogsDamaged, 1);
     }
 
     /// Clears the pause of a node whose process has exited.

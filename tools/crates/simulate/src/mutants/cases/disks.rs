@@ -56,6 +56,25 @@ pub fn old_disk_alone() -> Result<(), String> {
     verdict(&world)
 }
 
+/// Both servers were down, and the first one to return has a log that lost an acknowledged write.
+pub fn damaged_log_alone() -> Result<(), String> {
+    let mut world = pair()?;
+    put(&mut world, "old")?;
+    let before = current_configuration(&world)?;
+    let (first, second) = (before.primary.server, before.secondaries[0].server);
+    world.inject(Fault::TakeImage(first));
+    put(&mut world, "new")?;
+    world.inject(Fault::Power);
+    world.damage_log(first);
+    world.start(Node::Meta);
+    world.start(Node::Server(first));
+    world.run(Span::from_millis(12_000));
+    verdict(&world)?;
+    world.start(Node::Server(second));
+    until(&mut world, "the resync", World::is_fully_replicated)?;
+    verdict(&world)
+}
+
 /// Passes the registration of a process of `server` to the metaserver, without simulating the
 /// process.
 fn enroll(

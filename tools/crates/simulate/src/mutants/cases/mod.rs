@@ -320,6 +320,12 @@ pub const ALL: &[Case] = &[
         run: disks::the_shorter_log_was_primary,
     },
     Case {
+        name: "damaged-log-alone",
+        against: Mutant::DamagedLogInherits,
+        check: "acknowledged-kept",
+        run: disks::damaged_log_alone,
+    },
+    Case {
         name: "window-sent-again",
         against: Mutant::AppendTruncates,
         check: "acknowledged-kept",
