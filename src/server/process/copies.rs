@@ -2,8 +2,8 @@
 //!
 //! The files themselves cannot gain a checksum, because earlier versions reject unknown lines. A
 //! copy is written before its file, so an intact copy is never the older of the two, unless an
-//! earlier version has used the directory since. Each holder of the lock replaces the file `process`
-//! first, which overwrites the note that `declare_current` leaves in that file's spare.
+//! earlier version has used the directory since. Each holder of the lock replaces the file
+//! `process` first, which overwrites the note that `declare_current` leaves in that file's spare.
 
 use std::fs;
 use std::io;
@@ -128,7 +128,8 @@ fn remove(path: &Path) -> io::Result<()> {
 mod tests {
     //! Goal: damage to any one file of a state directory changes nothing that a server reads, and
     //! the writes of an earlier version are not mistaken for damage.
-    //! Method: each file is damaged in several ways, before a start and while the directory is locked.
+    //! Method: each file is damaged in several ways, before a start and while the directory is
+    //! locked.
 
     use tandem_protocol::majority::VotersVersion;
     use tandem_protocol::row::FormatVersion;

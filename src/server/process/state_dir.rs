@@ -207,8 +207,8 @@ impl StateDir {
         Ok(state)
     }
 
-    /// Reads the small files from the disk, and rewrites the damaged ones. Returns their names. Only
-    /// for a directory that `lock` has returned.
+    /// Reads the small files from the disk, and rewrites the damaged ones. Returns their names.
+    /// Only for a directory that `lock` has returned.
     pub fn verify(&self) -> Result<Vec<String>, StateDirError> {
         let mut repaired = self.repair(true)?;
         if !copies::are_current(&self.path.join(PROCESS)) {

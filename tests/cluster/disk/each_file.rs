@@ -1,7 +1,7 @@
 //! Damage to each file of a stopped server.
 //!
-//! Goal: whichever file is damaged, and wherever, the cluster recovers without an operator and loses
-//! no acknowledged write, although the damaged server starts first.
+//! Goal: whichever file is damaged, and wherever, the cluster recovers without an operator and
+//! loses no acknowledged write, although the damaged server starts first.
 //! Method: each round writes, kills both servers, and damages one file of the first at its start,
 //! middle or end. That server starts alone, and must either serve every write or wait for its peer.
 //! The rounds mostly wait for timeouts, so several clusters share them.

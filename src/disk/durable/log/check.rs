@@ -60,7 +60,8 @@ struct PacedReader<'a> {
 }
 
 impl PacedReader<'_> {
-    /// Checks the frames before `end`. Returns the end of the previous file, if the header is intact.
+    /// Checks the frames before `end`. Returns the end of the previous file, if the header is
+    /// intact.
     fn check_log(&mut self, number: u64, end: usize) -> io::Result<Option<u64>> {
         let name = name_of(number);
         let Some(bytes) = self.read(&name, end)? else { return Ok(None) };

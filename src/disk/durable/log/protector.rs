@@ -1,8 +1,8 @@
 //! The log's background work, which no commit waits for: it syncs the marker of the synced position
 //! and writes parity (rule 75).
 //!
-//! After a start, the parity of all replayed files is written again. That covers the logs of earlier
-//! versions, and replaces damaged parity. Records that were intact get the same bytes.
+//! After a start, the parity of all replayed files is written again. That covers the logs of
+//! earlier versions, and replaces damaged parity. Records that were intact get the same bytes.
 
 use std::collections::BTreeMap;
 use std::io;

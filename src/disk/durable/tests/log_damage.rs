@@ -1,5 +1,5 @@
-//! Goal: one bad sector of a log loses nothing. After worse damage, the log replays a prefix, reports
-//! the loss until an incarnation is synced, and keeps the rest (rule 75).
+//! Goal: one bad sector of a log loses nothing. After worse damage, the log replays a prefix,
+//! reports the loss until an incarnation is synced, and keeps the rest (rule 75).
 //! Method: a log of two files with two stripes each, damaged in every way at chosen places.
 
 use tandem_protocol::types::Incarnation;

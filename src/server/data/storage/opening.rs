@@ -23,7 +23,8 @@ const ASIDE_SUFFIX: &str = ".aside";
 /// Opens a worker's data in `directory`. The log has files of `file_bytes`.
 ///
 /// Corrupt data is quarantined, and the worker starts empty with a recorded loss of writes, so its
-/// key sets are resynced from the other members. If the disk is too full even to start, this function waits for space.
+/// key sets are resynced from the other members. If the disk is too full even to start, this
+/// function waits for space.
 ///
 /// # Errors
 /// The data cannot be read, or an incompatible version wrote it.

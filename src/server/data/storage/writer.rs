@@ -201,8 +201,8 @@ fn merge(
     }
 }
 
-/// Runs `protector` after the log's syncs, until the log is closed. A failure only leaves the newest
-/// writes without parity, so the server continues.
+/// Runs `protector` after the log's syncs, until the log is closed. A failure only leaves the
+/// newest writes without parity, so the server continues.
 fn protect(mut protector: LogProtector) {
     let mut has_failed = false;
     while protector.wait() {
