@@ -401,7 +401,7 @@ pub(crate) fn io_error(path: &Path, error: &io::Error) -> MetaStoreError {
 
 /// An unreadable sector is damage, like a wrong checksum.
 pub(crate) fn read_error(path: &Path, error: &io::Error) -> MetaStoreError {
-    match persist::is_media_error(error) {
+    match persist::is_unreadable(error) {
         true => MetaStoreError::Corrupt { path: path.to_owned(), detail: error.to_string() },
         false => io_error(path, error),
     }

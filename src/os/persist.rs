@@ -111,10 +111,24 @@ fn data_end(file: &File) -> io::Result<u64> {
 /// The length of `bytes` without trailing zeros.
 #[must_use]
 pub fn written(bytes: &[u8]) -> usize {
-    let is_empty = |step: &&[u8]| step.iter().all(|&byte| byte == 0);
-    let empty: usize = bytes.rchunks(4_096).take_while(is_empty).map(<[u8]>::len).sum();
+    static ZEROS: [u8; 4_096] = [0; 4_096];
+    let is_empty = |step: &&[u8]| **step == ZEROS[..step.len()];
+    let empty: usize = bytes.rchunks(ZEROS.len()).take_while(is_empty).map(<[u8]>::len).sum();
     let rest = &bytes[..bytes.len() - empty];
     rest.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
+}
+
+/// Whether a read failed because the stored data is damaged. File systems with checksums also
+/// report `EBADMSG` and `EUCLEAN`.
+#[must_use]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+/// Asks the kernel to drop a file's clean pages, so that the next read comes from the disk.
+pub fn evict(path: &Path) {
+    // The next read reports any error.
+    let _ = File::open(path).and_then(|file| Ok(fadvise(file, 0, None, Advice::DontNeed)?));
 }
 
 /// Atomically replaces a file's content. Readers, and a process after a crash, see
@@ -136,11 +150,11 @@ pub fn replace(
         return Err(io::ErrorKind::IsADirectory.into());
     }
     let new = spare(path);
-    match write(&new, content.as_ref(), access, lasting) {
+    match overwrite(&new, content.as_ref(), access, lasting) {
         // A bad sector of the kept file would otherwise fail every replacement.
-        Err(error) if is_media_error(&error) => {
+        Err(error) if is_unreadable(&error) => {
             fs::remove_file(&new).map_err(|_| error)?;
-            write(&new, content.as_ref(), access, lasting)?;
+            overwrite(&new, content.as_ref(), access, lasting)?;
         }
         written => written?,
     }
@@ -158,16 +172,9 @@ pub fn replace(
     }
     if !is_kept {
         // If this fails, the next replacement needs new space.
-        let _ = write(&new, content.as_ref(), access, lasting);
+        let _ = overwrite(&new, content.as_ref(), access, lasting);
     }
     Ok(())
-}
-
-/// Whether the disk or the file system reports damage. ext4 and XFS report a wrong checksum as
-/// `EBADMSG`, and a corrupt structure as `EUCLEAN`.
-#[must_use]
-pub fn is_media_error(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
 /// Reads a synced file from the disk instead of the page cache, where the kernel allows that.
@@ -175,12 +182,8 @@ pub fn is_media_error(error: &io::Error) -> bool {
 /// # Errors
 /// An I/O error.
 pub fn read_uncached(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    // Without the advice, the read only checks the cached content.
-    let _ = fadvise(&file, 0, None, Advice::DontNeed);
-    let mut content = Vec::new();
-    file.read_to_end(&mut content)?;
-    Ok(content)
+    evict(path);
+    fs::read(path)
 }
 
 /// Overwrites the file that `replace` has kept with `content`, without a sync.
@@ -206,8 +209,12 @@ pub fn spare(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Overwrites a file without truncating it first, so that its space is reused.
-fn write(
+/// Overwrites a file without truncating it first, so that its space is reused. Unlike `replace`,
+/// this is not atomic.
+///
+/// # Errors
+/// An I/O error.
+pub fn overwrite(
     path: &Path,
     content: &[u8],
     access: FileReadPermission,

@@ -256,6 +256,14 @@ pub enum ToMeta {
     /// From worker 0: on every new link before the registration, and then periodically. Requires
     /// `FEATURE_PROCESS_REPORTS`.
     Process(ProcessReport),
+    /// `RegisterWithSets` for a disk that may lack acknowledged writes of the key sets in `lost`
+    /// (rule 75). Requires `FEATURE_DAMAGED_LOGS`.
+    RegisterAfterLoss {
+        registration: Registration,
+        disk: DiskIdentity,
+        sets: Vec<StoredKeySetReport>,
+        lost: Vec<KeySet>,
+    },
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

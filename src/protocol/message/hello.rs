@@ -182,6 +182,9 @@ pub const FEATURE_PROCESS_REPORTS: u64 = 1 << 45;
 /// `continued` ops.
 pub const FEATURE_LARGE_TRANSACTIONS: u64 = 1 << 46;
 
+/// A metaserver that accepts `ToMeta::RegisterAfterLoss`.
+pub const FEATURE_DAMAGED_LOGS: u64 = 1 << 47;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -190,6 +193,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_SHORTAGES
     | FEATURE_CLOCK
     | FEATURE_STORED_SETS
+    | FEATURE_DAMAGED_LOGS
     | FEATURE_SIZES
     | FEATURE_OVERVIEW
     | FEATURE_FAILURE_TIMEOUTS

@@ -260,9 +260,12 @@ pub fn catalog_directory(store: &Path) -> PathBuf {
     store.join("keyspaces").join("0")
 }
 
-/// The tree of the only keyspace.
+/// The tree of the only keyspace. Its number is 1, unless an attempt to create it was interrupted.
 pub fn rows_directory(store: &Path) -> PathBuf {
-    store.join("keyspaces").join("1")
+    let keyspaces = store.join("keyspaces");
+    let entries = std::fs::read_dir(&keyspaces).into_iter().flatten().flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u64>().ok());
+    keyspaces.join(numbers.fold(1, u64::max).to_string())
 }
 
 /// The layout of a new store's tables. `fjall` persists it, and cannot change it later.

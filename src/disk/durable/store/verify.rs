@@ -9,11 +9,12 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
+use tandem_os::persist::is_unreadable;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::error::io;
 use super::manifest::{Manifest, ManifestTable, write_synced};
-use super::salvage::{SalvagedTable, has_intact_contents, is_bad_sector, table_path};
+use super::salvage::{SalvagedTable, has_intact_contents, table_path};
 use super::tables::{catalog_directory, rows_directory};
 use crate::durable::base::BaseStoreError;
 
@@ -63,7 +64,7 @@ pub fn has_checksum(
         found => found,
     };
     match found {
-        Err(error) if is_bad_sector(&error) || error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) if is_unreadable(&error) || error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found.map_err(io)? == checksum),
     }
 }
@@ -81,6 +82,12 @@ pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStor
         has_checksum(file, table.checksum, ReadPath::Cached, &mut |_| {})
     };
     let (catalog, rows) = (catalog_directory(path), rows_directory(path));
+    // `fjall` would take the store for incomplete, and delete its rows.
+    let has_rows = fs::read_dir(rows.join("tables")).is_ok_and(|mut files| files.next().is_some());
+    let required = [path.join("version"), catalog.join("current"), rows.join("current")];
+    if let Some(missing) = required.iter().find(|file| has_rows && !file.exists()) {
+        return Err(BaseStoreError::Corrupt(format!("{} is missing", missing.display())));
+    }
     for table in tables(&catalog)? {
         if !is_intact(&catalog.join("tables").join(table.id.to_string()), table)? {
             return Err(BaseStoreError::Corrupt("the list of keyspaces is damaged".to_owned()));
@@ -146,7 +153,7 @@ impl FixedFiles {
 pub fn read_small_file(path: &Path) -> Result<Option<Vec<u8>>, BaseStoreError> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) if is_bad_sector(&error) => {
+        Err(error) if is_unreadable(&error) => {
             Err(BaseStoreError::Corrupt(format!("cannot read {}: {error}", path.display())))
         }
         read => read.map(Some).map_err(io),

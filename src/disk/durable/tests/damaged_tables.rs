@@ -322,5 +322,12 @@ fn damaged_small_files_are_restored_while_open_and_refused_when_closed() {
         let directory = Fixture::copy_of(&prepared);
         flip(&directory);
         assert!(Fixture::open(directory, model.clone()).is_err_and(|error| error.is_damage()));
+
+        let directory = Fixture::copy_of(&prepared);
+        let store = directory.path().join("store");
+        fs::remove_file(store.join(name)).expect("the file exists");
+        let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
+        assert!(FjallStore::open(&store, resources).is_err());
+        assert_eq!(tables(&directory).len(), 2, "the rows are kept");
     }
 }

@@ -8,12 +8,11 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tandem_os::persist;
+use tandem_os::persist::{self, is_unreadable};
 use tandem_protocol::damage::KeyRange;
 use tandem_protocol::types::{Key, KeySet};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::table_file::is_bad_sector;
 use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::io;
 
@@ -52,7 +51,7 @@ pub fn load(directory: &Path) -> Result<Vec<LostRows>, BaseStoreError> {
     let damaged = || BaseStoreError::Corrupt(format!("the file {FILE_NAME} is damaged"));
     let bytes = match fs::read(directory.join(FILE_NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) if is_bad_sector(&error) => return Err(damaged()),
+        Err(error) if is_unreadable(&error) => return Err(damaged()),
         read => read.map_err(io)?,
     };
     let (list, checksum) = bytes.split_last_chunk().ok_or_else(damaged)?;

@@ -22,8 +22,8 @@ use lsm_tree::{InternalValue, TableId};
 use tandem_os::persist;
 
 use self::losses::LostRows;
+pub use self::table_file::has_intact_contents;
 use self::table_file::{TableFile, TablePart};
-pub use self::table_file::{has_intact_contents, is_bad_sector};
 use super::error::{io, storage};
 use super::manifest::{Manifest, ManifestTable};
 use super::tables::{METADATA_START, rows_directory};

@@ -19,6 +19,7 @@ use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::util::SliceIndexes;
 use lsm_tree::table::{Block, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, InternalValue, SeqNo, TableId};
+use tandem_os::persist::is_unreadable;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::losses::LostRows;
@@ -61,7 +62,7 @@ impl TableFile {
     pub fn read(path: &Path, id: TableId) -> io::Result<TableFile> {
         let bytes = match std::fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) if is_bad_sector(&error) => read_sectors(&File::open(path)?)?,
+            Err(error) if is_unreadable(&error) => read_sectors(&File::open(path)?)?,
             read => read?,
         };
         let mut table = TableFile { id, bytes };
@@ -183,18 +184,11 @@ fn parse_trailer(fields: &[u8; TRAILER_FIELDS_BYTES]) -> Option<(u128, Range<u64
     Some((u128::from_le_bytes(*checksum), start..end))
 }
 
-/// Whether a read has failed because of the medium, which is how a disk reports a bad sector.
-pub fn is_bad_sector(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    // File systems with checksums of their own report a mismatch with the other two.
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
-}
-
 fn read_sectors(file: &File) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; file.metadata()?.len() as usize];
     for (at, sector) in (0..).step_by(SECTOR_BYTES).zip(bytes.chunks_mut(SECTOR_BYTES)) {
         match file.read_exact_at(sector, at) {
-            Err(error) if is_bad_sector(&error) => sector.fill(0),
+            Err(error) if is_unreadable(&error) => sector.fill(0),
             read => read?,
         }
     }

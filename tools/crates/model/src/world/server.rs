@@ -338,6 +338,7 @@ impl ModelWorld {
             ToMeta::Register(_)
             | ToMeta::RegisterWithDisk { .. }
             | ToMeta::RegisterWithSets { .. }
+            | ToMeta::RegisterAfterLoss { .. }
             | ToMeta::DiskGeneration { .. }
             | ToMeta::StaleReplicas { .. }
             | ToMeta::StaleReplicaKept { .. }
