@@ -2,7 +2,8 @@
 //!
 //! Requests fail, and background work skips the damaged keys, so that all other keys keep working.
 
-use tandem_protocol::message::{FEATURE_REPAIR, Refusal};
+use tandem_protocol::message::{Command, FEATURE_REPAIR, Refusal};
+use tandem_protocol::system::{SYSTEM_END, is_system};
 use tandem_protocol::types::Key;
 
 use super::Primary;
@@ -62,7 +63,15 @@ impl Primary {
         match (purpose, read, page) {
             (PendingStoreRead::Point { handle, .. }, ..) => ctx.refuse(handle, DAMAGED),
             (PendingStoreRead::Scan { queued, .. }, _, page) => {
-                let resume_after = page.and_then(|page| page.through);
+                // Index rows name keys that the client may not be allowed to read (rule 25).
+                let through = page.and_then(|page| page.through);
+                let resume_after = through.and_then(|key| match queued.request.command {
+                    Command::Scan { .. } if is_system(&key) && state.is_format_2(ctx) => {
+                        Some(Key::from_static(SYSTEM_END).max(key))
+                    }
+                    Command::Scan { .. } | Command::ScanRows { .. } => Some(key),
+                    _ => None,
+                });
                 ctx.refuse(queued.handle, Refusal::Damaged { resume_after });
             }
             (
