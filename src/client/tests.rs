@@ -525,5 +525,5 @@ fn errors_name_the_cause_and_the_remedy() {
     let why = NotDone::Refused(Refusal::Lost);
     let error = Error::NotDone { what: "get \"a\"".to_owned(), why };
     assert!(error.to_string().contains("get \"a\" failed with no effect"));
-    assert!(error.to_string().contains("admin revive"));
+    assert!(error.to_string().contains("all replicas of the key set are lost"));
 }

@@ -70,7 +70,8 @@ pub enum ErrorKind {
     Overflow,
     /// The change history no longer reaches back to the requested position.
     HistoryCompacted,
-    /// All replicas of the key set are lost.
+    /// No replica has the data: it is damaged on the disk of every replica, or all replicas of the
+    /// key set are lost.
     DataLost,
     /// The request is malformed, or names a key set that does not exist.
     InvalidRequest,
@@ -354,13 +355,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             "not enough replicas: the key set has {copies}, and writes require {floor} \
              (`min_write_copies`)"
         ),
-        Refusal::Damaged { .. } => f.write_str(
-            "the data is damaged on the disk of every replica; `tandem status` lists the keys",
-        ),
-        Refusal::Lost => f.write_str(
-            "all replicas of the key set are lost; an administrator can recover it from an \
-             outdated replica with `tandem admin recover`, or reopen it empty with `tandem admin \
-             revive`",
+        // The released types have one variant for both.
+        Refusal::Lost | Refusal::Damaged { .. } => f.write_str(
+            "the data is damaged on the disk of every replica, or all replicas of the key set are \
+             lost; `tandem status` shows which, and how an administrator can recover",
         ),
         Refusal::Uninitialized => f.write_str(
             "the cluster is not initialized yet; it is waiting for its servers to register",

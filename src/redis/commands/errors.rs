@@ -27,6 +27,7 @@ pub fn error_reply(error: &Error) -> RespReply {
         }
         ErrorKind::KeyTooLarge => Failure::Other(format!("ERR {error}; see key_bytes_max")),
         ErrorKind::EmptyKey
+        | ErrorKind::DataLost
         | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest
