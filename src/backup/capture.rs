@@ -12,13 +12,14 @@
 //! Until the cut is read, all changes are before it, and go straight to the files. Memory holds the
 //! resident rows, one page of each log, and the changes that arrive after that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tandem_client::{CommandPipeline, Error, ErrorKind, block_on};
+use tandem_client::{CommandPipeline, Error, ErrorKind, PageOrDamage, block_on};
 use tandem_os::clock;
+use tandem_protocol::damage::KeyRange;
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
@@ -35,7 +36,8 @@ use super::row::{SavedRow, is_saved};
 use super::system::SystemRows;
 use super::take::{BackupJob, read_failure};
 use super::{THREADS_MAX, in_parallel, runtime, threads_under_load};
-use crate::BackupError;
+use crate::omissions::keys_without_pages;
+use crate::{BackupError, Omission, paged_id};
 
 /// The size of a page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
@@ -82,7 +84,13 @@ impl CaptureError {
     }
 }
 
-pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, BackupError> {
+/// The finished files of a backup.
+pub struct CapturedFiles {
+    pub files: Vec<ManifestKeySet>,
+    pub omitted: Vec<Omission>,
+}
+
+pub fn write_files(job: &BackupJob<'_>) -> Result<CapturedFiles, BackupError> {
     let mut attempts = 1;
     loop {
         match Capture::subscribe(job).and_then(Capture::run) {
@@ -101,8 +109,8 @@ pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, BackupErr
 enum ScanState {
     /// The scan has not started, or has ended.
     Idle,
-    /// A page is in flight.
-    Reading,
+    /// The page after this key is in flight.
+    Reading { after: Option<Key> },
     /// The next page is requested when the log has caught up with the previous page.
     Paused { after: Option<Key> },
 }
@@ -126,6 +134,10 @@ struct KeySetCapture {
     /// Changes that were received, but are not in the file yet.
     held: VecDeque<ChangeEvent>,
     ttl_origin: Option<Time>,
+    /// The ranges that the scan has skipped.
+    damaged: Vec<KeyRange>,
+    /// Whether the file has a key whose value is in pages.
+    has_paged_values: bool,
 }
 
 impl KeySetCapture {
@@ -154,7 +166,24 @@ impl KeySetCapture {
             resident.on_change(self.set, &it.key, it.value.as_ref());
             is_saved(&it.key).then(|| SavedRow::new(it.key, it.value, it.kind, ttl_ms, it.lease))
         });
+        self.write_rows(Vec::from_iter(rows))
+    }
+
+    fn write_rows(&mut self, rows: Vec<SavedRow>) -> Result<(), BackupError> {
+        let is_paged = |row: &SavedRow| {
+            row.kind.is_collection() && row.value.as_ref().and_then(paged_id).is_some()
+        };
+        self.has_paged_values = self.has_paged_values || rows.iter().any(is_paged);
         self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
+    }
+
+    /// Deletes the keys that lack pages from the file, and returns all that the file omits.
+    fn omit_damage(&mut self) -> Result<Vec<Omission>, BackupError> {
+        let keys =
+            if self.has_paged_values { keys_without_pages(&mut self.file)? } else { Vec::new() };
+        self.write_rows(keys.iter().cloned().map(SavedRow::delete).collect())?;
+        let ranges = self.damaged.iter().map(|keys| Omission::range(self.set, keys));
+        Ok(ranges.chain(keys.iter().map(|key| Omission::key(key))).collect())
     }
 
     fn unwritable(&self, error: &io::Error) -> BackupError {
@@ -196,6 +225,8 @@ impl<'a> Capture<'a> {
                 poll: None,
                 held,
                 ttl_origin: job.ttl_origin,
+                damaged: Vec::new(),
+                has_paged_values: false,
             });
         }
         Ok(Capture {
@@ -211,7 +242,7 @@ impl<'a> Capture<'a> {
         })
     }
 
-    fn run(mut self) -> Result<Vec<ManifestKeySet>, CaptureError> {
+    fn run(mut self) -> Result<CapturedFiles, CaptureError> {
         self.scan()?;
         let cut = match self.read_instant()? {
             Some(instant) => {
@@ -312,7 +343,7 @@ impl<'a> Capture<'a> {
     /// Writes the changes of a key set that need not be held, and sends its next requests.
     fn proceed(&mut self, set: KeySet) -> Result<(), BackupError> {
         let capture = &mut self.sets[usize::from(set.0)];
-        if matches!(capture.scan, ScanState::Reading) {
+        if matches!(capture.scan, ScanState::Reading { .. }) {
             return Ok(());
         }
         let (is_scanning, is_behind) = (self.graph.is_none(), capture.is_behind());
@@ -321,10 +352,10 @@ impl<'a> Capture<'a> {
             capture.write(changes.into(), &mut self.resident)?;
         }
         if !is_behind && let ScanState::Paused { after } = &mut capture.scan {
-            let (after, items_max, bytes_max) = (after.take(), ITEMS_MAX, BYTES_MAX);
+            let after = after.take();
             let tag = u64::from(self.job.key_sets) + u64::from(set.0);
-            self.requests.submit(Command::ScanRows { set, after, items_max, bytes_max }, tag);
-            capture.scan = ScanState::Reading;
+            self.requests.submit(page_after(set, after.clone()), tag);
+            capture.scan = ScanState::Reading { after };
         }
         if capture.poll.is_none() && (is_scanning || is_behind) {
             let poll = Command::WatchRows { set, after: Some(capture.log), bytes_max: BYTES_MAX };
@@ -345,7 +376,10 @@ impl<'a> Capture<'a> {
             if tag < key_sets {
                 self.on_poll(set, result)?;
             } else {
-                self.on_page(set, result.map_err(|error| CaptureError::of_read(set, error))?)?;
+                match result {
+                    Ok(page) => self.on_page(set, page)?,
+                    Err(error) => self.on_page_failed(set, error)?,
+                }
             }
             self.proceed(set)?;
         }
@@ -372,31 +406,53 @@ impl<'a> Capture<'a> {
         Ok(())
     }
 
+    /// Continues after a damaged range. An `Error` does not tell where it ends, so this asks again.
+    fn on_page_failed(&mut self, set: KeySet, error: Error) -> Result<(), CaptureError> {
+        let capture = &mut self.sets[usize::from(set.0)];
+        let (ScanState::Reading { after }, ErrorKind::DataLost) = (&capture.scan, error.kind())
+        else {
+            return Err(CaptureError::of_read(set, error));
+        };
+        let page = block_on(self.job.session.read_page(page_after(set, after.clone())));
+        let through = match page.map_err(|error| CaptureError::of_read(set, error))? {
+            PageOrDamage::Page(page) => return self.on_page(set, page),
+            PageOrDamage::Damaged { resume_after } => resume_after,
+        };
+        KeyRange { after: after.clone(), through: through.clone() }.append_to(&mut capture.damaged);
+        self.continue_scan(set, through);
+        Ok(())
+    }
+
+    /// Pauses the scan of `set` after the key `through`, or ends it.
+    fn continue_scan(&mut self, set: KeySet, through: Option<Key>) {
+        self.sets[usize::from(set.0)].scan = if through.is_some() {
+            ScanState::Paused { after: through }
+        } else {
+            self.scans_running -= 1;
+            self.job.progress.advance(1);
+            ScanState::Idle
+        };
+    }
+
     fn on_page(&mut self, set: KeySet, reply: Reply) -> Result<(), CaptureError> {
         let Reply::Rows { position, rows, more, ttl_clock } = reply else {
             return Err(CaptureError::of_read(set, unexpected_reply()));
         };
         self.ttl_clock = (ttl_clock, clock::now());
-        let capture = &mut self.sets[usize::from(set.0)];
-        capture.on_committed(position.revision())?;
-        capture.scan = match (more, rows.last()) {
-            (true, Some(last)) => ScanState::Paused { after: Some(last.key.clone()) },
-            // Ending the scan here would silently omit keys.
-            (true, None) => return Err(CaptureError::of_read(set, unexpected_reply())),
-            (false, _) => {
-                self.scans_running -= 1;
-                self.job.progress.advance(1);
-                ScanState::Idle
-            }
-        };
+        self.sets[usize::from(set.0)].on_committed(position.revision())?;
+        // Ending the scan here would silently omit keys.
+        if more && rows.is_empty() {
+            return Err(CaptureError::of_read(set, unexpected_reply()));
+        }
+        self.continue_scan(set, rows.last().filter(|_| more).map(|last| last.key.clone()));
         let bytes = |it: &ChangeEvent| it.key.len() + it.value.as_ref().map_or(0, |it| it.len());
         self.scanned_bytes += rows.iter().map(bytes).sum::<usize>();
         self.job.progress.set_status(format!("{} MiB", self.scanned_bytes >> 20));
-        Ok(capture.write(rows, &mut self.resident)?)
+        Ok(self.sets[usize::from(set.0)].write(rows, &mut self.resident)?)
     }
 
     /// Writes the changes up to `cut` and the committed intents, and syncs all files.
-    fn finish(self, cut: &Cut) -> Result<Vec<ManifestKeySet>, BackupError> {
+    fn finish(self, cut: &Cut) -> Result<CapturedFiles, BackupError> {
         let Capture { job, mut sets, mut resident, ttl_clock: (reading, received_at), .. } = self;
         for capture in &mut sets {
             let held = std::mem::take(&mut capture.held).into_iter();
@@ -407,14 +463,16 @@ impl<'a> Capture<'a> {
         let ttl_clock = Expiry(reading.0.saturating_add(elapsed.as_millis() as u64));
         let origin = Expiry(ttl_clock.0.saturating_sub(elapsed_ms(job.ttl_origin)));
         for (set, intent) in resident.committed_intents() {
-            let capture = &mut sets[usize::from(set.0)];
-            let written = capture.file.write_rows(SavedRow::of_intent(intent, origin));
-            written.map_err(|error| capture.unwritable(&error))?;
+            sets[usize::from(set.0)].write_rows(SavedRow::of_intent(intent, origin).collect())?;
         }
         let stored = SystemRows { resident, ttl_clock }.store(job.directory, cut);
         stored.map_err(|error| BackupError::unwritable(job.directory, &error))?;
         end_files(sets, cut)
     }
+}
+
+fn page_after(set: KeySet, after: Option<Key>) -> Command {
+    Command::ScanRows { set, after, items_max: ITEMS_MAX, bytes_max: BYTES_MAX }
 }
 
 fn elapsed_ms(since: Option<Time>) -> u64 {
@@ -442,15 +500,19 @@ fn read_commit_points(job: &BackupJob<'_>) -> Result<Vec<Position>, CaptureError
 }
 
 /// Ends the files in parallel, because each needs a sync.
-fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<Vec<ManifestKeySet>, BackupError> {
-    let files = Mutex::new(Vec::new());
-    in_parallel(THREADS_MAX, sets, |KeySetCapture { set, file, .. }| {
+fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<CapturedFiles, BackupError> {
+    let ended = Mutex::new(BTreeMap::new());
+    in_parallel(THREADS_MAX, sets, |mut capture| {
+        let omitted = capture.omit_damage()?;
+        let KeySetCapture { set, file, .. } = capture;
         let path = file.path().to_owned();
-        let ended = file.end(cut[set], Vec::new());
-        let bytes = ended.map_err(|error| BackupError::unwritable(&path, &error))?;
-        let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.push(ManifestKeySet::new(set, cut[set], bytes));
+        let bytes = file.end(cut[set], Vec::new());
+        let bytes = bytes.map_err(|error| BackupError::unwritable(&path, &error))?;
+        let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
+        ended.insert(set, (ManifestKeySet::new(set, cut[set], bytes), omitted));
         Ok::<(), BackupError>(())
     })?;
-    Ok(files.into_inner().unwrap_or_else(PoisonError::into_inner))
+    let ended = ended.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (files, omitted): (_, Vec<_>) = ended.into_values().unzip();
+    Ok(CapturedFiles { files, omitted: omitted.concat() })
 }

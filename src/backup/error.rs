@@ -18,7 +18,7 @@ pub enum BackupErrorKind {
     Unavailable,
     /// The cluster's state or limits do not allow the operation.
     Refused,
-    /// A backup or an archive is corrupt or incomplete.
+    /// A backup, an archive or a stored value is corrupt or incomplete.
     Damaged,
     /// A signal has arrived. Shells report `exit_code` for it.
     Interrupted { exit_code: u8 },

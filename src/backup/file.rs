@@ -152,6 +152,15 @@ impl BackupFileWriter {
         Ok(file)
     }
 
+    /// The blocks that were written so far.
+    pub fn read_back(
+        &mut self,
+    ) -> Result<impl Iterator<Item = Result<BackupBlock, BackupError>> + use<>, BackupError> {
+        self.flush(&[]).map_err(|error| BackupError::unwritable(&self.path, &error))?;
+        let mut reader = BackupFileReader::open(self.path.clone(), self.set)?;
+        Ok((0..self.blocks).map(move |_| Ok(reader.next()?.0)))
+    }
+
     /// Discards all blocks that were written.
     pub fn restart(&mut self) -> io::Result<()> {
         self.buffer.clear();

@@ -21,6 +21,7 @@ mod format1;
 mod holds;
 pub mod import;
 mod manifest;
+mod omissions;
 mod positions;
 mod recovery_point;
 pub mod remote;
@@ -50,6 +51,7 @@ pub use self::context::{
 };
 pub use self::error::{BackupError, BackupErrorKind, KeyFailure};
 pub use self::file::BLOCK_BYTES_MAX;
+pub use self::omissions::{Omission, require_complete};
 pub use self::take::back_up;
 pub use self::transfer::download::{Downloaded, download};
 pub use self::transfer::{local::CollectionView, spool::PageSpool};

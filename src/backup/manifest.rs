@@ -12,7 +12,7 @@ use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tandem_session::cut::Cut;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::BackupError;
+use crate::{BackupError, Omission};
 
 pub const NAME: &str = "manifest.json";
 const TEMPORARY: &str = "manifest.unfinished";
@@ -69,6 +69,9 @@ pub struct BackupManifest {
     pub cluster: String,
     pub key_sets: u16,
     pub sets: Vec<ManifestKeySet>,
+    /// The checksum covers this field, so a version without it rejects an incomplete backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<Omission>,
 }
 
 /// A manifest with its checksum.
@@ -91,7 +94,7 @@ impl BackupManifest {
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        BackupManifest { format, version, cluster, key_sets, sets }
+        BackupManifest { format, version, cluster, key_sets, sets, omitted: Vec::new() }
     }
 
     pub fn format(&self) -> FormatVersion {

@@ -8,6 +8,7 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
+use super::capture::CapturedFiles;
 use super::manifest::{self, BackupManifest};
 use super::{capture, format1, now_ms, report_to_metaserver};
 use crate::{BackupContext, BackupError, Progress, Stage};
@@ -24,11 +25,13 @@ pub struct BackupJob<'a> {
     cancel: &'a AtomicBool,
 }
 
-/// Takes a backup into `directory`, and reports its time to the metaserver.
+/// Takes a backup into `directory`, and reports its time to the metaserver unless it omits keys.
 pub fn back_up(context: &BackupContext, directory: &Path) -> Result<BackupManifest, BackupError> {
     let started_ms = now_ms();
     let manifest = take_backup(context, directory, None, &AtomicBool::new(false))?;
-    block_on(report_to_metaserver(context.client.clone(), started_ms));
+    if manifest.omitted.is_empty() {
+        block_on(report_to_metaserver(context.client.clone(), started_ms));
+    }
     Ok(manifest)
 }
 
@@ -45,11 +48,12 @@ pub fn take_backup(
     create_empty_directory(directory)?;
     let progress = context.frontend.start(Stage::Backup, Some(key_sets.into()));
     let job = BackupJob { context, session, key_sets, directory, progress, ttl_origin, cancel };
-    let (format, files) = match format1::write_files(&job)? {
-        Some(files) => (FormatVersion::V1, files),
+    let (format, CapturedFiles { files, omitted }) = match format1::write_files(&job)? {
+        Some(files) => (FormatVersion::V1, CapturedFiles { files, omitted: Vec::new() }),
         None => (FormatVersion::V2, capture::write_files(&job)?),
     };
-    let manifest = BackupManifest::new(format, cluster.to_string(), files);
+    let mut manifest = BackupManifest::new(format, cluster.to_string(), files);
+    manifest.omitted = omitted;
     manifest.store(directory).map_err(|error| BackupError::unwritable(directory, &error))?;
     Ok(manifest)
 }

@@ -85,6 +85,8 @@ pub use api::pipeline::{CommandPipeline, Completion};
 pub use api::removals::{REMOVAL_TIMEOUT, Recipient, RecipientGuard};
 #[doc(hidden)]
 pub use api::scan::HELD_BYTES_MAX;
+#[doc(hidden)]
+pub use api::scan::{PageOrDamage, SkippedDamage};
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
 #[cfg(feature = "hooks")]

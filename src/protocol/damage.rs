@@ -3,8 +3,11 @@
 //! A damaged block hides which keys it held, and older versions of those keys may show through. So
 //! damage covers a whole range of keys, except for the rows that were written after it was found.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
+use crate::text;
 use crate::types::{Key, Revision};
 
 /// A replica with more damaged ranges joins two of them, which bounds their memory.
@@ -39,6 +42,14 @@ impl KeyRange {
         Some(KeyRange { after, through }).filter(|range| !range.is_empty())
     }
 
+    /// Adds this range to the earlier ranges of a scan, and joins it with an adjacent one.
+    pub fn append_to(self, ranges: &mut Vec<KeyRange>) {
+        match ranges.last_mut() {
+            Some(last) if last.through == self.after => last.through = self.through,
+            Some(_) | None => ranges.push(self),
+        }
+    }
+
     /// The smallest range that contains both ranges.
     fn hull(self, other: KeyRange) -> KeyRange {
         let through = self.through.zip(other.through).map(|(first, second)| first.max(second));
@@ -50,6 +61,17 @@ impl KeyRange {
         let below = other.after.clone().map(|key| KeyRange { after: None, through: Some(key) });
         let above = other.through.clone().map(|key| KeyRange { after: Some(key), through: None });
         below.into_iter().chain(above).filter_map(|outside| self.intersection(&outside))
+    }
+}
+
+impl fmt::Display for KeyRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match [&self.after, &self.through].map(|end| end.as_deref().map(text::in_quotes)) {
+            [None, None] => f.write_str("all keys"),
+            [None, Some(through)] => write!(f, "the keys up to {through}"),
+            [Some(after), None] => write!(f, "the keys after {after}"),
+            [Some(after), Some(through)] => write!(f, "the keys after {after} up to {through}"),
+        }
     }
 }
 

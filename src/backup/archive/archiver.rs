@@ -41,9 +41,10 @@ use crate::archive::timeline::ClockReadings;
 use crate::archive::writer::SegmentWriter;
 use crate::archive::{RetentionPolicy, retention, unwritable};
 use crate::format1::is_finalized;
+use crate::manifest::BackupManifest;
 use crate::take::take_backup;
 use crate::{BackupContext, BackupError, BackupErrorKind, Progress, Stage};
-use crate::{format_time, now_ms, report_to_metaserver, runtime};
+use crate::{format_time, now_ms, report_to_metaserver, require_complete, runtime};
 
 /// The interval between marks. A mark costs a request to each key set, so a cluster with more than
 /// 1,000 key sets gets one millisecond for each.
@@ -54,6 +55,9 @@ const SHORT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The delay before a failed base backup is retried.
 const RETRY_DELAY: Span = Span::from_millis(10_000);
+
+/// The same for one that omits damaged keys, which only an administrator can change.
+const INCOMPLETE_RETRY_DELAY: Span = Span::from_millis(3_600_000);
 
 /// The timeout of a query for the cluster's format. The archiver handles nothing else meanwhile.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,8 +152,7 @@ enum ArchiverJob {
 enum ArchiverJobResult {
     CheckBase(Result<(), BackupError>),
     Retention(Result<(), BackupError>),
-    /// The cluster of the backup.
-    Backup(Result<String, BackupError>),
+    Backup(Result<BackupManifest, BackupError>),
 }
 
 /// Every change that was committed before `time` is at or before `position`.
@@ -411,7 +414,9 @@ impl Archiver<'_, '_> {
         let Some(at) = self.complete_ms else { return Ok(()) };
         if at.abs_diff(self.reported_ms) >= REPORT_INTERVAL_MS {
             self.reported_ms = at;
-            tokio::spawn(report_to_metaserver(self.context.client.clone(), at));
+            if has_complete_base(current) {
+                tokio::spawn(report_to_metaserver(self.context.client.clone(), at));
+            }
         }
         self.progress.set_status(format!("complete up to {}; Ctrl-C stops", format_time(at)));
         Ok(())
@@ -470,11 +475,27 @@ impl Archiver<'_, '_> {
                 self.next = Some(writer);
                 self.spawn(move |cancel| {
                     let manifest = take_backup(context, &path, None, cancel);
-                    ArchiverJobResult::Backup(manifest.map(|it| it.cluster))
+                    ArchiverJobResult::Backup(manifest)
                 });
             }
         }
         Ok(())
+    }
+
+    /// A base backup that omits keys starts a segment only if no complete one can be continued.
+    /// Otherwise retention would delete what may be the last copy of those keys.
+    fn on_base_backup(&mut self, manifest: &BackupManifest) {
+        let frontend = self.context.frontend;
+        if let Err(failure) = require_complete("base backup", &manifest.omitted, frontend) {
+            if self.current.as_ref().is_some_and(has_complete_base) {
+                frontend.warn(&format!("{failure}; continuing the previous segment instead"));
+                self.next = None;
+                self.backup_due = Some(clock::now() + INCOMPLETE_RETRY_DELAY);
+                return;
+            }
+            frontend.warn(&failure.message);
+        }
+        self.next.iter_mut().for_each(|it| it.end_base(ClockReadings::read()));
     }
 
     fn on_outcome(&mut self, outcome: ArchiverJobResult) -> Result<(), BackupError> {
@@ -488,7 +509,9 @@ impl Archiver<'_, '_> {
             ArchiverJobResult::Retention(applied) => applied?,
             // A gap cancelled the backup, and another one is due.
             ArchiverJobResult::Backup(_) if self.next.is_none() => {}
-            ArchiverJobResult::Backup(Ok(cluster)) if cluster != self.cluster => {
+            ArchiverJobResult::Backup(Ok(BackupManifest { cluster, .. }))
+                if cluster != self.cluster =>
+            {
                 let message = format!(
                     "the cluster was re-created: its id changed from {} to {cluster}; restart the \
                      archiver to begin a new segment",
@@ -496,9 +519,7 @@ impl Archiver<'_, '_> {
                 );
                 return Err(BackupError::refused(message));
             }
-            ArchiverJobResult::Backup(Ok(_)) => {
-                self.next.iter_mut().for_each(|it| it.end_base(ClockReadings::read()))
-            }
+            ArchiverJobResult::Backup(Ok(manifest)) => self.on_base_backup(&manifest),
             // A retry cannot fix a problem of this machine, such as a full disk.
             ArchiverJobResult::Backup(Err(failure)) if failure.kind == BackupErrorKind::Local => {
                 return Err(failure);
@@ -528,6 +549,10 @@ impl<'scope> Archiver<'scope, '_> {
             let _ = done.send(job(&cancel));
         });
     }
+}
+
+fn has_complete_base(writer: &SegmentWriter) -> bool {
+    BackupManifest::load(&writer.segment().backup()).is_ok_and(|it| it.omitted.is_empty())
 }
 
 enum WatchProgress {

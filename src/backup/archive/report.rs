@@ -7,7 +7,7 @@ use super::survey::{self, SegmentEnd, SegmentRecoveryWindow, SegmentScan};
 use crate::manifest::BackupManifest;
 use crate::recovery_point::no_recovery_point;
 use crate::verify::verify_backup;
-use crate::{BackupError, Frontend};
+use crate::{BackupError, Frontend, omissions};
 
 /// The recovery points of one segment.
 #[derive(Debug)]
@@ -52,6 +52,13 @@ impl ArchiveReport {
             let is_damage = survey.is_damaged() && !is_harmless;
             let problems = if is_damage { &mut report.damage } else { &mut report.warnings };
             problems.extend(survey.problem());
+            if let Some(BackupManifest { omitted, .. }) = &survey.manifest
+                && !omitted.is_empty()
+            {
+                let base = format!("base backup of segment {}", segment.name());
+                report.warnings.extend(omitted.iter().map(|it| format!("the {base} omits {it}")));
+                report.damage.push(omissions::summary(&base, omitted));
+            }
             report.add_range(survey);
         }
         report

@@ -7,11 +7,11 @@ mod snapshot;
 
 use std::io::{self, Write};
 
-use tandem_client::{ScanOptions, block_on};
+use tandem_client::{ScanOptions, SkippedDamage, block_on};
 use tandem_protocol::types::Key;
 
 use self::printer::ExportPrinter;
-use crate::{BackupContext, BackupError, Stage};
+use crate::{BackupContext, BackupError, Omission, Stage};
 
 pub use self::collections::{CollectionFilter, write_collection};
 pub use self::redis::RedisTarget;
@@ -50,7 +50,7 @@ pub fn run(
     out: impl Write,
 ) -> Result<(), ExportError> {
     let progress = context.frontend.start(Stage::Export, None);
-    let mut scan = context.session().scan(prefix, ScanOptions::default());
+    let mut scan = context.session().scan(prefix, ScanOptions::default()).skipping_damage();
     let mut printer = ExportPrinter::new(context, filter, out);
     let mut batch = Vec::new();
     let mut bytes = 0;
@@ -64,5 +64,7 @@ pub fn run(
         progress.advance(1);
     }
     printer.print(batch)?;
-    printer.finish()
+    let SkippedDamage { ranges, keys } = scan.take_skipped();
+    let ranges = ranges.iter().flat_map(|(set, it)| it.iter().map(|it| Omission::range(*set, it)));
+    printer.finish(ranges.chain(keys.iter().map(|key| Omission::key(key))).collect())
 }

@@ -18,7 +18,7 @@ use super::{CollectionFilter, ExportError, write_collection};
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_in_turn};
-use crate::{BackupContext, BackupError, KeyFailure};
+use crate::{BackupContext, BackupError, BackupErrorKind, KeyFailure, Omission, require_complete};
 
 pub struct ExportPrinter<'a, W> {
     context: &'a BackupContext,
@@ -29,12 +29,22 @@ pub struct ExportPrinter<'a, W> {
     ttl_warning: Option<String>,
     /// The collections that changed during every read.
     missing: u64,
+    /// The collections that lack pages.
+    damaged: Vec<Omission>,
 }
 
 impl<'a, W: Write> ExportPrinter<'a, W> {
     pub fn new(context: &'a BackupContext, filter: CollectionFilter, out: W) -> Self {
         let session = context.session();
-        ExportPrinter { context, session, out, filter, ttl_warning: None, missing: 0 }
+        ExportPrinter {
+            context,
+            session,
+            out,
+            filter,
+            ttl_warning: None,
+            missing: 0,
+            damaged: Vec::new(),
+        }
     }
 
     pub fn print(&mut self, records: Vec<ScannedKey>) -> Result<(), ExportError> {
@@ -60,12 +70,15 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         Ok(())
     }
 
-    pub fn finish(mut self) -> Result<(), ExportError> {
+    /// `skipped` is what the scan could not read.
+    pub fn finish(mut self, mut skipped: Vec<Omission>) -> Result<(), ExportError> {
         self.out.flush()?;
         self.filter.report(self.context.frontend);
         if let Some(warning) = self.ttl_warning {
             self.context.frontend.warn(&warning);
         }
+        skipped.append(&mut self.damaged);
+        require_complete("export", &skipped, self.context.frontend)?;
         if self.missing > 0 {
             let message = format!(
                 "the export lacks {}; stop the writers, or use `tandem admin backup`",
@@ -146,13 +159,13 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         if !self.filter.admits(key, record.kind.into())? {
             return Ok(());
         }
-        let mut downloaded = block_on(download(&self.session, key))?;
-        let started = clock::now();
-        while matches!(downloaded, Downloaded::Changed)
-            && Duration::from(clock::now().since(started)) < self.context.timeout
-        {
-            downloaded = block_on(download_in_turn(&self.session, key))?;
-        }
+        let downloaded = match self.download(key) {
+            Err(error) if error.kind == BackupErrorKind::Damaged => {
+                self.damaged.push(Omission::key(key));
+                return Ok(());
+            }
+            downloaded => downloaded?,
+        };
         match downloaded {
             Downloaded::Collection(collection, version) => match collection.view() {
                 Some(view) if view.kind == ValueKind::PagedString => self.print_string(
@@ -175,6 +188,17 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
             }
         }
         Ok(())
+    }
+
+    fn download(&self, key: &Key) -> Result<Downloaded, BackupError> {
+        let mut downloaded = block_on(download(&self.session, key))?;
+        let started = clock::now();
+        while matches!(downloaded, Downloaded::Changed)
+            && Duration::from(clock::now().since(started)) < self.context.timeout
+        {
+            downloaded = block_on(download_in_turn(&self.session, key))?;
+        }
+        Ok(downloaded)
     }
 
     /// A key that is attached to a lease gets the remaining TTL of the lease.

@@ -32,7 +32,7 @@ use crate::row::{SavedExpiration, SavedRow};
 use crate::take::take_backup;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::{PageSpool, temporary_file_error};
-use crate::{BackupContext, BackupError, Frontend, SignalCheck, Stage, now_ms};
+use crate::{BackupContext, BackupError, Frontend, Omission, SignalCheck, Stage, now_ms};
 
 /// The part of a file that is in memory at a time.
 const PARTITION_BYTES: u64 = 16 << 20;
@@ -110,6 +110,12 @@ impl Snapshot {
             signals,
             _temporary_backup: None,
         })
+    }
+
+    /// The keys that the snapshot lacks, because they were damaged.
+    #[must_use]
+    pub fn omitted(&self) -> &[Omission] {
+        &self.point.manifest.omitted
     }
 
     /// Warns about a key that only some servers can read in this version.

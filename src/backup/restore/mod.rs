@@ -93,6 +93,11 @@ impl<'a> Restore<'a> {
         self.target.occupied.as_ref().filter(|_| !self.options.over).map(occupied)
     }
 
+    /// Fails if the backup omits keys, and names them. All other keys can be restored.
+    pub fn require_complete(&self) -> Result<(), BackupError> {
+        crate::require_complete("backup", &self.point.manifest.omitted, self.context.frontend)
+    }
+
     /// The point in time as RFC 3339; none for a backup.
     pub fn at(&self) -> Option<String> {
         self.point.at()

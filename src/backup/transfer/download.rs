@@ -78,7 +78,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
     let action = StepAction::Collection(Operation::Raw(whole).encode());
     let results = match read(session, key, None, vec![StepAction::Stat, action]).await {
         Err(error) if error.kind() == ErrorKind::ValueTooLarge => return Ok(None),
-        results => results?,
+        results => results.map_err(read_failure)?,
     };
     let (reply, version) = match results.as_deref() {
         Some([StepResult::Stat(metadata), StepResult::Collection(reply, Some(revision))]) => {
@@ -86,7 +86,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
         }
         Some([_, StepResult::Collection(_, None)]) => return Ok(Some(Downloaded::Absent)),
         Some([_, StepResult::WrongKind(_)]) => return Ok(None),
-        Some([.., StepResult::Corrupt]) => return Err(LocalCollectionError::Invalid.of_key(key)),
+        Some([.., StepResult::Corrupt]) => return Err(lacks_pages(key)),
         _ => return Err(unexpected_reply().into()),
     };
     let Some(OperationReply::Raw(RawReply::Chunk { chunk, next })) = reply else {
@@ -108,7 +108,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
 async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     // A batch with a condition and a read of pages prolongs a turn.
     let actions = vec![StepAction::Fetch, StepAction::Pages(Vec::new())];
-    let results = read(session, key, Some(Only::Always), actions).await?;
+    let results = read(session, key, Some(Only::Always), actions).await.map_err(read_failure)?;
     let (value, kind, version) = match results.as_deref() {
         Some(
             [StepResult::Found(value, metadata @ KeyMetadata { kind, revision: Some(at), .. }), _],
@@ -157,8 +157,11 @@ async fn read_pages(
                 wanted.extend(subtrees.chunks(subtrees.len().div_ceil(4)).map(<[Subtree]>::to_vec));
                 continue;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(read_failure(error)),
         };
+        if pages.iter().any(Value::is_empty) {
+            return Err(lacks_pages(key));
+        }
         let mut children = Vec::new();
         for (subtree, page) in subtrees.iter().zip(pages) {
             if subtree.height > 0 {
@@ -170,6 +173,18 @@ async fn read_pages(
             stored.map_err(|error| LocalCollectionError::Io(error).of_key(key))?;
         }
         wanted.extend(children.chunks(count).map(<[Subtree]>::to_vec));
+    }
+}
+
+/// The failure for a value whose damaged pages were discarded.
+fn lacks_pages(key: &Key) -> BackupError {
+    BackupError::damaged(LocalCollectionError::Invalid.of_key(key).message)
+}
+
+fn read_failure(error: Error) -> BackupError {
+    match error.kind() {
+        ErrorKind::DataLost => BackupError::damaged(error.to_string()),
+        _ => error.into(),
     }
 }
 

@@ -9,14 +9,17 @@
 //! the page again when that key is next.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
-use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::damage::KeyRange;
+use tandem_protocol::message::{Command, Refusal, Reply};
 use tandem_protocol::row::{ScannedKey, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 
-use super::error::{Error, Result, describe};
+use super::answers::result_of;
+use super::error::{Error, ErrorKind, Result, describe};
 use super::handle::Session;
 use crate::compat::NotDone;
 
@@ -38,6 +41,42 @@ pub struct ScanOptions {
 impl Default for ScanOptions {
     fn default() -> ScanOptions {
         ScanOptions { after: None, page_items_max: 64 }
+    }
+}
+
+/// What a scan has skipped, because no replica has it (rule 76).
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct SkippedDamage {
+    pub ranges: BTreeMap<KeySet, Vec<KeyRange>>,
+    /// The long strings that lack pages.
+    pub keys: Vec<Key>,
+}
+
+/// The result of [`Session::read_page`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum PageOrDamage {
+    Page(Reply),
+    /// As in `Refusal::Damaged`.
+    Damaged {
+        resume_after: Option<Key>,
+    },
+}
+
+impl Session {
+    /// Runs a range read. Unlike an `Error`, the result tells where a damaged range ends.
+    ///
+    /// # Errors
+    /// The read has failed for another reason.
+    #[doc(hidden)]
+    pub async fn read_page(&self, command: Command) -> Result<PageOrDamage> {
+        match self.submit(command.clone()).await {
+            Some(SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::Damaged {
+                resume_after,
+            }))) => Ok(PageOrDamage::Damaged { resume_after }),
+            outcome => result_of(&command, outcome).map(PageOrDamage::Page),
+        }
     }
 }
 
@@ -67,6 +106,8 @@ pub struct Scan {
     held: usize,
     /// The collection at which `next` has stopped.
     refused: Option<ScannedKey>,
+    /// Set if the scan continues after damaged keys.
+    skipped: Option<SkippedDamage>,
 }
 
 impl Scan {
@@ -87,7 +128,20 @@ impl Scan {
             unknown,
             held: 0,
             refused: None,
+            skipped: None,
         }
+    }
+
+    /// Makes the scan continue after damaged keys. The caller must report `take_skipped`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipping_damage(self) -> Scan {
+        Scan { skipped: Some(SkippedDamage::default()), ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn take_skipped(&mut self) -> SkippedDamage {
+        self.skipped.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the next record in key order, or `None` when the scan is complete.
@@ -127,6 +181,13 @@ impl Scan {
             self.refused = Some(paged.clone());
             let current = match Box::pin(self.session.get(paged.key.clone())).await {
                 Ok(read) => read.item.map(|item| (item.value, item.revision, ValueKind::String)),
+                Err(error)
+                    if error.kind() == ErrorKind::DataLost
+                        && let Some(skipped) = &mut self.skipped =>
+                {
+                    skipped.keys.push(paged.key.clone());
+                    None
+                }
                 Err(error) => {
                     Some((Bytes::new(), paged.revision, error.found_type().ok_or(error)?.into()))
                 }
@@ -180,25 +241,40 @@ impl Scan {
         }
     }
 
-    /// Reads the next pages of the first key sets in `unknown`. If the buffered records would
-    /// exceed `held_max` bytes, large pages are dropped except for their first key.
-    async fn read(&mut self, held_max: usize) -> Result<()> {
-        let page_bytes = self.session.inline_bytes_max() + PAGE_BYTES_MAX as usize;
-        let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
-        let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
-        let pages = sets.iter().map(|&set| Command::Scan {
+    fn next_page(&self, set: KeySet) -> Command {
+        Command::Scan {
             set,
             prefix: self.prefix.clone(),
             after: self.cursors[usize::from(set.0)].after.clone(),
             items_max: self.options.page_items_max,
             bytes_max: PAGE_BYTES_MAX,
             keys_only: self.keys_only,
-        });
-        let pages = self.session.execute_all(pages.collect()).await;
-        for (set, page) in sets.into_iter().zip(pages) {
+        }
+    }
+
+    /// Reads the next pages of the first key sets in `unknown`. If the buffered records would
+    /// exceed `held_max` bytes, large pages are dropped except for their first key.
+    async fn read(&mut self, held_max: usize) -> Result<()> {
+        let page_bytes = self.session.inline_bytes_max() + PAGE_BYTES_MAX as usize;
+        let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
+        let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
+        let pages = self.session.execute_all(sets.iter().map(|&set| self.next_page(set)).collect());
+        for (set, page) in sets.into_iter().zip(pages.await) {
+            let page = match page {
+                Err(error) if error.kind() == ErrorKind::DataLost && self.skipped.is_some() => {
+                    self.session.read_page(self.next_page(set)).await?
+                }
+                page => PageOrDamage::Page(page?),
+            };
             let cursor = &mut self.cursors[usize::from(set.0)];
             let before = cursor.after.clone();
-            cursor.take(page?, &self.prefix)?;
+            match page {
+                PageOrDamage::Page(page) => cursor.take(page, &self.prefix)?,
+                PageOrDamage::Damaged { resume_after } => {
+                    let ranges = self.skipped.get_or_insert_default().ranges.entry(set);
+                    cursor.skip_through(resume_after).append_to(ranges.or_default());
+                }
+            }
             let taken: usize = cursor.records.iter().map(bytes).sum();
             if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
                 cursor.remove_surplus(before);
@@ -230,6 +306,12 @@ impl KeySetScanCursor {
         self.next = self.first().map(|key| Key::copy_from_slice(&key));
         self.records = VecDeque::new();
         (self.after, self.more) = (before, true);
+    }
+
+    /// Moves past a damaged range, and returns it.
+    fn skip_through(&mut self, through: Option<Key>) -> KeyRange {
+        (self.more, self.next) = (through.is_some(), None);
+        KeyRange { after: std::mem::replace(&mut self.after, through.clone()), through }
     }
 
     fn take(&mut self, page: Reply, prefix: &[u8]) -> Result<()> {

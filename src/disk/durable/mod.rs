@@ -61,10 +61,10 @@ use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, ServerLimits};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Revision};
 use tandem_protocol::wire::VectoredBuffer;
-use tandem_replication::effect::{PageLimits, ResyncCapacity, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::effect::{ResyncCapacity, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_store::ChunkRange;
 use tandem_store::stored_replica::StoredReplica;
-use tandem_store::{ChunkRange, RangeReadPage};
 
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
@@ -299,20 +299,6 @@ impl DurableEngine {
                 return Ok(done);
             }
         }
-    }
-
-    /// As `MemoryEngine::range`, for reading a state directory offline.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub fn range(
-        &self,
-        set: KeySet,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        size: PageLimits,
-    ) -> Result<RangeReadPage, BaseStoreError> {
-        self.layers.range(set, prefix, after, size)
     }
 
     /// Records that all later state belongs to `incarnation`.

@@ -10,6 +10,7 @@ use crate::command::{ClientTask, TaskProfile, TaskWorkload};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::counted;
+use crate::terminal::Terminal;
 
 /// Back up all keys online, as a consistent snapshot.
 ///
@@ -45,7 +46,10 @@ impl ClientTask for Args {
             key_sets = counted(key_sets, "key set"),
             bytes = counted(bytes, "byte")
         );
-        context.print(|| json!({ "key_sets": key_sets, "bytes": bytes }), &text)?;
+        let omitted = &manifest.omitted;
+        context
+            .print(|| json!({ "key_sets": key_sets, "bytes": bytes, "omitted": omitted }), &text)?;
+        tandem_backup::require_complete("backup", omitted, &Terminal)?;
         Ok(Exit::Success)
     }
 }

@@ -49,6 +49,7 @@ impl LocalTask for Args {
                     "bytes": content.bytes,
                     "digest": digest,
                     "revisions": sets,
+                    "omitted": manifest.omitted,
                 }))?;
             }
             OutputFormat::Table => output::line(format_args!(
@@ -59,6 +60,7 @@ impl LocalTask for Args {
                 bytes = counted(content.bytes, "byte")
             ))?,
         }
+        tandem_backup::require_complete("backup", &manifest.omitted, &Terminal)?;
         Ok(Exit::Success)
     }
 }

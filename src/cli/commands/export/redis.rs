@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
-use tandem_backup::BackupError;
 use tandem_backup::export::{ExportError, RdbVersion, RedisTarget, Snapshot};
 use tandem_backup::remote::url::RedisUrl;
 use tandem_backup::remote::{RedisServer, RedisTlsFiles};
+use tandem_backup::{BackupError, require_complete};
 use tandem_client::block_on;
 use tandem_redis::follow::FollowCheckpoint;
 use tandem_server::Exit;
@@ -145,6 +145,8 @@ impl RedisExportTask {
         snapshot: impl FnOnce() -> Result<Snapshot, BackupError>,
     ) -> Result<Exit, CommandError> {
         let RedisExportTask { destination, prefix, version } = self;
+        let mut omitted = Vec::new();
+        let snapshot = || snapshot().inspect(|snapshot| omitted = snapshot.omitted().to_vec());
         let keys = match destination {
             Destination::File(path) if path.as_os_str() == "-" => {
                 if io::stdout().is_terminal() {
@@ -152,6 +154,7 @@ impl RedisExportTask {
                     return Err(CommandError::usage(message.to_owned()));
                 }
                 snapshot()?.write_rdb(prefix, *version, io::stdout().lock())?;
+                require_complete("export", &omitted, &Terminal)?;
                 return Ok(Exit::Success);
             }
             Destination::File(path) => {
@@ -168,6 +171,7 @@ impl RedisExportTask {
             OutputFormat::Json => output::json(&json!({ "keys": keys }))?,
             OutputFormat::Table => output::line(format_args!("{} exported", counted(keys, "key")))?,
         }
+        require_complete("export", &omitted, &Terminal)?;
         Ok(Exit::Success)
     }
 }

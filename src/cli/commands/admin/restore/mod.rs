@@ -115,6 +115,7 @@ impl ClientTask for RestoreOptions {
         let raised = (!self.dry_run).then(|| raise_revisions(context, &restore));
         let written = restore.write().map_err(|it| summary::incomplete(it, &restore, self))?;
         summary::print(written, context.format, self, restore.at(), raised)?;
+        restore.require_complete()?;
         restore.refusal().map_or(Ok(Exit::Success), |refusal| Err(refusal.into()))
     }
 }

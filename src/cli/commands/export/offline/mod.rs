@@ -7,14 +7,15 @@
 mod rows;
 mod system_rows;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use tandem_backup::CollectionView;
 use tandem_backup::export::{CollectionFilter, write_collection};
+use tandem_backup::{CollectionView, Omission, require_complete};
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
@@ -24,7 +25,6 @@ use tandem_protocol::row::{Expiration, ValueKind};
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
 use tandem_protocol::text;
 use tandem_protocol::types::{Expiry, KeySet, ServerId};
-use tandem_replication::effect::PageLimits;
 use tandem_server::data::storage::opening;
 use tandem_server::process::StateDir;
 use tandem_server::{Exit, print_stderr};
@@ -86,12 +86,14 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     let workers = workers(state)?;
     ensure!(!workers.is_empty(), "{} is not the state directory of a server", state.display());
     let mut system = SystemRows::default();
+    let mut omitted = Vec::new();
     for_each_replica(&workers, |set, rows| {
         let mut resident = Vec::new();
-        rows.for_each(RESIDENT_PREFIX, |row| {
+        let damaged = rows.for_each(RESIDENT_PREFIX, |row| {
             resident.push(row);
             Ok(())
         })?;
+        omitted.extend(damaged.iter().map(|keys| Omission::range(set, keys)));
         system.add(set, &resident);
         Ok(())
     })?;
@@ -106,7 +108,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
-        rows.for_each(&task.prefix, |mut row| {
+        let damaged = rows.for_each(&task.prefix, |mut row| {
             if row.kind == ValueKind::PagedString {
                 let pages = &rows.pages(&row.value)?;
                 match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
@@ -152,7 +154,9 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
             }
             write_collection(&mut out, &row.key, fields, &collection)
                 .map_err(|error| anyhow!(CommandError::from(error).message))
-        })
+        })?;
+        omitted.extend(damaged.iter().map(|keys| Omission::range(set, keys)));
+        Ok(())
     })?;
     out.flush()?;
 
@@ -178,6 +182,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     }
     filter.report(&Terminal);
     print_stderr(format_args!("tandem: exported {keys} keys"));
+    require_complete("export", &omitted, &Terminal)?;
     Ok(exit)
 }
 
@@ -193,11 +198,12 @@ fn for_each_replica(
         let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
         let recovered = opening::open_once(directory, KEY_SETS_MAX, &limits, FILE_BYTES, RESOURCES)
             .with_context(|| format!("cannot read {}", directory.display()))?;
+        let engine = RefCell::new(recovered.engine);
         for replica in &recovered.recovered_replica {
-            let first = || recovered.engine.range(replica.set, b"", None, PageLimits::new(1, 1));
+            let rows = ReplicaRows::new(&engine, replica);
             if replica.log_end().is_some() {
-                visit(replica.set, ReplicaRows::new(&recovered, replica))?;
-            } else if !first()?.records.is_empty() {
+                visit(replica.set, rows)?;
+            } else if rows.has_stored_rows()? {
                 skipped.push(replica.set);
             }
         }
