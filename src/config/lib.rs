@@ -108,6 +108,7 @@ pub struct ClusterConfig {
     timing: Timing,
     replace_after: Span,
     idle_after: Span,
+    scrub_interval: Span,
     slow_request: Option<Span>,
     script_executors: usize,
     limits: Limits,
@@ -410,6 +411,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn replace_after(&self) -> Span {
         self.replace_after
+    }
+
+    /// The time from the end of a scrub to the start of the next one.
+    #[must_use]
+    pub fn scrub_interval(&self) -> Span {
+        self.scrub_interval
     }
 
     /// The latency from which a server logs a request. `None` if the log is off.

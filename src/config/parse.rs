@@ -46,7 +46,11 @@ const SLOW_REQUEST: Span = Span::from_millis(100);
 const SCRIPT_EXECUTORS: u64 = 4;
 const SCRIPT_EXECUTORS_MAX: u64 = 64;
 
-/// The maximum of `replace_after` and `idle_after`, which effectively disables them.
+/// The default of `scrub_interval`.
+const SCRUB_INTERVAL: Span = Span::from_millis(24 * 3_600_000);
+
+/// The maximum of `replace_after`, `idle_after` and `scrub_interval`, which effectively disables
+/// them.
 const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
 /// A grace period of at most this multiple of the lease is rejected.
@@ -75,6 +79,7 @@ pub(super) const CLUSTER: &[&str] = &[
     "stop_after",
     "replace_after",
     "idle_after",
+    "scrub_interval",
     "slow_request",
     "script_executors",
     "space_soft",
@@ -153,6 +158,9 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         idle_after: cluster
             .duration_within("idle_after", NEVER)?
             .map_or(IDLE_AFTER, Spanned::into_inner),
+        scrub_interval: cluster
+            .duration_within("scrub_interval", NEVER)?
+            .map_or(SCRUB_INTERVAL, Spanned::into_inner),
         slow_request: slow_request(&cluster)?,
         script_executors: cluster
             .number("script_executors", 0, SCRIPT_EXECUTORS_MAX)?

@@ -48,6 +48,33 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations: { summary: 2 key sets have lost acknowledged writes }
       - { alertname: TandemWritesLost, eval_time: 2m, exp_alerts: [] }
+  - name: damage alerts until it is discarded, and a repair for a day
+    interval: 1m
+    input_series:
+      - { series: tandem_key_sets_damaged, values: 0 2 0 }
+      - { series: 'tandem_repairs_total{server="1", of="file"}', values: 0 1x1500 }
+      - { series: 'tandem_repairs_total{server="1", of="range"}', values: 0 3x1500 }
+      - { series: 'tandem_repairs_total{server="2", of="file"}', values: 5x1500 }
+      - { series: 'tandem_scrub_overdue{server="2"}', values: 1x70 0x10 }
+    alert_rule_test:
+      - alertname: TandemKeysDamaged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: 2 key sets have keys that are damaged on every replica }
+      - { alertname: TandemKeysDamaged, eval_time: 2m, exp_alerts: [] }
+      - alertname: TandemDamageFound
+        eval_time: 23h
+        exp_alerts:
+          - exp_labels: { server: "1", severity: warning }
+            exp_annotations: { summary: "Server 1 has found damaged data: check its disk and memory" }
+      - { alertname: TandemDamageFound, eval_time: 25h, exp_alerts: [] }
+      - alertname: TandemScrubOverdue
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: { server: "2", severity: warning }
+            exp_annotations: { summary: The scrub of server 2 is overdue }
+      - { alertname: TandemScrubOverdue, eval_time: 75m, exp_alerts: [] }
   - name: the alerts about the deployment resolve
     interval: 1m
     input_series:

@@ -18,6 +18,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets have lost acknowledged writes"
+      - alert: TandemKeysDamaged
+        expr: tandem_key_sets_damaged > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} key sets have keys that are damaged on every replica"
       - alert: TandemMetaserverStoreFull
         expr: tandem_metaserver_store_full > 0
         labels: { severity: critical }
@@ -94,6 +99,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+      - alert: TandemDamageFound
+        expr: sum without (of) (increase(tandem_repairs_total[1d])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Server {{ $labels.server }} has found damaged data: check its disk and memory"
+      - alert: TandemScrubOverdue
+        expr: tandem_scrub_overdue > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The scrub of server {{ $labels.server }} is overdue"
       - alert: TandemBackupOld
         expr: time() - tandem_last_backup_seconds > 2 * 86400
         for: 1m

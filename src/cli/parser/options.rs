@@ -73,7 +73,7 @@ pub struct LockArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct HealthExitCodeArgs {
-    /// Exit with 6 if key sets are under-replicated, or with 7 if key sets are unavailable.
+    /// Exit with 6 if key sets are under-replicated, or with 7 if any keys are unavailable.
     #[arg(long)]
     pub exit_code: bool,
 }

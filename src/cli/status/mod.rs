@@ -9,6 +9,7 @@ mod columns;
 mod data_size;
 mod fetch;
 pub mod format;
+pub mod integrity;
 pub mod losses;
 mod metaservers;
 mod planned;
@@ -25,13 +26,14 @@ use tandem_protocol::message::Overview;
 use tandem_protocol::status::SetStatus;
 use tandem_protocol::view::SetState;
 use tandem_server::Exit;
+use tandem_server::status::integrity::{damaged_replicas, failing_sets};
 use tandem_server::status::is_available;
 
 pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
 
 pub use self::fetch::{fetch, fetch_with};
-pub use self::table::{server_list, summary, table};
+pub use self::table::{bytes, server_list, summary, table};
 
 /// The health of all key sets as an exit code.
 pub fn health(overview: &Overview) -> Exit {
@@ -40,9 +42,20 @@ pub fn health(overview: &Overview) -> Exit {
     if sets.is_empty() || !sets.iter().all(is_served) {
         Exit::KeySetsUnavailable
     } else if sets.iter().all(|it| it.redundant) {
-        Exit::Success
+        damage_health(overview)
     } else {
+        damage_health(overview).max(Exit::UnderReplicated)
+    }
+}
+
+/// Damaged keys lack a replica until they are repaired, and are unavailable if they cannot be.
+pub fn damage_health(overview: &Overview) -> Exit {
+    if !failing_sets(overview).is_empty() {
+        Exit::KeySetsUnavailable
+    } else if damaged_replicas(overview).next().is_some() {
         Exit::UnderReplicated
+    } else {
+        Exit::Success
     }
 }
 

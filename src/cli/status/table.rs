@@ -14,8 +14,8 @@ use tandem_server::safety::ETCD_REMEDY;
 use tandem_server::status::{CertificateStatusReport, is_in_etcd, resource, set_state, step};
 
 use super::{
-    certificates, cluster, data_size, format, losses, metaservers, planned, servers, settings,
-    shortages, sidecars, transactions,
+    certificates, cluster, data_size, format, integrity, losses, metaservers, planned, servers,
+    settings, shortages, sidecars, transactions,
 };
 use crate::output::counted;
 
@@ -38,6 +38,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     let _ = write!(text, "\n{}\n", summary(status));
     text.push_str(&data_size::line(overview));
     text.push_str(&cluster::line(overview));
+    text.push_str(&integrity::scrub_lines(overview));
     text.push_str(&format_line(overview));
     text.push_str(&cluster::tolerance_lines(overview));
     text.extend(overview.transactions.as_ref().map(transactions::lines));
@@ -61,6 +62,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     overview.process_exits.iter().for_each(|it| exit_line(&mut text, it));
     text.push_str(&shortages::table(&overview.shortages));
     text.push_str(&losses::table(&overview.losses));
+    text.push_str(&integrity::damage_table(overview));
     text.extend(overview.causes.as_ref().map(planned::table));
     if all_sets {
         text.push_str("\nset    state        epoch  replicas (primary first)\n");

@@ -233,6 +233,7 @@ impl MetaServer {
             | ToMeta::Settings(_)
             | ToMeta::Location(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::StateReport(_) => false,
             // These belong to a stop that an earlier metaserver process started.
             ToMeta::Quiesced | ToMeta::Halted => false,

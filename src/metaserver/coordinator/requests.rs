@@ -105,6 +105,7 @@ impl MetaServer {
             | ClusterRequest::Endings
             | ClusterRequest::SizeLimits
             | ClusterRequest::Sidecar(_)
+            | ClusterRequest::Scrub(_)
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }

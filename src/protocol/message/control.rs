@@ -253,6 +253,9 @@ pub enum ToMeta {
     /// The keys that this worker has evicted, when that has changed and on a new link. Requires
     /// `FEATURE_FORMAT_3`.
     EvictedKeys(u64),
+    /// This worker's scrubs and damage, when they have changed and on a new link. Requires
+    /// `FEATURE_SCRUB`.
+    Integrity(Box<super::IntegrityReport>),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -491,4 +494,6 @@ pub enum ToServer {
     /// The committed version of the voters, which the server stores (rule 67). Sent to worker 0 on
     /// every link and after each change. Requires `FEATURE_VOTERS`.
     Voters(VotersVersion),
+    /// An administrator's request. Requires `FEATURE_SCRUB`.
+    Scrub(super::ScrubRequest),
 }

@@ -175,6 +175,10 @@ pub const FEATURE_SIDECARS: u64 = 1 << 43;
 /// A server that accepts `PeerMessage::Repair`; a client that accepts `Refusal::Damaged`.
 pub const FEATURE_REPAIR: u64 = 1 << 44;
 
+/// A server that accepts `ToServer::Scrub`; a metaserver that accepts `ToMeta::Integrity` and
+/// `ClusterRequest::Scrub`.
+pub const FEATURE_SCRUB: u64 = 1 << 48;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -218,6 +222,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_LOCATION
     | FEATURE_REPAIR
     | FEATURE_SIDECARS
+    | FEATURE_SCRUB
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
 

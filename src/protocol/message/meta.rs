@@ -103,6 +103,9 @@ pub enum ClusterRequest {
     RaiseFormat(crate::row::FormatVersion),
     /// Metaserver only.
     Sidecar(super::SidecarRequest),
+    /// The answer is `Noted`. Repeat the request until the overview shows its result.
+    /// Administrators only.
+    Scrub(super::ScrubRequest),
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -190,6 +193,7 @@ impl ClusterRequest {
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::FinalizeFormat
             | ClusterRequest::RaiseFormat(_)
+            | ClusterRequest::Scrub(_)
             | ClusterRequest::Elastic(_)
             | ClusterRequest::Settings(_) => ClusterRequestClass::Admin,
             ClusterRequest::Revive { .. }

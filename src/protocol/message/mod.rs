@@ -37,6 +37,7 @@ mod request;
 mod reservation;
 mod revocation;
 mod script;
+mod scrub;
 mod settings;
 mod sidecars;
 mod state_report;
@@ -74,8 +75,8 @@ pub use hello::{
     FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES,
     FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
     FEATURE_READ_INDEX, FEATURE_REPAIR, FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW,
-    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
+    FEATURE_SCRUB, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
     FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
@@ -100,6 +101,9 @@ pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCert
 pub use script::{
     DeclineReason, FromExecutor, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult, StepBoundary,
     ToExecutor,
+};
+pub use scrub::{
+    DamagedReplica, FinishedScrub, IntegrityReport, RepairTotals, ScrubId, ScrubRequest,
 };
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use sidecars::{

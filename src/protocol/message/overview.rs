@@ -120,6 +120,8 @@ sections! {
     53 "evicted_keys" evicted_keys: u64,
     /// One entry for each user of each Redis sidecar.
     54 "sidecars" sidecars: Vec<super::SidecarStatus>,
+    /// The scrubs, repairs and damage of the connected servers.
+    55 "integrity" integrity: Vec<(ServerId, super::IntegrityReport)>,
 }
 
 /// A section that the reader could not get.

@@ -62,6 +62,7 @@ impl Worker {
             | ToServer::OverQuota(_)
             | ToServer::Replicas(_)
             | ToServer::Voters(_)
+            | ToServer::Scrub(_)
             | ToServer::Restart => {}
 
             ToServer::Probe { nonce, suspect, sets } => {

@@ -11,7 +11,7 @@ use super::problems::{self, Problem};
 use crate::status;
 
 /// The fields that have the same content as in `tandem status -o json`.
-const STATUS_FIELDS: [&str; 12] = [
+const STATUS_FIELDS: [&str; 14] = [
     "sidecars",
     "cluster",
     "servers",
@@ -19,6 +19,8 @@ const STATUS_FIELDS: [&str; 12] = [
     "replicas",
     "format",
     "last_backup",
+    "last_scrub",
+    "repairs",
     "metaserver",
     "metaservers",
     "tolerated_failures",

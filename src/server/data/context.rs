@@ -50,6 +50,7 @@ pub struct ServerContext {
     pub gauge: space::SpaceGauge,
     pub timing: Timing,
     pub idle_after: Span,
+    pub scrub_interval: Span,
     pub limits: ServerLimits,
     pub script_executors: usize,
     /// The addresses of the metaservers.
@@ -139,6 +140,7 @@ impl ServerContext {
             gauge,
             timing: config.timing(),
             idle_after: config.idle_after(),
+            scrub_interval: config.scrub_interval(),
             limits: server_limits(config, &memory),
             script_executors: config.script_executors(),
             book: AddressBook::new(config),

@@ -29,6 +29,7 @@ mod quotas;
 mod redundancy;
 mod request_observer;
 mod runtime;
+mod scrub;
 mod settings;
 mod sizes;
 mod slow_log;

@@ -36,6 +36,7 @@ use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
 use super::request_observer::RequestObserver;
+use super::scrub::ScrubState;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::WorkerQuotaUsage;
 use super::storage::writer::DiskEvent;
@@ -70,6 +71,7 @@ pub struct WorkerRuntime {
     driver: Option<WorkerDriver>,
     pub engine: WorkerStorage,
     pub load: LoadCounters,
+    pub scrub: ScrubState,
     pub usage: WorkerQuotaUsage,
     pub member: Option<Member>,
     pub view: Rc<View>,
@@ -108,6 +110,7 @@ impl WorkerRuntime {
             metrics: context.metrics[usize::from(worker.0)].clone(),
             observer: RequestObserver::new(&context, worker),
             load: LoadCounters::new(context.key_sets),
+            scrub: ScrubState::load(&context, worker),
             context,
             worker,
             endpoint,

@@ -24,7 +24,7 @@ use super::runtime::WorkerRuntime;
 use super::storage::recovery::StartupData;
 use super::storage::writer::DiskEvent;
 use super::{
-    WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, redundancy,
+    WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, redundancy, scrub,
     settings, sizes, space, transaction_stats,
 };
 use crate::driver::{DriverHandle, Tickable};
@@ -231,6 +231,8 @@ fn spawn_tasks(
     spawn_local(access::watch(driver.clone(), context.access.clone()));
     spawn_local(settings::follow_key_rules(driver.clone(), context.access.clone()));
     spawn_local(sizes::watch(driver.clone()));
+    spawn_local(scrub::run(driver.clone()));
+    spawn_local(scrub::report::watch(driver.clone()));
     spawn_local(load::report(driver.clone()));
     spawn_local(activity::report(driver.clone()));
     spawn_local(transaction_stats::watch(driver.clone()));

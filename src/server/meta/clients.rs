@@ -34,6 +34,7 @@ use crate::data::space;
 use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::integrity::IntegrityReports;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::servers::exits::LastServerExits;
@@ -77,6 +78,7 @@ pub struct MetaStatusSources {
     pub endings: LastServerExits,
     pub standbys: StandbyTracker,
     pub transactions: TransactionReports,
+    pub integrity: IntegrityReports,
     pub activity: ActivityTracker,
     pub sidecars: SidecarRegistry,
     pub backups: LastBackup,
@@ -94,6 +96,7 @@ impl MetaStatusSources {
         overview.majority = self.standbys.majority();
         overview.transactions = self.transactions.total();
         overview.sidecars = self.sidecars.status();
+        overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
         overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
         self.activity.add_to(clock::now(), overview);
@@ -283,12 +286,15 @@ impl FrameHandler for ClusterRequestReader {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
-        let (connection, facts) = (self.connection.clone(), self.facts.clone());
+        let (connection, facts, admin) = (self.connection.clone(), self.facts.clone(), self.admin);
         spawn_local(async move {
             // No reply means that the metaserver is stopping. The client sees its connection close.
             if let Ok(mut response) = answered.await {
                 if let ClusterAnswer::Overview(overview) = &mut response {
                     facts.add_to(overview);
+                    if admin {
+                        overview.integrity = facts.integrity.by_server(true);
+                    }
                     if is_blocked {
                         let busy = ClusterAnswer::Refused(ClusterRefusal::Busy);
                         response = overview.format.take().map_or(busy, ClusterAnswer::Format);

@@ -39,6 +39,7 @@ use crate::console::events::EventLog;
 use crate::driver::{DriverHandle, Tickable};
 use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::integrity::IntegrityReports;
 use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::runtime::MetaRuntime;
 use crate::meta::servers::exits::LastServerExits;
@@ -66,6 +67,7 @@ pub struct ControlThread {
     pub certificates: CertificateExpiries,
     pub endings: LastServerExits,
     pub transactions: TransactionReports,
+    pub integrity: IntegrityReports,
     pub activity: ActivityTracker,
     pub reset_seed: [u8; 32],
     pub settings: MetaOptions,
@@ -186,6 +188,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         certificates,
         endings,
         transactions: control.transactions,
+        integrity: control.integrity,
         activity: control.activity,
     });
     if let Some(node) = &majority {
@@ -283,6 +286,13 @@ fn on_writer_event(driver: &MetaDriver, waits: &AtomicBool, event: JournalEvent)
 }
 
 fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
+    if pending.admin
+        && let ClusterRequest::Scrub(request) = pending.request
+    {
+        // The client may be gone.
+        let _ = pending.reply.send(driver.with(|_, runtime| runtime.forward_scrub(request)));
+        return;
+    }
     // An older secondary is never sealed, so its key sets would stall until they fail over.
     if pending.admin
         && matches!(pending.request, ClusterRequest::RaiseRevisions { .. })
@@ -308,6 +318,7 @@ struct ServerAcceptor {
     certificates: CertificateExpiries,
     endings: LastServerExits,
     transactions: TransactionReports,
+    integrity: IntegrityReports,
     activity: ActivityTracker,
 }
 
@@ -341,6 +352,7 @@ impl ConnectionHandler for ServerAcceptor {
         self.file.on_connect(member.server);
         let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
         let (transactions, activity) = (self.transactions.clone(), self.activity.clone());
+        let integrity = self.integrity.clone();
         spawn_local(async move {
             // The format may have been raised since the handshake.
             let hello = connection.hello();
@@ -369,6 +381,7 @@ impl ConnectionHandler for ServerAcceptor {
                 driver: driver_here,
                 certificates: certificates_here,
                 transactions: transactions.clone(),
+                integrity: integrity.clone(),
                 activity: activity.clone(),
                 server,
                 worker,
@@ -377,6 +390,7 @@ impl ConnectionHandler for ServerAcceptor {
             let reason = connection.run(reader).await;
             certificates.on_disconnect(server, link);
             transactions.on_disconnect(link);
+            integrity.on_disconnect(link);
             activity.on_disconnect(link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
@@ -394,6 +408,7 @@ struct ServerMessageReader {
     driver: MetaDriver,
     certificates: CertificateExpiries,
     transactions: TransactionReports,
+    integrity: IntegrityReports,
     activity: ActivityTracker,
     server: ServerId,
     worker: WorkerId,
@@ -425,6 +440,10 @@ impl FrameHandler for ServerMessageReader {
         }
         if let ToMeta::Transactions(report) = message {
             self.transactions.on_report(self.link, *report);
+            return Ok(());
+        }
+        if let ToMeta::Integrity(report) = message {
+            self.integrity.on_report(self.link, (self.server, self.worker), *report);
             return Ok(());
         }
         if let ToMeta::EvictedKeys(count) = message {

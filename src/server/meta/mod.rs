@@ -273,6 +273,7 @@ fn parts(
     let certificates = CertificateExpiries::new(credentials.clone());
     let endings = LastServerExits::default();
     let transactions = monitoring::transactions::TransactionReports::default();
+    let integrity = monitoring::integrity::IntegrityReports::default();
     let activity = ActivityTracker::new();
     let sidecars = sidecars::SidecarRegistry::default();
     let backups = LastBackup::load(&config.meta().state);
@@ -297,6 +298,7 @@ fn parts(
             certificates: certificates.clone(),
             endings: endings.clone(),
             transactions: transactions.clone(),
+            integrity: integrity.clone(),
             activity: activity.clone(),
             sidecars: sidecars.clone(),
             backups,
@@ -313,6 +315,7 @@ fn parts(
         certificates,
         endings,
         transactions,
+        integrity,
         activity,
         reset_seed,
         settings,

@@ -11,7 +11,8 @@ use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{
-    Access, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SETTINGS, KeyRules, ToServer,
+    Access, ClusterAnswer, ClusterRefusal, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SCRUB,
+    FEATURE_SETTINGS, KeyRules, ScrubRequest, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::VersionedSettings;
@@ -180,6 +181,15 @@ impl MetaRuntime {
     pub fn server_without(&self, feature: u64) -> Option<ServerId> {
         let hellos = self.servers.values().map(QuicConnection::hello);
         hellos.filter(|it| it.features & feature == 0).find_map(|it| Some(it.from?.server))
+    }
+
+    /// Sends an administrator's request to every connected worker.
+    pub fn forward_scrub(&self, request: ScrubRequest) -> ClusterAnswer {
+        if let Some(server) = self.server_without(FEATURE_SCRUB) {
+            return ClusterAnswer::Refused(ClusterRefusal::OlderServer(server));
+        }
+        self.servers.keys().for_each(|link| self.send(*link, &ToServer::Scrub(request), false));
+        ClusterAnswer::Noted
     }
 
     /// A new link id. A process never uses one twice.

@@ -11,6 +11,7 @@ use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
 
+use super::integrity;
 use super::tolerance::{DeploymentRisk, ToleratedFailures, metaserver_location, server_host};
 use super::{
     CertificateStatusReport, ServerSummary, is_in_etcd, is_ready, last_backup, metaservers,
@@ -40,6 +41,7 @@ pub fn overview(overview: &Overview) -> Value {
         .map(|it| {
             let summary = ServerSummary::of(overview, it);
             let activity = summary.activity();
+            let scrubs = overview.integrity.iter().find(|(server, _)| *server == it.id);
             json!({
                 "server": it.id.0,
                 "health": summary.health.name(),
@@ -64,6 +66,7 @@ pub fn overview(overview: &Overview) -> Value {
                 "spare": overview.elastic.spares.contains(&it.id),
                 "stopped": causes.is_some_and(|all| all.stopped.contains(&it.id)),
                 "ended": ended(it.id),
+                "scrub": scrubs.map(|(_, report)| integrity::server_json(report)),
                 "certificate": certificates.and_then(|all| all.server(it.id)),
             })
         })
@@ -122,6 +125,9 @@ pub fn overview(overview: &Overview) -> Value {
         "replicas_on_all_servers": overview.cluster_details.as_ref().map(|it| it.is_everywhere),
         "min_write_copies": overview.cluster_details.as_ref().map(|it| it.min_write_copies),
         "last_backup": last_backup(overview).map(timestamp),
+        "last_scrub": integrity::last_scrub(overview).map(timestamp),
+        "repairs": integrity::repairs_json(integrity::repairs(overview)),
+        "damage": integrity::damage_json(overview),
         "hottest": overview.hottest.iter().map(|(set, load)| json!({
             "set": set.0,
             "requests_per_second": load.requests,

@@ -2,6 +2,7 @@
 //! JSON form, and the names of states.
 
 mod certificates;
+pub mod integrity;
 pub mod json;
 mod servers;
 mod tolerance;

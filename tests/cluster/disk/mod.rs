@@ -5,6 +5,7 @@ mod file_systems;
 mod first_start;
 mod full_disk;
 mod released_data;
+mod scrub;
 mod sizes;
 mod space_rebalancing;
 mod stale_directories;

@@ -32,6 +32,7 @@ function state(tick) {
     problems: range(30).map((id) => ({ id, severity: "warning", summary: `${HTML} ${tick}`, detail: HTML.repeat(9), remedy: `${HTML} \`${HTML}\`` })),
     servers: range(100).map(server), sets: range(4096).map(set), events: range(300).map(event), recoveries: range(20).map(recovery),
     data: { keys: 12e8, bytes: 1e13, key_sets_unknown: 0 }, format: null, last_backup: "2020-01-01T00:00:00Z",
+    last_scrub: "2020-01-01T00:00:00Z", repairs: { files: 12, ranges: 3400, diverged_ranges: 0 },
     metaservers: [{ metaserver: 1, state: "active", address: HTML }], planned_work: [{ cause: HTML, server: 1, replicas: 1, done: false }],
     hottest: range(10).map((index) => ({ set: 4000 + index, requests_per_second: 9000 / (index + 1), bytes_per_second: 1e6 })),
   };

@@ -187,6 +187,8 @@ fn overview(
     let overview = block_on(status::fetch(&context, context.timeout));
     block_on(context.client.close());
     let mut overview = overview.map_err(|failure| failure.message)?;
+    // A bundle contains no keys.
+    overview.integrity.iter_mut().for_each(|(_, report)| report.list_at_most(0));
     for ending in &mut overview.process_exits {
         // This is the last line of a server's log.
         ending.words = redact(&ending.words);

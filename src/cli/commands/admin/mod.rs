@@ -20,6 +20,7 @@ mod restart;
 mod restore;
 mod revive;
 mod revoke;
+mod scrub;
 mod servers;
 mod set;
 mod stop_cluster;
@@ -60,6 +61,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::group::<config::Args>("config", config::COMMANDS).under(SETTINGS),
     CommandEntry::command::<revoke::Args>("revoke").under(SETTINGS),
     CommandEntry::command::<debug_bundle::Args>("debug-bundle").under(MAINTENANCE),
+    CommandEntry::command::<scrub::Args>("scrub").under(MAINTENANCE),
     CommandEntry::command::<restart::Args>("restart").under(MAINTENANCE),
     CommandEntry::command::<finalize_format::Args>("finalize-format").under(MAINTENANCE),
     CommandEntry::group::<meta::Args>("meta", meta::COMMANDS).under(MAINTENANCE),
@@ -102,6 +104,7 @@ mod tests {
         assert!(error("admin revive 3").contains("--accept-loss"));
         assert!(parse_line("admin revive --accept-loss").is_err());
         assert!(parse_line("admin revive --all --accept-loss").is_ok());
+        assert!(error("admin scrub --discard-damaged").contains("--accept-loss"));
         assert!(parse_line("admin fence s2").is_err());
         assert!(parse_line("admin recover 3 --accept-loss").is_err(), "--from is required");
         for line in ["admin fence s2.7", "admin recover 3 --from 1", "admin stop-cluster"] {

@@ -15,10 +15,10 @@ use crate::message::{
     FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOCATION, FEATURE_LOSSES,
     FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
     FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPAIR,
-    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
-    FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS,
-    FEATURE_VOTERS, FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage, RegistrationRefusal,
-    SettingsRequest, ToMeta, ToServer,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SCRUB, FEATURE_SET_SIZES,
+    FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_TTLS, FEATURE_VOTERS, FEATURE_WATCHES, FormatStatus, MoveCommand, PeerMessage,
+    RegistrationRefusal, SettingsRequest, ToMeta, ToServer,
 };
 use crate::row::FormatVersion;
 use crate::row::Row;
@@ -48,6 +48,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
         ToMeta::Location(_) if features & FEATURE_LOCATION == 0 => None,
         ToMeta::EvictedKeys(_) if features & FEATURE_FORMAT_3 == 0 => None,
+        ToMeta::Integrity(_) if features & FEATURE_SCRUB == 0 => None,
         ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
         ToMeta::CopyCancelled { .. } if features & FEATURE_ABANDONED_COPIES == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
@@ -193,6 +194,7 @@ pub fn is_for_server(features: u64, message: &ToServer) -> bool {
         ToServer::WriteFloor(_) | ToServer::Replicas(_) => features & FEATURE_REPLICATION != 0,
         ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
         ToServer::Voters(_) => features & FEATURE_VOTERS != 0,
+        ToServer::Scrub(_) => features & FEATURE_SCRUB != 0,
         // Without the refusal, the server keeps waiting. The metaserver logs the reason.
         ToServer::DropCopy { .. }
         | ToServer::RegistrationRefused(RegistrationRefusal::WorkerCount { .. }) => {
@@ -232,6 +234,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
             None
         }
         ClusterRequest::Sidecar(_) if features & FEATURE_SIDECARS == 0 => None,
+        ClusterRequest::Scrub(_) if features & FEATURE_SCRUB == 0 => None,
         ClusterRequest::FinalizeFormat if features & FEATURE_FORMAT_2 == 0 => None,
         ClusterRequest::RaiseFormat(_) if features & FEATURE_FORMAT_3 == 0 => None,
         ClusterRequest::SizeLimits if features & FEATURE_CLIENT_LIMITS == 0 => None,

@@ -23,6 +23,7 @@ mod overview;
 mod repairs;
 mod revisions;
 mod rows;
+mod scrubs;
 mod settings;
 mod shortages;
 mod sidecars;
@@ -215,6 +216,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(revisions::all());
     samples.extend(repairs::all());
     samples.extend(sizes::all());
+    samples.extend(scrubs::all());
     samples.extend(majority::all());
     samples.extend(overview::all());
     samples.extend(rows::all());

@@ -23,7 +23,7 @@ export function showOverview(cluster) {
   showBanner(cluster.health, TITLES[cluster.health], cluster.headline + problems);
   byId("problems-section").hidden = cluster.problems.length === 0;
   render(byId("problems"), cluster.problems.map(problem));
-  render(byId("summary"), [servers, keySets, keys, data, replicas, tolerance, backup, metaservers].map((it) => it(cluster)));
+  render(byId("summary"), [servers, keySets, keys, data, replicas, tolerance, backup, scrub, metaservers].map((it) => it(cluster)));
 }
 
 function problem(it) {
@@ -85,6 +85,12 @@ function backup({ last_backup, now, problems }) {
   const time = Date.parse(last_backup) / 1000;
   const tone = problems.find((it) => it.id === "backup")?.severity;
   return figure("Last backup", `${duration(now - time, 1)} ago`, moment(time, now), tone);
+}
+
+function scrub({ last_scrub, repairs, now, problems }) {
+  const age = last_scrub ? `${duration(now - Date.parse(last_scrub) / 1000, 1)} ago` : "None";
+  const tone = problems.find((it) => /^(scrub|damage)/.test(it.id))?.severity;
+  return figure("Last scrub", age, counted(repairs.files + repairs.ranges, "repair"), tone);
 }
 
 function metaservers({ metaservers }) {

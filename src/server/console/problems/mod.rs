@@ -3,6 +3,7 @@
 //! Every alert in `tools/monitoring/alerts.yml` that the active metaserver can observe has a
 //! problem here, with the action from `docs/monitoring.md`. Commands are enclosed in backticks.
 
+mod integrity;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -84,6 +85,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(read_only(overview));
     found.extend(lost_key_sets(&overview.losses));
     found.extend(lost_writes(&overview.losses));
+    found.extend(integrity::find(overview, now));
     found.extend(metaserver_space(overview));
     found.extend(servers::find(overview));
     found.extend(blocked_transactions(overview));
@@ -107,10 +109,13 @@ pub fn headline(overview: &Overview) -> String {
     let short = sets.iter().filter(|it| !it.redundant).count();
     let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
     let read_only = read_only_sets(overview).len();
+    let damaged = crate::status::integrity::failing_sets(overview).len();
     if sets.is_empty() {
         "The cluster has no key sets yet".to_owned()
     } else if unavailable > 0 {
         format!("{unavailable} of {all} unavailable")
+    } else if damaged > 0 {
+        format!("{damaged} of {all} with damaged keys")
     } else if with_losses > 0 {
         format!("{} lost acknowledged writes", counted(with_losses, "key set"))
     } else if read_only > 0 {

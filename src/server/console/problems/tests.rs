@@ -2,8 +2,8 @@
 //! Method: a healthy overview, with one fault at a time.
 
 use tandem_protocol::message::{
-    CertificateValidity, ClusterDetails, CredentialsReport, MetaserverSpace, MetaserverStatus,
-    ReplicaShortage, SettingsStatus, TransactionReport,
+    CertificateValidity, ClusterDetails, CredentialsReport, DamagedReplica, IntegrityReport,
+    MetaserverSpace, MetaserverStatus, ReplicaShortage, SettingsStatus, TransactionReport,
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::space::{Resource, SpaceUsage};
@@ -63,12 +63,25 @@ fn backup(days_ago: i64) -> Option<ClusterDetails> {
     Some(ClusterDetails { replicas: 1, last_backup, ..ClusterDetails::default() })
 }
 
+fn scrubbed(overview: &mut Overview) -> &mut IntegrityReport {
+    let (interval, last_scrub) = (Span::from_millis(1_000), Some(NOW));
+    overview.integrity =
+        vec![(ServerId(2), IntegrityReport { interval, last_scrub, ..Default::default() })];
+    &mut overview.integrity[0].1
+}
+
+fn damage(is_repairing: bool) -> Vec<DamagedReplica> {
+    let (set, ranges) = (KeySet(0), Vec::new());
+    vec![DamagedReplica { set, is_primary: true, is_repairing, range_count: 1, ranges }]
+}
+
 #[test]
 fn a_healthy_cluster_and_planned_moves_are_no_problem() {
     let mut overview = healthy();
     overview.certificates = certificate(300);
     lack(&mut overview, ShortageAction::Copied);
     overview.cluster_details = backup(1);
+    scrubbed(&mut overview);
     let found = find(&overview, NOW);
     assert!(found.is_empty(), "{found:?}");
     assert_eq!(headline(&overview), "1 key set available, with all copies in sync");
@@ -77,7 +90,11 @@ fn a_healthy_cluster_and_planned_moves_are_no_problem() {
 #[test]
 fn each_fault_has_its_remedy() {
     type Fault = fn(&mut Overview);
-    let cases: [(Fault, ProblemSeverity, &str); 16] = [
+    let cases: [(Fault, ProblemSeverity, &str); 20] = [
+        (|it| scrubbed(it).damage = damage(false), Critical, "--discard-damaged"),
+        (|it| scrubbed(it).damage = damage(true), Warning, "`tandem admin drain 2`"),
+        (|it| scrubbed(it).last_repair = Some(NOW - 60), Warning, "Check the disk"),
+        (|it| scrubbed(it).last_scrub = Some(NOW - 4), Warning, "`tandem admin scrub`"),
         (
             |it| {
                 it.status.sets[0].configuration = Some(configuration(1, 2, &[]));

@@ -31,6 +31,7 @@ use super::super::WorkerReport;
 use super::super::activity;
 use super::super::context::ServerContext;
 use super::super::runtime::WorkerRuntime;
+use super::super::scrub;
 use super::super::settings;
 use super::super::thread::WorkerDriver;
 use super::super::transaction_stats;
@@ -141,6 +142,7 @@ pub async fn maintain_control_link(
                 }
                 driver.submit(WorkerInput::MetaUp);
                 transaction_stats::report_again(&driver);
+                scrub::report::report_again(&driver);
                 activity::report_history(&driver);
                 let has_standbys = addresses.len() > 1;
                 let heard = Rc::new(Cell::new(clock::now()));
@@ -430,6 +432,10 @@ impl FrameHandler for MetaserverMessageReader {
                 *known = Some(version);
                 self.driver.with(|_, runtime| runtime.report(WorkerReport::Voters(version)));
             }
+            return Ok(());
+        }
+        if let ToServer::Scrub(request) = message {
+            scrub::on_request(&self.driver, request);
             return Ok(());
         }
         if message == ToServer::Restart {

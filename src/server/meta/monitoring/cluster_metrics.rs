@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_os::clock;
 use tandem_protocol::message::{
     CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::meta::clients::{MetaStatusSources, PendingClusterRequest};
 use crate::meta::monitoring::console::ConsoleSource;
+use crate::meta::monitoring::integrity;
 use crate::meta::settings::quotas::QuotaMetrics;
 use crate::metrics::{MetricsSnapshot, MetricsSource};
 use crate::status::{DeploymentRisk, ToleratedFailures};
@@ -139,6 +141,7 @@ impl MetricsSource for ClusterMetrics {
         let Some(mut overview) = self.ask_overview().await else { return sheet };
         self.facts.add_to(&mut overview);
         add_tolerance(&mut sheet, &overview);
+        integrity::add_metrics(&mut sheet, &overview, clock::wall_clock().unix_timestamp());
         if let Some(settings) = &overview.settings {
             let help = "Version of the cluster settings";
             sheet.gauge("settings_version", help, settings.version as f64);

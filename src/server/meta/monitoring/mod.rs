@@ -7,5 +7,6 @@ pub(super) mod cluster_metrics;
 pub(super) mod console;
 mod history;
 pub(super) mod http;
+pub(super) mod integrity;
 pub(super) mod standbys;
 pub(super) mod transactions;

@@ -170,6 +170,7 @@ impl RebuildReportCollector {
             | ToMeta::Activity(_)
             | ToMeta::Location(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

@@ -15,7 +15,7 @@ use crate::drills::stress::{
 };
 use crate::drills::{attack, large_data, ttl, watch};
 use crate::harness::{BenchContext, Report};
-use crate::interference::{busy, neighbours, streams};
+use crate::interference::{busy, neighbours, scrub, streams};
 use crate::overhead::{access, against, memory, metrics, watchers};
 use crate::recovery::{bulk, failover, handover, rejoin};
 use crate::{compare, curves, report, run, sidecar, transactions};
@@ -36,6 +36,7 @@ pub fn benchmarks() -> Vec<Preset> {
         Preset::new("bulk", bulk::Options::time_max, bulk::run),
         Preset::new("busy", busy::Options::time_max, busy::run),
         Preset::new("neighbours", neighbours::Options::time_max, neighbours::run),
+        Preset::new("scrub", scrub::Options::time_max, scrub::run),
         Preset::new("memory", memory::Options::time_max, memory::run),
         Preset::new("rejoin", rejoin::Options::time_max, rejoin::run),
         Preset::new("redis", sidecar::Options::time_max, sidecar::run),

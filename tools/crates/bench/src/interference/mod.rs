@@ -2,4 +2,5 @@
 
 pub mod busy;
 pub mod neighbours;
+pub mod scrub;
 pub mod streams;

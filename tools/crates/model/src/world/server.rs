@@ -361,6 +361,7 @@ impl ModelWorld {
             | ToMeta::Activity(_)
             | ToMeta::Location(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }

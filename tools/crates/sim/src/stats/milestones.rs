@@ -65,6 +65,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::Activity(_)
         | ToMeta::Location(_)
         | ToMeta::EvictedKeys(_)
+        | ToMeta::Integrity(_)
         | ToMeta::CopyCancelled { .. }
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
@@ -105,6 +106,7 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         | ToServer::WriteFloor(_)
         | ToServer::Replicas(_)
         | ToServer::Voters(_)
+        | ToServer::Scrub(_)
         | ToServer::Settings(_)
         | ToServer::Clock { .. }
         | ToServer::Seal { .. }

@@ -1,0 +1,232 @@
+//! Scrubs, and what operators and clients see of damaged keys.
+//!
+//! Goal: a scrub repairs damage on one replica. Keys that are damaged on all replicas fail loudly,
+//! everything else keeps working, and an administrator can discard them.
+//! Method: two servers with one key set. A bit is flipped in the table blocks with chosen values.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use serde_json::Value;
+use tandem::client::{ErrorKind, Operation, Session, block_on};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec};
+
+use crate::cluster::harness::background::Background;
+use crate::cluster::harness::metrics::{self, metric};
+use crate::cluster::harness::sidecar::Sidecar;
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+
+const KEYS: usize = 200;
+const VICTIM: &str = "key-100";
+
+/// Only the value of `VICTIM`, and one element of the list, contain these.
+const IN_VICTIM: &str = "QWERTYUIOP";
+const IN_LIST: &str = "ASDFGHJKLZ";
+
+fn plan(setting: &str) -> ClusterSpec {
+    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned(), setting.to_owned()];
+    ClusterSpec { servers: 2, key_sets: 1, spawn: false, settings, ..ClusterSpec::default() }
+}
+
+/// About 400 bytes that do not compress.
+fn noise(seed: usize) -> String {
+    let mix = |it: usize| ((seed * 25 + it + 1) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (0..25).map(|it| format!("{:x}", mix(it))).collect::<Vec<_>>().concat()
+}
+
+/// Stores the keys and a list of many pages, and waits until only the tables have them.
+fn fill(cluster: &TestCluster, session: &Session) {
+    let put = |number| {
+        let key = format!("key-{number:03}");
+        let value = noise(number) + if key == VICTIM { IN_VICTIM } else { "" };
+        Operation::Put { key: key.into(), value: value.into() }
+    };
+    let puts = block_on(session.batch((0..KEYS).map(put).collect::<Vec<_>>()));
+    assert!(puts.iter().all(Result::is_ok), "{puts:?}");
+    let elements = (0..400).map(|it| noise(it) + if it == 200 { IN_LIST } else { "" });
+    block_on(session.list("list").push_back(elements.collect::<Vec<_>>())).expect("it is stored");
+    // A checkpoint starts only when the previous one is durable.
+    for marker in ["MNBVCX", "POLKIJ"] {
+        wait::until("a checkpoint", RECOVERY_TIMEOUT, || {
+            block_on(session.put("zz", marker.repeat(40_000))).expect("it is stored");
+            let is_stored = [1, 2].iter().all(|server| !find(cluster, *server, marker).is_empty());
+            is_stored.then_some(()).ok_or_else(|| format!("{marker} is in no table"))
+        });
+    }
+}
+
+/// The tables of a server that contain `marker`, with its offset.
+fn find(cluster: &TestCluster, server: u16, marker: &str) -> Vec<(PathBuf, usize)> {
+    let tables = format!("state/server-{server}/worker-0/store/keyspaces/1/tables");
+    let files = std::fs::read_dir(cluster.directory().join(tables)).into_iter().flatten().flatten();
+    let search = |path: PathBuf| {
+        let content = std::fs::read(&path).ok()?;
+        Some((path, content.windows(marker.len()).position(|it| it == marker.as_bytes())?))
+    };
+    files.map(|file| file.path()).filter_map(search).collect()
+}
+
+fn flip_bit(cluster: &TestCluster, server: u16, marker: &str) {
+    for (path, at) in find(cluster, server, marker) {
+        // A compaction may have removed the table.
+        if let Ok(file) = File::options().write(true).open(path) {
+            file.write_all_at(&[marker.as_bytes()[0] ^ 1], at as u64).expect("it is writable");
+        }
+    }
+}
+
+fn run(cluster: &TestCluster, name: &str, line: &str, code: i32) -> String {
+    run_as(cluster, cluster.client(name), line, code)
+}
+
+/// Runs a command, checks its exit code, and returns its output and its errors.
+fn run_as(cluster: &TestCluster, mut command: Command, line: &str, code: i32) -> String {
+    command.current_dir(cluster.directory()).args(line.split(' '));
+    let Output { status, stdout, stderr } = command.output().expect("the binary runs");
+    let text = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+    assert_eq!(status.code(), Some(code), "{line}: {text}");
+    text
+}
+
+fn until_status(cluster: &TestCluster, what: &str, is_met: impl Fn(&Value) -> bool) -> Value {
+    wait::until(what, RECOVERY_TIMEOUT, || {
+        let text = run(cluster, ADMIN, "status -o json", 0);
+        serde_json::from_str(&text).ok().filter(&is_met).ok_or(text)
+    })
+}
+
+#[test]
+fn a_scrub_repairs_one_replica_and_is_remembered() {
+    let (mut cluster, port) = metrics::start(plan(""));
+    let client = client(&cluster);
+    until_healthy(&client);
+    fill(&cluster, &client.session());
+    assert!(run(&cluster, ADMIN, "status", 0).contains("last scrub: none; repaired: nothing"));
+    // Each server in turn, so that a primary and a secondary are repaired.
+    for server in [1, 2] {
+        wait::until("a repair", RECOVERY_TIMEOUT, || {
+            flip_bit(&cluster, server, IN_VICTIM);
+            let text = run(&cluster, ADMIN, "admin scrub", 0);
+            assert!(text.ends_with("no damage remains\n"), "{text}");
+            let series = format!("tandem_repairs_total{{server=\"{server}\",of=\"range\"}}");
+            (metric(port, &series)? > 0.0).then_some(()).ok_or(text)
+        });
+    }
+    assert!(run(&cluster, CLIENT, &format!("get {VICTIM}"), 0).contains(IN_VICTIM));
+    let scrubbed: Value = serde_json::from_str(&run(&cluster, ADMIN, "admin scrub -o json", 0))
+        .expect("the output is JSON");
+    let compared = |server: usize| scrubbed["servers"][server]["compared_bytes"].as_u64();
+    assert!(compared(0).max(compared(1)) > Some(400 * KEYS as u64), "{scrubbed}");
+
+    let before = until_status(&cluster, "a scrub", |status| status["last_scrub"].is_string());
+    cluster.kill_all().expect("all are killed");
+    cluster.start_all().expect("all start");
+    until_healthy(&client);
+    until_status(&cluster, "the stored scrubs", |status| {
+        ["last_scrub", "repairs"].iter().all(|field| status[field] == before[field])
+    });
+}
+
+#[test]
+fn the_in_memory_engine_is_scrubbed_periodically() {
+    let plan =
+        ClusterSpec { durable: false, workers: 2, key_sets: 4, ..plan("scrub_interval = \"1s\"") };
+    let cluster = TestCluster::start(&plan);
+    until_healthy(&client(&cluster));
+    let first = until_status(&cluster, "a scrub", |status| status["last_scrub"].is_string());
+    until_status(&cluster, "another scrub", |it| it["last_scrub"] != first["last_scrub"]);
+}
+
+#[test]
+fn keys_that_are_damaged_on_every_replica_fail_until_they_are_discarded() {
+    let mut cluster = TestCluster::start(&plan(""));
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session();
+    fill(&cluster, &session);
+    cluster.kill_all().expect("all are killed");
+    for server in [1, 2] {
+        flip_bit(&cluster, server, IN_VICTIM);
+        flip_bit(&cluster, server, IN_LIST);
+    }
+    cluster.start_all().expect("all start");
+    until_healthy(&client);
+
+    assert!(run(&cluster, ADMIN, "admin scrub", 7).contains("DAMAGED on every replica"));
+    let status = run(&cluster, ADMIN, "status --exit-code", 7);
+    assert!(status.contains("the keys after \"key-0") && !status.contains("revive"), "{status}");
+    let status = run(&cluster, CLIENT, "status --exit-code", 7);
+    assert!(status.contains("DAMAGED") && !status.contains("key-"), "{status}");
+    let error = block_on(session.get(VICTIM)).expect_err("the key is damaged");
+    assert!(error.kind() == ErrorKind::DataLost && error.had_no_effect(), "{error}");
+    assert!(run(&cluster, CLIENT, &format!("get {VICTIM}"), 5).contains("damaged"));
+    check_sidecar(&cluster);
+
+    let exported = run(&cluster, CLIENT, "export -o json", 5);
+    check_omissions(&exported, "export");
+    assert!(exported.contains("\"key-000\"") && exported.contains("\"key-199\""));
+    check_omissions(&run(&cluster, ADMIN, "admin backup saved", 5), "backup");
+    check_omissions(&run(&cluster, ADMIN, "admin verify-backup saved", 5), "backup");
+    check_omissions(&run(&cluster, ADMIN, "export --rdb dump.rdb --backup saved", 5), "export");
+    check_archiver(&cluster);
+
+    run(&cluster, ADMIN, "admin scrub --discard-damaged --accept-loss", 0);
+    run(&cluster, ADMIN, "status --exit-code", 0);
+    run(&cluster, CLIENT, &format!("get {VICTIM}"), 1);
+    assert!(block_on(session.list("list").range(0, -1)).is_err(), "the list lacks a page");
+    assert!(run(&cluster, CLIENT, "export -o json", 5).contains("omits the key list"));
+    assert!(run(&cluster, ADMIN, "admin backup second", 5).contains("omits the key list"));
+    run(&cluster, CLIENT, "delete list", 0);
+    run(&cluster, ADMIN, "admin backup third", 0);
+    run(&cluster, CLIENT, "delete key-199", 0);
+    check_omissions(&run(&cluster, ADMIN, "admin restore --over saved", 5), "backup");
+    run(&cluster, CLIENT, "get key-199", 0);
+    run(&cluster, ADMIN, "admin scrub", 0);
+
+    cluster.kill_all().expect("all are killed");
+    flip_bit(&cluster, 1, &noise(20)[..24]);
+    let offline =
+        run_as(&cluster, Command::new(BINARY), "--role server export --state state/server-1", 5);
+    assert!(offline.contains("omits the damaged keys") && offline.contains("key-199\t"));
+}
+
+/// A damaged key fails only its own command, with an error that nobody retries.
+fn check_sidecar(cluster: &TestCluster) {
+    let sidecar = Sidecar::start(cluster, &[]);
+    let mut redis = sidecar.connect();
+    let (get, append, pop) =
+        (format!("GET {VICTIM}"), format!("APPEND {VICTIM} a"), format!("BLPOP {VICTIM} 0"));
+    let commands = ["SET za 1", &get, "INCR za", &append, &pop, "LRANGE list 0 -1", "INCR za"];
+    let replies = redis.pipeline(&commands).into_iter().map(|reply| format!("{reply:?}"));
+    let replies = Vec::from_iter(replies);
+    for failed in [1, 3, 4, 5].map(|index| &replies[index]) {
+        assert!(failed.starts_with("Error(\"ERR ") && failed.contains("damaged"), "{failed}");
+    }
+    assert_eq!(replies[6], "Integer(3)");
+}
+
+fn check_archiver(cluster: &TestCluster) {
+    let archive = cluster.directory().join("archive");
+    let mut archiver =
+        Background::start(cluster.client(ADMIN).args(["admin", "archive"]).arg(&archive));
+    archiver.stderr.until("the base backup is incomplete");
+    wait::until("a recovery point", RECOVERY_TIMEOUT, || {
+        let output = cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(&archive).output();
+        let output = output.expect("the binary runs");
+        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(5), "{errors}");
+        errors.contains("omits the key list").then_some(()).ok_or(errors)
+    });
+}
+
+fn check_omissions(text: &str, what: &str) {
+    let messages = Vec::from_iter(text.lines().filter(|line| line.starts_with("tandem:")));
+    for phrase in
+        ["omits the damaged keys of key set 0 after key-0", "omits the key list", "is incomplete"]
+    {
+        let phrase = format!("the {what} {phrase}");
+        assert!(messages.iter().any(|line| line.contains(&phrase)), "{phrase}: {messages:#?}");
+    }
+}
