@@ -250,6 +250,7 @@ impl MetaServer {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::StateReport(_) => false,
             // These belong to a stop that an earlier metaserver process started.
             ToMeta::Quiesced | ToMeta::Halted => false,

@@ -185,6 +185,10 @@ pub const FEATURE_LARGE_TRANSACTIONS: u64 = 1 << 46;
 /// A metaserver that accepts `ToMeta::RegisterAfterLoss`.
 pub const FEATURE_DAMAGED_LOGS: u64 = 1 << 47;
 
+/// A server that accepts `ToServer::Scrub`; a metaserver that accepts `ToMeta::Integrity` and
+/// `ClusterRequest::Scrub`.
+pub const FEATURE_SCRUB: u64 = 1 << 48;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -231,6 +235,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_REPAIR
     | FEATURE_PROCESS_REPORTS
     | FEATURE_SIDECARS
+    | FEATURE_SCRUB
     | FEATURE_COMMIT_HOLDS
     | FEATURE_ACTIVITY;
 

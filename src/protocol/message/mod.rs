@@ -38,6 +38,7 @@ mod request;
 mod reservation;
 mod revocation;
 mod script;
+mod scrub;
 mod settings;
 mod sidecars;
 mod state_report;
@@ -76,9 +77,10 @@ pub use hello::{
     FEATURE_LOCATION, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES,
     FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_PROCESS_REPORTS,
     FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPAIR, FEATURE_REPLICATION, FEATURE_RESTART,
-    FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIDECARS,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
-    FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
+    FEATURE_RESYNC_FLOW, FEATURE_SCRUB, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIDECARS, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
+    FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_VOTERS, FEATURE_WATCHES, FEATURES, Hello, HelloAck,
+    LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -103,6 +105,9 @@ pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCert
 pub use script::{
     DeclineReason, FromExecutor, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult, StepBoundary,
     ToExecutor,
+};
+pub use scrub::{
+    DamagedReplica, FinishedScrub, IntegrityReport, RepairTotals, ScrubId, ScrubRequest,
 };
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use sidecars::{

@@ -122,6 +122,8 @@ sections! {
     54 "sidecars" sidecars: Vec<super::SidecarStatus>,
     /// The wall clocks of the connected servers that report theirs, and of the active metaserver.
     56 "clock_skews" clock_skews: Vec<super::ClockSkew>,
+    /// The scrubs, repairs and damage of the connected servers.
+    55 "integrity" integrity: Vec<(ServerId, super::IntegrityReport)>,
 }
 
 /// A section that the reader could not get.

@@ -36,6 +36,7 @@ use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
 use super::request_observer::RequestObserver;
+use super::scrub::ScrubState;
 use super::space_budget::WorkerSpaceBudget;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::WorkerQuotaUsage;
@@ -71,6 +72,7 @@ pub struct WorkerRuntime {
     driver: Option<WorkerDriver>,
     pub engine: WorkerStorage,
     pub load: LoadCounters,
+    pub scrub: ScrubState,
     pub usage: WorkerQuotaUsage,
     space_budget: WorkerSpaceBudget,
     pub member: Option<Member>,
@@ -111,6 +113,7 @@ impl WorkerRuntime {
             observer: RequestObserver::new(&context, worker),
             load: LoadCounters::new(context.key_sets),
             space_budget: WorkerSpaceBudget::default(),
+            scrub: ScrubState::load(&context, worker),
             context,
             worker,
             endpoint,

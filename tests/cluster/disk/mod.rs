@@ -7,6 +7,7 @@ mod first_start;
 mod full_disk;
 mod range_repair;
 mod released_data;
+mod scrub;
 mod sizes;
 mod space_rebalancing;
 mod stale_directories;

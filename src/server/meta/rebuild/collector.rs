@@ -172,6 +172,7 @@ impl RebuildReportCollector {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

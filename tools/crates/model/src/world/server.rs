@@ -363,6 +363,7 @@ impl ModelWorld {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::Integrity(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }
