@@ -48,9 +48,11 @@ impl Replica {
         if integrity.fetch.as_ref().is_some_and(|fetch| fetch.is_reading(token)) {
             integrity.abort_fetch(state);
             integrity.comparison = Comparison::Done { through, bytes: 0 };
-        } else if self.is_primary() && self.integrity.waiting.len() < ctx.limits.queue_requests_max
-        {
-            self.integrity.waiting.push(read);
+        } else if let ReplicaRole::Primary(primary) = &mut self.role {
+            let is_full = integrity.waiting.len() >= ctx.limits.queue_requests_max;
+            if !(is_full && primary.refuse_point_read(ctx, token)) {
+                integrity.waiting.push(read);
+            }
         } else {
             self.fail_read(ctx, read);
         }

@@ -9,7 +9,7 @@ use super::Primary;
 use super::requests::PendingStoreRead;
 use super::resync::ChunkSender;
 use super::task::{IndexPurpose, Job, Task};
-use crate::effect::{DamagedPage, DamagedRead, StoreRead};
+use crate::effect::{DamagedPage, DamagedRead, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -17,6 +17,18 @@ use crate::replica::state::ReplicaState;
 const DAMAGED: Refusal = Refusal::Damaged { resume_after: None };
 
 impl Primary {
+    /// Asks a client to retry, if `token` is its read of one key. All other kinds of reads have
+    /// their own limits.
+    pub fn refuse_point_read(&mut self, ctx: &mut ReplicaContext<'_>, token: ReadToken) -> bool {
+        let Some(&PendingStoreRead::Point { handle, .. }) = self.requests.reads.purpose(token)
+        else {
+            return false;
+        };
+        self.requests.reads.finish(token);
+        ctx.refuse(handle, Refusal::Busy);
+        true
+    }
+
     /// Ends a read that has met damage. Returns it if its reader can only wait for a repair.
     pub fn on_read_failed(
         &mut self,
