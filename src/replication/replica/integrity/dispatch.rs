@@ -7,7 +7,7 @@ use tandem_protocol::types::{Key, LinkId};
 
 use super::fetch::{RangeFetch, replace};
 use super::{Comparison, RepairPeer};
-use crate::effect::{DamagedRead, ReadToken, WorkerEvent};
+use crate::effect::{DamagedRead, ReadToken, StoreRead, WorkerEvent};
 use crate::links::PeerMessageSource;
 use crate::replica::follower::{RangeChunk, reject_resync};
 use crate::replica::{Replica, ReplicaContext, ReplicaRole};
@@ -50,7 +50,10 @@ impl Replica {
             integrity.comparison = Comparison::Done { through, bytes: 0 };
         } else if let ReplicaRole::Primary(primary) = &mut self.role {
             let is_full = integrity.waiting.len() >= ctx.limits.queue_requests_max;
-            if !(is_full && primary.refuse_point_read(ctx, token)) {
+            if matches!(read.read, StoreRead::Count { .. }) {
+                let is_lost = integrity.has_given_up();
+                primary.refuse_count(ctx, token, is_lost);
+            } else if !(is_full && primary.refuse_point_read(ctx, token)) {
                 integrity.waiting.push(read);
             }
         } else {

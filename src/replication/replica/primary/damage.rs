@@ -29,6 +29,14 @@ impl Primary {
         true
     }
 
+    /// A count is the state at its start, so it cannot wait for a repair. Its client retries,
+    /// unless no member has the keys.
+    pub fn refuse_count(&mut self, ctx: &mut ReplicaContext<'_>, token: ReadToken, is_lost: bool) {
+        if let Some(PendingStoreRead::Count { queued, .. }) = self.requests.reads.finish(token) {
+            ctx.refuse(queued.handle, if is_lost { DAMAGED } else { Refusal::Busy });
+        }
+    }
+
     /// Ends a read that has met damage. Returns it if its reader can only wait for a repair.
     pub fn on_read_failed(
         &mut self,
@@ -77,10 +85,7 @@ impl Primary {
                 let resume_after = page.and_then(|page| page.through);
                 ctx.refuse(queued.handle, Refusal::Damaged { resume_after });
             }
-            (
-                PendingStoreRead::Count { queued, .. } | PendingStoreRead::RevokedKeys { queued },
-                ..,
-            ) => ctx.refuse(queued.handle, DAMAGED),
+            (PendingStoreRead::RevokedKeys { queued }, ..) => ctx.refuse(queued.handle, DAMAGED),
             (
                 PendingStoreRead::TaskRow { ticket, .. } | PendingStoreRead::TaskPage { ticket },
                 StoreRead::Get { key, .. },
