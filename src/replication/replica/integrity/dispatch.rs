@@ -197,7 +197,7 @@ impl Replica {
         }
         let peers = self.repair_peers(ctx);
         if !self.is_primary() && !self.is_secondary() {
-            self.integrity.stop(&mut self.state);
+            self.integrity.advance_as_non_member(&mut self.state, ctx);
         } else if self.integrity.advance(&mut self.state, ctx, &peers) {
             return;
         }
@@ -207,17 +207,18 @@ impl Replica {
         failed.into_iter().for_each(|read| self.fail_read(ctx, read));
     }
 
-    /// A primary has links to all secondaries, and a secondary only to its primary. A secondary does
+    /// A primary has links to all followers, and a secondary only to its primary. A secondary does
     /// not know the features of its primary, so its fetches from an older version time out.
     fn repair_peers(&self, ctx: &ReplicaContext<'_>) -> Vec<RepairPeer> {
         let Some(configuration) = &self.state.configuration else { return Vec::new() };
         match &self.role {
-            ReplicaRole::Primary(_) => {
-                let peer = |&member| RepairPeer { member, link: ctx.peers.outbound(member) };
+            ReplicaRole::Primary(primary) => {
+                let peer = |member| RepairPeer { member, link: ctx.peers.outbound(member) };
                 let may_support = |peer: &RepairPeer| {
                     peer.link.is_none() || ctx.peers.supports(peer.member, FEATURE_REPAIR)
                 };
-                configuration.secondaries.iter().map(peer).filter(may_support).collect()
+                let sources = configuration.secondaries.iter().copied();
+                sources.chain(primary.complete_learners()).map(peer).filter(may_support).collect()
             }
             ReplicaRole::Secondary(secondary) => {
                 vec![RepairPeer { member: configuration.primary, link: secondary.upstream.link() }]

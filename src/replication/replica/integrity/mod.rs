@@ -144,19 +144,25 @@ impl Integrity {
         true
     }
 
+    /// Another replica fetches nothing, but a learner may be the only source for its primary.
+    fn advance_as_non_member(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        self.follow_epoch(state);
+        self.stop_fetching(state);
+        self.source.start_reads(state, ctx);
+    }
+
     /// Forgets what depends on the members of an earlier epoch.
     fn follow_epoch(&mut self, state: &mut ReplicaState) {
         if std::mem::replace(&mut self.epoch, state.epoch()) != state.epoch() {
-            self.stop(state);
+            self.stop_fetching(state);
+            self.source = RangeSource::default();
         }
     }
 
-    /// Ends all exchanges with other members.
-    fn stop(&mut self, state: &mut ReplicaState) {
+    fn stop_fetching(&mut self, state: &mut ReplicaState) {
         self.abort_fetch(state);
         self.lacking.clear();
         self.retry_at = None;
-        self.source = RangeSource::default();
     }
 
     fn abort_fetch(&mut self, state: &mut ReplicaState) {

@@ -3,7 +3,7 @@
 //! Requests fail, and background work skips the damaged keys, so that all other keys keep working.
 
 use tandem_protocol::message::{FEATURE_REPAIR, Refusal};
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, Member};
 
 use super::Primary;
 use super::requests::PendingStoreRead;
@@ -17,6 +17,15 @@ use crate::replica::state::ReplicaState;
 const DAMAGED: Refusal = Refusal::Damaged { resume_after: None };
 
 impl Primary {
+    /// The learners whose resync has ended. A primary that has lost resident rows cannot open, and
+    /// therefore cannot make them members.
+    pub fn complete_learners(&self) -> Vec<Member> {
+        self.followers.select(|_, follower| {
+            follower.link.is_some()
+                && follower.resync.as_ref().is_some_and(|resync| resync.completed_at().is_some())
+        })
+    }
+
     /// Asks a client to retry, if `token` is its read of one key. All other kinds of reads have
     /// their own limits.
     pub fn refuse_point_read(&mut self, ctx: &mut ReplicaContext<'_>, token: ReadToken) -> bool {
