@@ -172,6 +172,13 @@ impl Replica {
         }
         ctx.note(WorkerEvent::DamageDiscarded { set: self.state.set });
         self.integrity.repeat_waiting_reads(ctx);
+        self.resume_skipped_work(ctx);
+    }
+
+    fn resume_skipped_work(&mut self, ctx: &mut ReplicaContext<'_>) {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
+            primary.on_repaired(&mut self.state, ctx);
+        }
     }
 
     pub(in crate::replica) fn abort_fetch_on(&mut self, link: LinkId) {
@@ -195,10 +202,17 @@ impl Replica {
         if self.integrity.is_idle(&self.state) {
             return;
         }
-        let peers = self.repair_peers(ctx);
-        if !self.is_primary() && !self.is_secondary() {
+        let (peers, repaired) = (self.repair_peers(ctx), ctx.counters.integrity.repaired_ranges);
+        let may_wait = if self.is_primary() || self.is_secondary() {
+            self.integrity.advance(&mut self.state, ctx, &peers)
+        } else {
             self.integrity.advance_as_non_member(&mut self.state, ctx);
-        } else if self.integrity.advance(&mut self.state, ctx, &peers) {
+            false
+        };
+        if repaired != ctx.counters.integrity.repaired_ranges {
+            self.resume_skipped_work(ctx);
+        }
+        if may_wait {
             return;
         }
         let damage = &self.state.damage;

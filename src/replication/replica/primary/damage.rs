@@ -118,6 +118,18 @@ impl Primary {
         }
     }
 
+    /// Repeats the background work that may have skipped the keys of a repaired range.
+    pub fn on_repaired(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if !self.is_open() || !self.tables.has_format_row {
+            return;
+        }
+        self.expiry.rewind();
+        self.orphans.repeat();
+        self.tables.leases.resume(&mut self.requests.tasks);
+        self.run_tasks(state, ctx);
+        self.schedule_expiry(state, ctx);
+    }
+
     /// Ends a task that needs the damaged row `key`. Background work continues without that key.
     pub(super) fn fail_task(&mut self, ctx: &mut ReplicaContext<'_>, task: Task, key: &Key) {
         let tasks = &mut self.requests.tasks;

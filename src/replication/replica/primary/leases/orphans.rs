@@ -41,6 +41,11 @@ impl OrphanSearch {
         self.step == OrphanSearchStep::Idle && !self.is_repeated
     }
 
+    /// Searches again, if the cluster has had a loss.
+    pub fn repeat(&mut self) {
+        self.is_repeated |= self.loss_epochs > 0;
+    }
+
     pub fn advance(
         &mut self,
         state: &ReplicaState,
