@@ -188,7 +188,9 @@ impl ExpiryProgress {
         let due = rows.partition_point(|row| deadline_of(&row.key) <= Some(now));
         self.is_reading = false;
         self.due_rows = due as u32;
-        self.next = rows.get(due).map(|row| &row.key).or(through.as_ref()).and_then(deadline_of);
+        // A page that ends at a damaged range may end between two index rows (rule 76).
+        let following = through.as_ref().map(|key| deadline_of(key).unwrap_or(Expiry(0)));
+        self.next = rows.get(due).map_or(following, |row| deadline_of(&row.key));
         self.is_behind |= self.next.is_some_and(|next| next <= now);
         let last =
             through.filter(|_| due == rows.len()).or_else(|| Some(rows[..due].last()?.key.clone()));
