@@ -6,6 +6,7 @@
 //! that drew them if two events happen at the same instant; then nothing is dropped.
 
 use tandem_sim::faults::Fault;
+use tandem_sim::faults::damage::DamageFault;
 use tandem_sim::faults::majority::MajorityFault;
 use tandem_sim::{SimulationOptions, SimulationReport};
 
@@ -69,6 +70,7 @@ pub fn is_beginning(fault: Fault) -> bool {
             | Fault::MendAll
             | Fault::Recover(..)
             | Fault::Revive(_)
+            | Fault::Damage(.., DamageFault::Restore)
             | Fault::Majority(MajorityFault::EditFile(_))
     )
 }

@@ -4,6 +4,7 @@
 //! exceed the fault budget is skipped, and every injected fault is counted.
 
 pub(crate) mod clones;
+pub mod damage;
 pub mod majority;
 pub(crate) mod rebuild;
 mod takeover;
@@ -20,6 +21,7 @@ use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
 use tandem_replication::effect::ResyncCapacity;
 
+use self::damage::DamageFault;
 use self::majority::MajorityFault;
 use super::world::{Event, World};
 use super::{Node, Process};
@@ -39,6 +41,8 @@ pub enum Fault {
     PutBack(ServerId),
     /// Starts a clone of the machine from the last image, while the original still runs.
     Clone(ServerId),
+    /// Damages the server's replica of a key set, compares it, or restores it.
+    Damage(ServerId, KeySet, DamageFault),
     /// Kills the process after this many more effects, in the middle of a step.
     KillSoon(Node, u32),
     /// A power cut: kills all servers and the metaserver, and loses unsynced data.
@@ -164,7 +168,7 @@ impl Fault {
             Fault::Stop(_) => Some(FaultCategory::Stop),
             Fault::Stall(..) => Some(FaultCategory::Stall),
             Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) | Fault::Evict { .. } => None,
-            Fault::PutBack(_) | Fault::Clone(_) | Fault::Majority(_) => None,
+            Fault::PutBack(_) | Fault::Clone(_) | Fault::Majority(_) | Fault::Damage(..) => None,
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
@@ -188,7 +192,7 @@ impl Fault {
                 [Some(from), Some(to)]
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
-            Fault::Evict { .. } => [None, None],
+            Fault::Evict { .. } | Fault::Damage(..) => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) | Fault::Majority(_) => {
                 [None, None]
             }
@@ -245,6 +249,7 @@ impl FaultState {
                 Fault::Power
                     | Fault::TakeOver(_)
                     | Fault::Majority(_)
+                    | Fault::Damage(.., DamageFault::Restore)
                     | Fault::Drain(..)
                     | Fault::Copies(_)
                     | Fault::Replication(ReplicationChange::Everywhere)
@@ -295,6 +300,7 @@ impl World {
             }
             Fault::PutBack(server) => self.put_back(server),
             Fault::Clone(server) => self.start_clone(server),
+            Fault::Damage(server, set, fault) => self.inject_damage(server, set, fault),
             Fault::KillSoon(node, effects) => self.set_crash_point(node, Some(effects)),
             Fault::Power => self.cut_power(),
             Fault::Start(node) => self.start(node),

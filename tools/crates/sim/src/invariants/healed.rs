@@ -21,6 +21,7 @@ pub fn obstacle(world: &World) -> Option<String> {
         .or_else(|| unavailable(world))
         .or_else(|| under_replicated(world))
         .or_else(|| unfinished(world))
+        .or_else(|| super::damage_repaired::obstacle(world))
 }
 
 /// Finds a server without a control link, a half-open link or a recovery in progress. Each of them

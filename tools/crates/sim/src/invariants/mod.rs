@@ -17,6 +17,7 @@ pub mod commits_visible;
 pub mod committed_prefix;
 pub mod cuts_consistent;
 pub mod cuts_ordered;
+pub mod damage_repaired;
 pub mod epochs_grow;
 pub mod expires_on_time;
 pub mod full_refuses;

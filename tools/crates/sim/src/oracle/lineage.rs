@@ -75,7 +75,7 @@ impl World {
 
 impl GroundTruth {
     /// The last revision of each loss epoch that contributes to the state at `at`, oldest first.
-    fn lineage(&self, set: KeySet, at: Revision) -> Vec<Revision> {
+    pub(super) fn lineage(&self, set: KeySet, at: Revision) -> Vec<Revision> {
         let parent = |it: &Revision| {
             let parent = *self.ancestors.get(&(set, it.loss_epoch))?;
             // Ops continue across a raise, and a stale replica may end before the raise.

@@ -190,7 +190,8 @@ impl World {
                 let settled = tracked
                     .filter(|tracked| tracked.run.is_none() && tracked.newest <= tracked.applied);
                 let member = replica.is_primary() || replica.is_secondary();
-                let (Some(tracked), true) = (settled, member) else { continue };
+                let is_intact = running.engine.damage(set).is_empty();
+                let (Some(tracked), true) = (settled, member && is_intact) else { continue };
                 let loss_epoch = replica.position().loss_epoch;
                 let at = Revision { loss_epoch, op: tracked.applied };
                 // A new member may still apply entries that are older than its copy. They can bring

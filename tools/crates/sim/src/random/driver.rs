@@ -15,6 +15,7 @@ use tandem_protocol::types::ServerId;
 
 use super::application::Application;
 use super::backpressure::BackpressureFaults;
+use super::damage::DamageFaults;
 use super::disasters::Disasters;
 use super::evictions::EvictionRequests;
 use super::format::Finalization;
@@ -57,6 +58,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) space_faults: Option<SpaceFaults>,
     pub(super) backpressure: Option<BackpressureFaults>,
     pub(super) evictions: Option<EvictionRequests>,
+    pub(super) damage: Option<DamageFaults>,
     /// For a run with disk rollbacks.
     pub(super) images: Option<Images>,
     /// For a run in which an administrator moves key sets.
@@ -146,6 +148,7 @@ impl RandomDriver<'_> {
                 next_poll = self.world.now() + POLL_INTERVAL;
                 self.restart_down_nodes(Span::from_millis(20));
                 self.repair_losses();
+                self.restore_lost_keys();
                 let Some(obstacle) = done(&self.world) else { return };
                 if self.world.now() >= end {
                     return self.report_violation("healed", obstacle);
@@ -177,12 +180,14 @@ impl RandomDriver<'_> {
                 next_poll = now + POLL_INTERVAL;
                 self.restart_down_nodes(self.swarm.down_max);
                 self.repair_losses();
+                self.restore_lost_keys();
                 self.toggle_idle_if_due();
                 if self.script.is_none() && !self.are_faults_paused() {
                     self.cut_power_if_due();
                     self.change_space_if_due();
                     self.change_resync_capacity_if_due();
                     self.evict_if_due();
+                    self.damage_if_due();
                     self.move_if_due();
                     self.raise_if_due();
                     self.edit_settings_if_due();

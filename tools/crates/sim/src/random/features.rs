@@ -37,6 +37,9 @@ pub const FIRST_CACHE_SEED: u64 = 700;
 /// Lower seeds never draw `Feature::Users` or `Feature::Draining`, for the same reason.
 pub const FIRST_USER_SEED: u64 = 740;
 
+/// Lower seeds never draw `Feature::Damage`, for the same reason.
+pub const FIRST_DAMAGE_SEED: u64 = 820;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -102,10 +105,12 @@ pub enum Feature {
     Users,
     /// Redis clients move jobs on full servers, whose disks then fill up completely.
     Draining,
+    /// Servers lose ranges of rows, and secondaries compare theirs. All servers are durable then.
+    Damage,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 30] = [
+    pub const ALL: [Feature; 31] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -136,6 +141,7 @@ impl Feature {
         Feature::Caches,
         Feature::Users,
         Feature::Draining,
+        Feature::Damage,
     ];
 
     /// The name on the command line and in trace files.
@@ -172,13 +178,14 @@ impl Feature {
             Feature::Caches => "caches",
             Feature::Users => "users",
             Feature::Draining => "draining",
+            Feature::Damage => "damage",
         }
     }
 }
 
 /// A set of features. Its text is a comma-separated list of names, `all` or `none`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Features(u32);
+pub struct Features(u64);
 
 impl Features {
     pub const NONE: Features = Features(0);
@@ -232,6 +239,7 @@ impl Features {
             Feature::Redis => seed >= FIRST_REDIS_SEED,
             Feature::Format3 => seed >= FIRST_FORMAT_3_SEED,
             Feature::Majority | Feature::Caches | Feature::Users | Feature::Draining => false,
+            Feature::Damage => false,
             _ => true,
         };
         // These draws leave `rng` unchanged, and therefore the worlds that lack the features.
@@ -243,8 +251,10 @@ impl Features {
             (Feature::Draining, FIRST_USER_SEED),
         ]
         .map(|(feature, first)| (apart.chance(share) && seed >= first).then_some(feature));
+        let has_damage = apart.chance(share / 2) && seed >= FIRST_DAMAGE_SEED;
+        let later = later.into_iter().flatten().chain(has_damage.then_some(Feature::Damage));
         let others = Feature::ALL.into_iter().filter(may_draw);
-        others.filter(|it| rng.chance(share_of(*it))).chain(later.into_iter().flatten()).collect()
+        others.filter(|it| rng.chance(share_of(*it))).chain(later).collect()
     }
 }
 
@@ -307,7 +317,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_USER_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_DAMAGE_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

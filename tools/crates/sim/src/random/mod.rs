@@ -12,6 +12,7 @@ pub mod application;
 mod backpressure;
 mod budget;
 mod clients;
+mod damage;
 mod disasters;
 mod disk_images;
 mod divergence;
@@ -153,7 +154,7 @@ pub fn simulate_with(
     features = features.with_one_store(seed, options.with);
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
-    settings.durable |= options.power_cuts > 0;
+    settings.durable |= options.power_cuts > 0 || has(Feature::Damage);
     let finalization;
     (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
@@ -166,6 +167,7 @@ pub fn simulate_with(
     let backpressure =
         has(Feature::Backpressure).then(|| backpressure::BackpressureFaults::new(seed, &mut world));
     let majority = has(Feature::Majority).then(|| MajorityFaults::new(seed, &mut world));
+    let damage = has(Feature::Damage).then(|| damage::DamageFaults::new(seed, &mut world));
     let mut driver = RandomDriver {
         world,
         swarm,
@@ -175,6 +177,7 @@ pub fn simulate_with(
         power: PowerCuts::new(seed, options.power_cuts),
         space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
         backpressure,
+        damage,
         evictions: has(Feature::Caches).then(|| evictions::EvictionRequests::new(seed)),
         images: has(Feature::Images).then(|| Images::new(seed)),
         moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
@@ -202,6 +205,7 @@ pub fn simulate_with(
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.run_fault_phase();
     driver.heal();
+    driver.check_comparison();
     driver.check_elections(seed);
     driver.check_sizes();
     driver.lose_host();

@@ -69,6 +69,16 @@ counts! {
     /// Writes that a full server refused.
     WritesRefusedForSpace "writes_refused_for_space";
     DisksPutBack "disks_put_back";
+    DamagedRanges "damaged_ranges";
+    RepairedRanges "repaired_ranges";
+    RangesLostOnAllMembers "ranges_lost_on_all_members";
+    /// Requests that failed because no member had their keys.
+    DamagedRefusals "damaged_refusals";
+    /// Chunks with which a resync passed damage on.
+    DamagedChunks "damaged_chunks";
+    /// Pages of complete comparisons.
+    ComparedPages "compared_pages";
+    DivergedPages "diverged_pages";
     Rebuilds "rebuilds";
     /// Rebuilds that gave up key sets (`--without`).
     RebuildsWithLoss "rebuilds_with_loss";

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::types::{DiskGeneration, Incarnation, KeySet, Op};
+use tandem_protocol::types::{DiskGeneration, Incarnation, KeySet, Op, Revision};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::MemoryEngine;
@@ -107,6 +107,21 @@ impl ServerDisk {
         let mut restarted = self.durable.clone();
         restarted.drop_tombstones();
         restarted.records().clone()
+    }
+
+    /// The synced rows.
+    #[must_use]
+    pub fn records(&self) -> &MemoryEngine {
+        self.durable.records()
+    }
+
+    /// The synced commit point of `set`, if the disk has a complete replica of it.
+    #[must_use]
+    pub fn commit_revision(&self, set: KeySet) -> Option<Revision> {
+        let (_, kept) = self.durable.replicas().nth(usize::from(set.0))?;
+        let state = kept.persistent_state();
+        let loss_epoch = state.complete_at.and(state.configuration.as_ref())?.loss_epoch;
+        Some(Revision { loss_epoch, op: kept.committed() })
     }
 
     /// The complete replicas on the disk.

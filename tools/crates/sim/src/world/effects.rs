@@ -39,7 +39,8 @@ impl World {
         let node = Node::Server(server);
         let Some(process) = self.alive_at(node) else { return };
         let mut next = Some(input);
-        while let Some(mut input) = next {
+        while let Some(input) = next {
+            let mut input = self.report_damage_before(server, input);
             self.take_request(server, process, &mut input);
             self.observe_resync_capacity(server, &input);
             self.trace.step(self.events.now(), node, &input);
@@ -60,6 +61,7 @@ impl World {
                 }
                 self.trace.log(now, || format!("    {node} {effect:?}"));
                 self.check_resync_flow(server, &effect);
+                self.check_damage(server, &effect);
                 self.perform_worker(server, process, effect);
                 if self.alive_at(node) != Some(process) {
                     return;
@@ -161,6 +163,7 @@ impl World {
                     running.member = Some(member);
                 }
                 self.record(Fact::Registered { process, member });
+                self.queue_damage_reports(server);
                 self.view_changed(server, process, view);
             }
             WorkerEffect::ViewChanged { view } => self.view_changed(server, process, view),
@@ -321,8 +324,10 @@ impl World {
             WorkerEvent::ResyncEnded { learner, .. } => {
                 Milestone::at("run ended", &[node, Node::Server(learner.server)])
             }
+            WorkerEvent::RangeRepaired { source, .. } => {
+                Milestone::at("repaired", &[node, Node::Server(source.server)])
+            }
             WorkerEvent::StaleReplicaDiscarded { .. }
-            | WorkerEvent::RangeRepaired { .. }
             | WorkerEvent::RepairImpossible { .. }
             | WorkerEvent::DamageDiscarded { .. }
             | WorkerEvent::ReplicaDiverged { .. }

@@ -43,6 +43,7 @@ use crate::clients::transactions::RunningTransaction;
 use crate::clients::watchers::WatchClient;
 use crate::clients::workload::Workload;
 use crate::faults::clones::ClonedServer;
+use crate::faults::damage::DamageState;
 use crate::faults::rebuild::LostState;
 use crate::majority::driver::MetaserverInput;
 use crate::majority::hosts::Metaservers;
@@ -238,6 +239,8 @@ pub struct World {
     /// Clones that ask to be registered, by link.
     pub(super) clones: BTreeMap<LinkId, ClonedServer>,
     pub clones_admitted: u64,
+    /// Set if disks can be damaged.
+    pub(super) damage: Option<DamageState>,
     /// Set from the loss of the metaserver's state until it is rebuilt.
     pub(super) lost_state: Option<LostState>,
     /// The loss epochs in which each key set was open.
@@ -306,6 +309,7 @@ impl World {
             has_old_state: false,
             clones: BTreeMap::new(),
             clones_admitted: 0,
+            damage: None,
             lost_state: None,
             loss_epochs: BTreeSet::new(),
             counts: Counts::default(),

@@ -8,7 +8,8 @@ use tandem_protocol::time::Span;
 use tandem_sim::SimulationOptions;
 use tandem_sim::random::features::{
     FIRST_BACKPRESSURE_SEED, FIRST_CACHE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED,
-    FIRST_FORMAT_3_SEED, FIRST_REDIS_SEED, FIRST_REPLICATION_SEED, FIRST_USER_SEED,
+    FIRST_DAMAGE_SEED, FIRST_FORMAT_3_SEED, FIRST_REDIS_SEED, FIRST_REPLICATION_SEED,
+    FIRST_USER_SEED,
 };
 use tandem_simulate::simulate;
 
@@ -147,6 +148,11 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         | Mutant::FunctionCopyKept
         | Mutant::SubscribersNotResent
         | Mutant::DrainsWithoutLimit => FIRST_USER_SEED,
+        Mutant::DamagedRowsServed
+        | Mutant::DamageNotCopied
+        | Mutant::RepairUndoesWrites
+        | Mutant::RepairFromOlderState
+        | Mutant::DivergenceIgnored => FIRST_DAMAGE_SEED,
         _ if NEED_FORMAT_3.contains(&mutant) => FIRST_FORMAT_3_SEED,
         _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,

@@ -367,7 +367,8 @@ fn is_page(
     let rows = state.keys.iter().filter(|(key, _)| inside(key));
     let mut there = rows.map(|(key, it)| (key, visible_value(it.kind, &it.value), it.revision));
     let same = records.iter().all(|it| there.next() == Some((&it.key, &it.value, it.revision)));
-    same && more == there.next().is_some()
+    // A page that ends before a damaged range cannot know whether a key follows (rule 76).
+    same && (more == there.next().is_some() || more && !records.is_empty())
 }
 
 /// Whether `rows` is the first page of a backup's scan. It has no index rows. If it is also the

@@ -8,6 +8,7 @@ mod causes;
 mod clock;
 mod collections;
 mod consistency;
+mod damage;
 mod disks;
 mod format;
 mod histories;
@@ -612,6 +613,36 @@ pub const ALL: &[Case] = &[
         against: Mutant::ExMemberKept,
         check: "acknowledged-kept",
         run: replication::floor_lowered_after_a_removal,
+    },
+    Case {
+        name: "read-during-a-repair",
+        against: Mutant::DamagedRowsServed,
+        check: "read",
+        run: damage::read_during_a_repair,
+    },
+    Case {
+        name: "resync-from-a-damaged-primary",
+        against: Mutant::DamageNotCopied,
+        check: "damage-repaired",
+        run: damage::resync_from_a_damaged_primary,
+    },
+    Case {
+        name: "delete-during-a-repair",
+        against: Mutant::RepairUndoesWrites,
+        check: "damage-repaired",
+        run: damage::delete_during_a_repair,
+    },
+    Case {
+        name: "repair-right-after-a-commit",
+        against: Mutant::RepairFromOlderState,
+        check: "damage-repaired",
+        run: damage::repair_right_after_a_commit,
+    },
+    Case {
+        name: "row-disappears",
+        against: Mutant::DivergenceIgnored,
+        check: "damage-repaired",
+        run: damage::row_disappears,
     },
     Case {
         name: "merged-writes",
