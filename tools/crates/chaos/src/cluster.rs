@@ -21,6 +21,7 @@ use tandem_protocol::types::ServerId;
 
 use crate::commits;
 use crate::failures::FailureLog;
+use crate::nemesis::disk_damage::is_damage_report;
 use crate::nodes::Node;
 use crate::topology::Topology;
 
@@ -185,6 +186,15 @@ impl ChaosCluster {
     /// # Errors
     /// The directory cannot be removed.
     pub fn wipe_state(&self, role: Role) -> Result<()> {
+        let state = self.state_of(role)?;
+        std::fs::remove_dir_all(state).with_context(|| format!("removing {}", state.display()))
+    }
+
+    /// The state directory of a process whose data other processes have too.
+    ///
+    /// # Errors
+    /// `role` is a client or the only metaserver.
+    pub fn state_of(&self, role: Role) -> Result<&Path> {
         let standby = |id| self.config.standbys().iter().find(|it| it.id == id);
         let state = match role {
             Role::Server(id) => self.config.server(id).map(|it| &it.state),
@@ -192,8 +202,7 @@ impl ChaosCluster {
             Role::Standby(id) => standby(id).map(|it| &it.config.state),
             Role::Client => None,
         };
-        let state = state.with_context(|| format!("{} may not lose its disk", name(role)))?;
-        std::fs::remove_dir_all(state).with_context(|| format!("removing {}", state.display()))
+        state.map(PathBuf::as_path).with_context(|| format!("{} may not lose its disk", name(role)))
     }
 
     /// Empties the metaserver's state directory, starts the servers, and rebuilds the state from
@@ -385,11 +394,12 @@ fn name(role: Role) -> String {
 }
 
 /// The panics and errors in the logs in `directory`, each with its file name. An error calls for an
-/// operator, and so fails the run: the cluster must recover from every injected fault unaided.
+/// operator, and so fails the run: the cluster must recover from every injected fault unaided. If
+/// the run `has_damage`, reports of damaged files are expected.
 ///
 /// # Errors
 /// A log cannot be read.
-pub fn log_errors(directory: &Path) -> Result<Vec<String>> {
+pub fn log_errors(directory: &Path, has_damage: bool) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let show = || format!("reading {}", directory.display());
     for entry in std::fs::read_dir(directory).with_context(show)? {
@@ -398,6 +408,7 @@ pub fn log_errors(directory: &Path) -> Result<Vec<String>> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let text = String::from_utf8_lossy(&text);
         let bad = text.lines().filter(|it| it.contains("panicked") || it.contains(" ERROR "));
+        let bad = bad.filter(|line| !(has_damage && is_damage_report(line)));
         found.extend(bad.take(ERROR_LINES_MAX).map(|line| format!("{name}: {line}")));
     }
     Ok(found)
@@ -416,10 +427,10 @@ mod tests {
         let directory = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&directory).expect("a temporary directory");
         std::fs::write(directory.join("meta.log"), "all is well\n").expect("a writable directory");
-        assert_eq!(log_errors(&directory).expect("logs"), Vec::<String>::new());
+        assert_eq!(log_errors(&directory, false).expect("logs"), Vec::<String>::new());
         let bad = "fine\nthread 'worker-0' panicked at src/a.rs:1:1:\n0 ERROR a log is damaged\n";
         std::fs::write(directory.join("server-1.log"), bad).expect("a writable directory");
-        let found = log_errors(&directory).expect("logs");
+        let found = log_errors(&directory, false).expect("logs");
         std::fs::remove_dir_all(&directory).expect("a writable directory");
         let panicked = "server-1.log: thread 'worker-0' panicked at src/a.rs:1:1:";
         assert_eq!(found, [panicked, "server-1.log: 0 ERROR a log is damaged"]);

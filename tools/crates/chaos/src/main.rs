@@ -80,7 +80,7 @@ pub struct Arguments {
     /// Duration of the load, excluding startup, healing and checking.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(10..))]
     seconds: u16,
-    /// Comma-separated fault types [default: all except `power`].
+    /// Comma-separated fault types [default: all except `power`, `disk` and `meta-disk`].
     #[arg(long, value_delimiter = ',', value_enum)]
     nemesis: Vec<FaultKind>,
     /// Number of power cuts for `--nemesis power`. Each kills and restarts all processes.
@@ -194,17 +194,28 @@ impl Arguments {
     fn kinds(&self) -> Vec<FaultKind> {
         let selected = |kind: &FaultKind| {
             let is_part_of_host = matches!(kind, FaultKind::KillMeta | FaultKind::PauseMeta);
-            (self.nemesis.is_empty() || self.nemesis.contains(kind))
+            let is_default = !matches!(kind, FaultKind::Disk | FaultKind::MetaDisk);
+            (self.nemesis.is_empty() && is_default || self.nemesis.contains(kind))
                 && !(self.hosts && is_part_of_host)
+                && self.allows_damage(*kind)
         };
         if self.cuts_power() {
-            vec![FaultKind::Power]
+            [FaultKind::Power, FaultKind::Disk].into_iter().filter(selected).collect()
         } else {
             FaultKind::ALL.into_iter().filter(selected).collect()
         }
     }
 
-    /// Whether power cuts are the only fault.
+    /// False for damage that this cluster cannot repair.
+    fn allows_damage(&self, kind: FaultKind) -> bool {
+        match kind {
+            FaultKind::Disk => self.engine == Engine::Durable && self.from.is_none(),
+            FaultKind::MetaDisk => self.hosts,
+            _ => true,
+        }
+    }
+
+    /// Whether the run consists of power cuts.
     fn cuts_power(&self) -> bool {
         self.nemesis.contains(&FaultKind::Power)
     }

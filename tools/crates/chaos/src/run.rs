@@ -28,7 +28,7 @@ use crate::load::{Load, OpSample};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
     ExtraDamage, FaultKind, FaultTargets, HEALTH_TIMEOUT, Nemesis, PowerCutStats, Schedule,
-    is_healthy,
+    disk_damage, is_healthy,
 };
 use crate::nodes::Node;
 use crate::observer::{self, Observer, RecoverySeen};
@@ -99,8 +99,13 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
         arguments.replicas
     );
     ensure!(
-        !arguments.cuts_power() || arguments.nemesis == [FaultKind::Power],
-        "--nemesis power cannot be combined with other faults"
+        !arguments.cuts_power()
+            || arguments.nemesis.iter().all(|it| matches!(it, FaultKind::Power | FaultKind::Disk)),
+        "--nemesis power cannot be combined with other faults than disk"
+    );
+    ensure!(
+        arguments.nemesis.iter().all(|&kind| arguments.allows_damage(kind)),
+        "--nemesis disk needs durable servers of this version, and meta-disk needs --hosts"
     );
     ensure!(
         !arguments.cuts_power() || arguments.engine == Engine::Durable,
@@ -121,7 +126,9 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
-    for line in log_errors(&folder.join("logs"))? {
+    let is_damage =
+        |fault: &FaultRecord| matches!(fault.kind, FaultKind::Disk | FaultKind::MetaDisk);
+    for line in log_errors(&folder.join("logs"), trace.faults.iter().any(is_damage))? {
         failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
     match arguments.hosts.then(|| commits::check(&folder.join("logs"))) {
@@ -251,7 +258,8 @@ fn inject_faults(
 ) -> Result<Option<PowerCutStats>> {
     if arguments.cuts_power() {
         let Arguments { rounds, disks_lie: erase_newest, never_sync, lose_state, .. } = *arguments;
-        let damage = ExtraDamage { erase_newest, never_sync, lose_state };
+        let bad_sectors = arguments.kinds().contains(&FaultKind::Disk);
+        let damage = ExtraDamage { erase_newest, never_sync, lose_state, bad_sectors };
         return nemesis.cut_power(load, disks, damage, rounds, seed).map(Some);
     }
     let (servers, clients) = (arguments.servers, arguments.clients);
@@ -312,7 +320,11 @@ fn start_clients(arguments: &Arguments, cluster: &ChaosCluster, load: &mut Load)
 fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<ChaosCluster> {
     let nodes = Node::all(arguments.servers, arguments.clients);
     let topology = Topology::new(&nodes)?;
-    let checkpoints = arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned());
+    let checkpoints = if arguments.cuts_power() {
+        Some(CHECKPOINT_LOG.to_owned())
+    } else {
+        arguments.kinds().contains(&FaultKind::Disk).then(|| disk_damage::CHECKPOINT_LOG.to_owned())
+    };
     let access = crate::apps::has_users(arguments).then(crate::apps::access_sections);
     let plan = ClusterSpec {
         name: "chaos".to_owned(),

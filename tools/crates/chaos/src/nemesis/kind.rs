@@ -45,13 +45,17 @@ pub enum FaultKind {
     Rebalance,
     /// Kill a server, pause another, kill the metaserver and degrade the network, all at once.
     Storm,
-    /// Repeatedly cut the power of all disks and processes. Cannot be combined with other faults.
+    /// Damage the tables and logs of a server that is running, stopped or being resynced.
+    Disk,
+    /// Damage the file of one of three metaservers. Needs `--hosts`.
+    MetaDisk,
+    /// Repeatedly cut the power of all disks and processes. Can only be combined with `disk`.
     Power,
 }
 
 impl FaultKind {
     /// The kinds that can be combined. Power cuts run alone, because they leave no running process.
-    pub const ALL: [FaultKind; 19] = [
+    pub const ALL: [FaultKind; 21] = [
         FaultKind::Cut,
         FaultKind::Flap,
         FaultKind::Isolate,
@@ -71,6 +75,8 @@ impl FaultKind {
         FaultKind::Floor,
         FaultKind::Rebalance,
         FaultKind::Storm,
+        FaultKind::Disk,
+        FaultKind::MetaDisk,
     ];
 
     /// Whether this fault makes an affected key set unavailable. Lost, delayed, duplicated, corrupt
@@ -97,6 +103,8 @@ impl FaultKind {
             | FaultKind::Drain
             | FaultKind::Join
             | FaultKind::Copies
+            | FaultKind::Disk
+            | FaultKind::MetaDisk
             | FaultKind::Rebalance => false,
         }
     }
@@ -122,6 +130,8 @@ impl FaultKind {
             FaultKind::Floor => "floor",
             FaultKind::Rebalance => "rebalance",
             FaultKind::Storm => "storm",
+            FaultKind::Disk => "disk",
+            FaultKind::MetaDisk => "meta-disk",
             FaultKind::Power => "power",
         }
     }

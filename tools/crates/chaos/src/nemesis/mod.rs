@@ -8,6 +8,7 @@
 //! Every wait before a kill is therefore a liveness check.
 
 mod budget;
+pub mod disk_damage;
 mod kind;
 pub mod power;
 mod schedule;
@@ -79,6 +80,10 @@ impl Nemesis {
         while clock::now() < end && !self.stop.load(Ordering::Relaxed) {
             let step = schedule.step();
             self.step(&step, end)?;
+            let has_damage = step.faults.iter().any(|fault| fault.damaged().is_some());
+            if has_damage && !self.stop.load(Ordering::Relaxed) {
+                disk_damage::await_repair(&self.cluster, &self.observer)?;
+            }
             self.sleep_until((clock::now() + step.rest).min(end));
         }
         self.network.heal();
@@ -115,7 +120,8 @@ impl Nemesis {
     }
 
     fn step(&self, step: &FaultStep, end: Time) -> Result<()> {
-        let victims: Vec<u8> = step.faults.iter().filter_map(PlannedFault::victim).collect();
+        let victims = step.faults.iter().filter_map(|it| it.victim().or(it.damaged()));
+        let victims: Vec<u8> = victims.collect();
         if !victims.is_empty() {
             self.wait_until_killable(&victims)?;
         }
@@ -162,8 +168,18 @@ impl Nemesis {
     fn inject<'a>(&self, planned: &'a PlannedFault, storm: bool) -> Result<ActiveFault<'a>> {
         let (mut edges, mut nodes, mut imposed, mut next_flap) =
             (Vec::new(), Vec::new(), None, None);
-        let begin = clock::now();
+        let (begin, mut label) = (clock::now(), planned.label.clone());
         match &planned.action {
+            &FaultAction::Damage { server, seed } => {
+                nodes.push(Node::Server(server));
+                let is_target = |role: &Role| {
+                    matches!(role, Role::Server(_)) == (planned.kind == FaultKind::Disk)
+                };
+                let role = self.cluster.roles_on(Node::Server(server)).into_iter().find(is_target);
+                let role = role.context("the host has no such process")?;
+                label =
+                    format!("{label}: {}", disk_damage::damage_files(&self.cluster, role, seed)?);
+            }
             FaultAction::Impair { edges: all, impairment, flap } => {
                 edges.clone_from(all);
                 imposed = Some(self.network.impose(all, *impairment));
@@ -193,16 +209,9 @@ impl Nemesis {
         if self.cluster.has_shared_hosts() && (planned.kind.blocks() || loses_packets) {
             nodes.push(Node::Meta);
         }
-        self.print_fault(planned);
-        let record = FaultRecord {
-            kind: planned.kind,
-            label: planned.label.clone(),
-            begin,
-            end: None,
-            edges,
-            nodes,
-            storm,
-        };
+        self.print_fault(&PlannedFault { label: label.clone(), ..planned.clone() });
+        let record =
+            FaultRecord { kind: planned.kind, label, begin, end: None, edges, nodes, storm };
         let record = self.timeline.begin(record);
         Ok(ActiveFault { planned, begin, end: begin + planned.lasts, record, imposed, next_flap })
     }
@@ -271,7 +280,7 @@ impl Nemesis {
             self.network.lift(imposed);
         }
         match &fault.planned.action {
-            FaultAction::Impair { .. } | FaultAction::Restart => {}
+            FaultAction::Impair { .. } | FaultAction::Restart | FaultAction::Damage { .. } => {}
             FaultAction::Kill { server, wipes } => {
                 if *wipes {
                     self.for_each_role(Node::Server(*server), ChaosCluster::wipe_state)?;

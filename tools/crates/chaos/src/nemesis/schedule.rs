@@ -29,6 +29,8 @@ pub enum FaultAction {
     Restart,
     /// An admin request of the fault's kind, which is reverted afterwards.
     Move { server: u8 },
+    /// Damages files of a server, or of the metaserver on its host. The seed determines how.
+    Damage { server: u8, seed: u64 },
 }
 
 /// A fault of a step.
@@ -53,8 +55,14 @@ impl PlannedFault {
             | FaultAction::Pause { .. }
             | FaultAction::KillMeta
             | FaultAction::Move { .. }
+            | FaultAction::Damage { .. }
             | FaultAction::Restart => None,
         }
+    }
+
+    /// The server on whose host the fault damages files.
+    pub fn damaged(&self) -> Option<u8> {
+        if let FaultAction::Damage { server, .. } = self.action { Some(server) } else { None }
     }
 
     /// Whether the fault kills `server`, with or without its data.
@@ -109,6 +117,7 @@ impl Schedule {
             FaultKind::Storm => self.storm(),
             FaultKind::Kill => self.kills(),
             FaultKind::Floor => self.kills_at_a_high_floor(),
+            FaultKind::Disk | FaultKind::MetaDisk => self.damage(kind),
             other => vec![self.one(other)],
         };
         FaultStep { faults, storm: kind == FaultKind::Storm, rest: self.span(200, 3_000) }
@@ -119,6 +128,35 @@ impl Schedule {
         let mut faults = vec![self.one(FaultKind::Floor)];
         faults.extend(self.kills());
         faults
+    }
+
+    /// Damages a running, stopped or resynced server. The other faults of the step do not make the
+    /// cluster continue without the intact replicas.
+    fn damage(&mut self, kind: FaultKind) -> Vec<PlannedFault> {
+        let server = self.server();
+        let action = FaultAction::Damage { server, seed: self.rng.next_u64() };
+        let mut damage = self.planned(kind, 0..=0, format!("server {server}"), action);
+        let mut faults = Vec::new();
+        match self.rng.below(if kind == FaultKind::Disk { 4 } else { 3 }) {
+            0 => faults.push(self.pause(FaultKind::Pause, Node::Server(server))),
+            1 => {}
+            2 => {
+                damage.at = Span::from_millis(1);
+                let mut kill = self.kill(server, false);
+                kill.lasts = kill.lasts.max(damage.at);
+                faults.push(kill);
+            }
+            _ => {
+                let kill = self.kill(server, true);
+                damage.at = kill.lasts + self.span(200, 1_500);
+                faults.push(kill);
+            }
+        }
+        let others = [FaultKind::Delay, FaultKind::Duplicate, FaultKind::Rebalance];
+        if let Some(&other) = others.get(self.rng.below(4) as usize) {
+            faults.push(self.one(other));
+        }
+        std::iter::once(damage).chain(faults).collect()
     }
 
     fn span(&mut self, low_ms: u64, high_ms: u64) -> Span {
@@ -166,6 +204,7 @@ impl Schedule {
                 label: "restart every server in turn".to_owned(),
                 action: FaultAction::Restart,
             },
+            FaultKind::Disk | FaultKind::MetaDisk => unreachable!("damage is a step of its own"),
             FaultKind::Power => unreachable!("power cuts go by rounds, not by a schedule"),
         }
     }
@@ -444,8 +483,9 @@ mod tests {
                 most_lost = most_lost.max(victims.len());
                 most_killed = most_killed.max(killed.iter().sum());
                 if !victims.is_empty() {
-                    // A higher floor affects no replica.
-                    let first = &step.faults[usize::from(step.faults[0].kind == FaultKind::Floor)];
+                    // A higher floor affects no replica, and damage only the destroyed one.
+                    let skips = matches!(step.faults[0].kind, FaultKind::Floor | FaultKind::Disk);
+                    let first = &step.faults[usize::from(skips)];
                     assert!(first.victim().is_some() && first.at == Span::ZERO, "{step:?}");
                 }
             }

@@ -181,6 +181,7 @@ fn colour(kind: FaultKind) -> &'static str {
         FaultKind::Restart => "#2a9d8f",
         FaultKind::Floor => "#4f8a3c",
         FaultKind::Drain | FaultKind::Join | FaultKind::Copies | FaultKind::Rebalance => "#7fb069",
+        FaultKind::Disk | FaultKind::MetaDisk => "#8c5a2b",
         FaultKind::Storm => "#333d4d",
         FaultKind::Power => "#111111",
     }

@@ -27,6 +27,7 @@ use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 
 use super::budget::is_healthy;
+use super::disk_damage;
 use super::kind::FaultKind;
 use crate::cluster::ChaosCluster;
 use crate::disks::{Disks, SyncMode};
@@ -71,6 +72,8 @@ pub struct ExtraDamage {
     pub never_sync: bool,
     /// The metaserver's state, which is rebuilt from the servers' disks.
     pub lose_state: bool,
+    /// Some files of one server, in a third of the cuts.
+    pub bad_sectors: bool,
 }
 
 /// Cuts the power repeatedly.
@@ -137,10 +140,18 @@ impl PowerCutter<'_> {
             let early = rng.below(2) == 0;
             crash_point = if early { CrashPoint::draw_early(rng) } else { CrashPoint::draw(rng) };
         }
+        let damage_seed = (self.damage.bad_sectors && rng.below(3) == 0).then(|| rng.next_u64());
+        if damage_seed.is_some() {
+            // At the other crash points, one server may have the only copy of a write.
+            crash_point = CrashPoint::Healthy;
+        }
         self.wait_for(crash_point, rng.below(WRITES_MAX), &baseline, cuts)?;
         *cuts.crash_points.entry(crash_point).or_default() += 1;
         let late_ms = SYNC_DELAYS_MS[rng.below(SYNC_DELAYS_MS.len() as u64) as usize];
-        baseline = self.cut(round, crash_point, late_ms)?;
+        baseline = self.cut(round, crash_point, late_ms, damage_seed)?;
+        if damage_seed.is_some() {
+            disk_damage::await_repair(&self.cluster, &self.observer)?;
+        }
         Ok((crash_point, baseline))
     }
 
@@ -170,7 +181,13 @@ impl PowerCutter<'_> {
     }
 
     /// Kills all processes, cuts the power of all disks, and starts all processes again.
-    fn cut(&self, round: u16, crash_point: CrashPoint, late_ms: u32) -> Result<RestartBaseline> {
+    fn cut(
+        &self,
+        round: u16,
+        crash_point: CrashPoint,
+        late_ms: u32,
+        damage_seed: Option<u64>,
+    ) -> Result<RestartBaseline> {
         let all_roles = self.all_roles();
         let record =
             self.begin(FaultKind::Power, format!("{round}, {}", crash_point.name()), &all_roles);
@@ -186,6 +203,9 @@ impl PowerCutter<'_> {
                 logs::erase_newest(&directory)?;
             }
         }
+        if let Some(seed) = damage_seed {
+            self.damage_one_server(seed)?;
+        }
         let baseline = self.baseline(&all_roles);
         self.timeline.end(record, clock::now());
         if self.damage.lose_state {
@@ -193,6 +213,17 @@ impl PowerCutter<'_> {
         }
         self.cluster.start_all()?;
         Ok(baseline)
+    }
+
+    fn damage_one_server(&self, seed: u64) -> Result<()> {
+        let servers = self.cluster.config.servers();
+        let id = servers[(seed % servers.len() as u64) as usize].id;
+        let damage = disk_damage::damage_files(&self.cluster, Role::Server(id), seed)?;
+        let label = format!("{}: {damage}", Node::server(id));
+        println!("             disk {label}");
+        let record = self.begin(FaultKind::Disk, label, &BTreeSet::from([Role::Server(id)]));
+        self.timeline.end(record, clock::now());
+        Ok(())
     }
 
     fn begin(&self, kind: FaultKind, label: String, victims: &BTreeSet<Role>) -> usize {
