@@ -7,7 +7,7 @@ use tandem_protocol::types::{Key, LinkId};
 
 use super::fetch::{RangeFetch, replace};
 use super::{Comparison, RepairPeer};
-use crate::effect::{DamagedRead, ReadToken, WorkerEvent};
+use crate::effect::{DamagedRead, ReadToken, StoreRead, WorkerEvent};
 use crate::links::PeerMessageSource;
 use crate::replica::follower::{RangeChunk, reject_resync};
 use crate::replica::{Replica, ReplicaContext, ReplicaRole};
@@ -48,9 +48,14 @@ impl Replica {
         if integrity.fetch.as_ref().is_some_and(|fetch| fetch.is_reading(token)) {
             integrity.abort_fetch(state);
             integrity.comparison = Comparison::Done { through, bytes: 0 };
-        } else if self.is_primary() && self.integrity.waiting.len() < ctx.limits.queue_requests_max
-        {
-            self.integrity.waiting.push(read);
+        } else if let ReplicaRole::Primary(primary) = &mut self.role {
+            let is_full = integrity.waiting.len() >= ctx.limits.queue_requests_max;
+            if matches!(read.read, StoreRead::Count { .. }) {
+                let is_lost = integrity.has_given_up();
+                primary.refuse_count(ctx, token, is_lost);
+            } else if !(is_full && primary.refuse_point_read(ctx, token)) {
+                integrity.waiting.push(read);
+            }
         } else {
             self.fail_read(ctx, read);
         }
@@ -167,6 +172,13 @@ impl Replica {
         }
         ctx.note(WorkerEvent::DamageDiscarded { set: self.state.set });
         self.integrity.repeat_waiting_reads(ctx);
+        self.resume_skipped_work(ctx);
+    }
+
+    fn resume_skipped_work(&mut self, ctx: &mut ReplicaContext<'_>) {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
+            primary.on_repaired(&mut self.state, ctx);
+        }
     }
 
     pub(in crate::replica) fn abort_fetch_on(&mut self, link: LinkId) {
@@ -190,10 +202,17 @@ impl Replica {
         if self.integrity.is_idle(&self.state) {
             return;
         }
-        let peers = self.repair_peers(ctx);
-        if !self.is_primary() && !self.is_secondary() {
-            self.integrity.stop(&mut self.state);
-        } else if self.integrity.advance(&mut self.state, ctx, &peers) {
+        let (peers, repaired) = (self.repair_peers(ctx), ctx.counters.integrity.repaired_ranges);
+        let may_wait = if self.is_primary() || self.is_secondary() {
+            self.integrity.advance(&mut self.state, ctx, &peers)
+        } else {
+            self.integrity.advance_as_non_member(&mut self.state, ctx);
+            false
+        };
+        if repaired != ctx.counters.integrity.repaired_ranges {
+            self.resume_skipped_work(ctx);
+        }
+        if may_wait {
             return;
         }
         let damage = &self.state.damage;
@@ -202,17 +221,18 @@ impl Replica {
         failed.into_iter().for_each(|read| self.fail_read(ctx, read));
     }
 
-    /// A primary has links to all secondaries, and a secondary only to its primary. A secondary does
+    /// A primary has links to all followers, and a secondary only to its primary. A secondary does
     /// not know the features of its primary, so its fetches from an older version time out.
     fn repair_peers(&self, ctx: &ReplicaContext<'_>) -> Vec<RepairPeer> {
         let Some(configuration) = &self.state.configuration else { return Vec::new() };
         match &self.role {
-            ReplicaRole::Primary(_) => {
-                let peer = |&member| RepairPeer { member, link: ctx.peers.outbound(member) };
+            ReplicaRole::Primary(primary) => {
+                let peer = |member| RepairPeer { member, link: ctx.peers.outbound(member) };
                 let may_support = |peer: &RepairPeer| {
                     peer.link.is_none() || ctx.peers.supports(peer.member, FEATURE_REPAIR)
                 };
-                configuration.secondaries.iter().map(peer).filter(may_support).collect()
+                let sources = configuration.secondaries.iter().copied();
+                sources.chain(primary.complete_learners()).map(peer).filter(may_support).collect()
             }
             ReplicaRole::Secondary(secondary) => {
                 vec![RepairPeer { member: configuration.primary, link: secondary.upstream.link() }]

@@ -4,13 +4,13 @@
 
 use tandem_protocol::message::{Command, FEATURE_REPAIR, Refusal};
 use tandem_protocol::system::{SYSTEM_END, is_system};
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, Member};
 
 use super::Primary;
 use super::requests::PendingStoreRead;
 use super::resync::ChunkSender;
 use super::task::{IndexPurpose, Job, Task};
-use crate::effect::{DamagedPage, DamagedRead, StoreRead};
+use crate::effect::{DamagedPage, DamagedRead, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -18,6 +18,35 @@ use crate::replica::state::ReplicaState;
 const DAMAGED: Refusal = Refusal::Damaged { resume_after: None };
 
 impl Primary {
+    /// The learners whose resync has ended. A primary that has lost resident rows cannot open, and
+    /// therefore cannot make them members.
+    pub fn complete_learners(&self) -> Vec<Member> {
+        self.followers.select(|_, follower| {
+            follower.link.is_some()
+                && follower.resync.as_ref().is_some_and(|resync| resync.completed_at().is_some())
+        })
+    }
+
+    /// Asks a client to retry, if `token` is its read of one key. All other kinds of reads have
+    /// their own limits.
+    pub fn refuse_point_read(&mut self, ctx: &mut ReplicaContext<'_>, token: ReadToken) -> bool {
+        let Some(&PendingStoreRead::Point { handle, .. }) = self.requests.reads.purpose(token)
+        else {
+            return false;
+        };
+        self.requests.reads.finish(token);
+        ctx.refuse(handle, Refusal::Busy);
+        true
+    }
+
+    /// A count is the state at its start, so it cannot wait for a repair. Its client retries,
+    /// unless no member has the keys.
+    pub fn refuse_count(&mut self, ctx: &mut ReplicaContext<'_>, token: ReadToken, is_lost: bool) {
+        if let Some(PendingStoreRead::Count { queued, .. }) = self.requests.reads.finish(token) {
+            ctx.refuse(queued.handle, if is_lost { DAMAGED } else { Refusal::Busy });
+        }
+    }
+
     /// Ends a read that has met damage. Returns it if its reader can only wait for a repair.
     pub fn on_read_failed(
         &mut self,
@@ -74,10 +103,7 @@ impl Primary {
                 });
                 ctx.refuse(queued.handle, Refusal::Damaged { resume_after });
             }
-            (
-                PendingStoreRead::Count { queued, .. } | PendingStoreRead::RevokedKeys { queued },
-                ..,
-            ) => ctx.refuse(queued.handle, DAMAGED),
+            (PendingStoreRead::RevokedKeys { queued }, ..) => ctx.refuse(queued.handle, DAMAGED),
             (
                 PendingStoreRead::TaskRow { ticket, .. } | PendingStoreRead::TaskPage { ticket },
                 StoreRead::Get { key, .. },
@@ -99,6 +125,18 @@ impl Primary {
             }
             (purpose, read, _) => unreachable!("{purpose:?} does not start {read:?}"),
         }
+    }
+
+    /// Repeats the background work that may have skipped the keys of a repaired range.
+    pub fn on_repaired(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if !self.is_open() || !self.tables.has_format_row {
+            return;
+        }
+        self.expiry.rewind();
+        self.orphans.repeat();
+        self.tables.leases.resume(&mut self.requests.tasks);
+        self.run_tasks(state, ctx);
+        self.schedule_expiry(state, ctx);
     }
 
     /// Ends a task that needs the damaged row `key`. Background work continues without that key.

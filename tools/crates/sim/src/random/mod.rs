@@ -12,6 +12,7 @@ pub mod application;
 mod backpressure;
 mod budget;
 mod clients;
+mod damage;
 mod disasters;
 mod disk_images;
 mod divergence;
@@ -154,7 +155,7 @@ pub fn simulate_with(
     features = features.with_one_store(seed, options.with);
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
-    settings.durable |= options.power_cuts > 0;
+    settings.durable |= options.power_cuts > 0 || has(Feature::Damage);
     if has(Feature::Images) && seed >= disk_images::FIRST_DAMAGE_SEED {
         settings.crash_backoff = Span::from_millis(20);
     }
@@ -178,6 +179,7 @@ pub fn simulate_with(
     let backpressure =
         has(Feature::Backpressure).then(|| backpressure::BackpressureFaults::new(seed, &mut world));
     let majority = has(Feature::Majority).then(|| MajorityFaults::new(seed, &mut world));
+    let damage = has(Feature::Damage).then(|| damage::DamageFaults::new(seed, &mut world));
     let mut driver = RandomDriver {
         world,
         swarm,
@@ -187,6 +189,7 @@ pub fn simulate_with(
         power: PowerCuts::new(seed, options.power_cuts),
         space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
         backpressure,
+        damage,
         evictions: has(Feature::Caches).then(|| evictions::EvictionRequests::new(seed)),
         images: has(Feature::Images).then(|| Images::new(seed)),
         moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
@@ -214,6 +217,7 @@ pub fn simulate_with(
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.run_fault_phase();
     driver.heal();
+    driver.check_comparison();
     driver.check_elections(seed);
     driver.check_sizes();
     driver.lose_host();

@@ -373,7 +373,8 @@ fn is_page(
         ScannedKey { key: key.clone(), value, revision: row.revision, kind }
     });
     let same = records.iter().all(|record| there.next().as_ref() == Some(record));
-    same && more == there.next().is_some()
+    // A page that ends before a damaged range cannot know whether a key follows (rule 76).
+    same && (more == there.next().is_some() || more && !records.is_empty())
 }
 
 /// Whether `rows` is the first page of a backup's scan. It has no index rows. If it is also the
