@@ -46,9 +46,8 @@ enum Recovery {
     Repaired,
     /// The server detected the corruption at startup, and resynced from its peer.
     ResyncedAtStartup,
-    /// A read detected the corruption. The process exited, and its successor resynced from its
-    /// peer.
-    ResyncedAfterRead,
+    /// The server kept the intact rows of a table, and got the others from its peer.
+    Salvaged,
 }
 
 struct Round {
@@ -166,8 +165,9 @@ impl Round {
         self.until_primary_again();
         let reported = &self.reported()[before.len()..];
         let has = |text| reported.contains(text);
-        let ending = if has("corrupt data quarantined") {
-            Recovery::ResyncedAfterRead
+        assert!(!has("corrupt data quarantined"), "{what}: a read has ended the process");
+        let ending = if has("a table is damaged") {
+            Recovery::Salvaged
         } else if has("may lack acknowledged writes") {
             Recovery::ResyncedAtStartup
         } else if has("from parity") || has("differed from its copy") {
@@ -256,10 +256,7 @@ fn a_flipped_bit_is_never_served() {
     round.corrupt("older log file", older_log, FilePart::Middle);
     let tables = [FilePart::Begin, FilePart::Middle, FilePart::End]
         .map(|file_part| round.corrupt("largest table", largest_table, file_part));
-    assert!(
-        tables.contains(&Recovery::ResyncedAfterRead),
-        "records are found bad on reading: {tables:?}"
-    );
+    assert!(tables.contains(&Recovery::Salvaged), "records are found bad on reading: {tables:?}");
     for (what, part) in [
         ("the store's journal", "store/0.jnl"),
         ("the store's version", "store/version"),

@@ -1,16 +1,21 @@
 //! Verifies the files of a durable engine, and has the damaged ones replaced.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use tandem_disk::durable::base::{BaseStore, StoreCheck};
+use tandem_disk::durable::log;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
+use tandem_protocol::types::WorkerId;
 use tokio::sync::oneshot;
 
 use super::pacer::ScrubPacer;
 use super::{ScrubCoverage, with_state};
+use crate::data::WorkerReport;
+use crate::data::storage::recovery;
 use crate::data::thread::WorkerDriver;
 
 /// A verification that a damaged manifest has cut short is repeated once.
@@ -27,10 +32,14 @@ pub(super) async fn verify(driver: &WorkerDriver) -> ScrubCoverage {
     let Some(base) = driver.with(|_, runtime| Some(runtime.engine.durable()?.base())) else {
         return total;
     };
-    // The main thread's verification of the state files starts here.
+    if let Err(error) = verify_state_files(driver).await {
+        tracing::error!("the scrub cannot verify the state files: {error:#}");
+        return ScrubCoverage { is_complete: false, ..total };
+    }
+    let directory = driver.with(|_, it| recovery::directory(it.context(), it.worker()));
     for _ in 0..ATTEMPTS {
         let salvaged_before = base.salvaged_tables();
-        let result = read_on_thread(base.clone()).await;
+        let result = read_on_thread(base.clone(), directory.join("log")).await;
         driver.inputs(driver.with(|machine, runtime| runtime.engine.new_damage(machine)));
         driver.settle();
         let (check, bytes) = match result {
@@ -60,11 +69,11 @@ pub(super) async fn verify(driver: &WorkerDriver) -> ScrubCoverage {
 
 /// Also returns the bytes that were read. A runtime would wait for its blocking pool before it
 /// exits, so this uses a thread of its own.
-async fn read_on_thread(base: Arc<dyn BaseStore>) -> Result<(StoreCheck, u64)> {
+async fn read_on_thread(base: Arc<dyn BaseStore>, log: PathBuf) -> Result<(StoreCheck, u64)> {
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().name("scrub".to_owned()).spawn(move || {
         let (mut pacer, mut resumed, mut total) = (ScrubPacer::default(), clock::now(), 0);
-        let check = read_files(&*base, &mut |bytes| {
+        let check = read_files(&*base, &log, &mut |bytes| {
             total += bytes;
             if let Some(pause) = pacer.pause_after(clock::now().since(resumed).into()) {
                 std::thread::sleep(pause);
@@ -77,10 +86,22 @@ async fn read_on_thread(base: Arc<dyn BaseStore>) -> Result<(StoreCheck, u64)> {
     result.await?
 }
 
-fn read_files(base: &dyn BaseStore, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck> {
-    let check = base.scrub(pace)?;
-    // The verification of the log adds its damaged files to `check` here.
+fn read_files(base: &dyn BaseStore, log: &Path, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck> {
+    let mut check = base.scrub(pace)?;
+    check.damaged.extend(log::verify(log, pace)?.damaged.iter().map(|name| log.join(name)));
     Ok(check)
+}
+
+/// Has the main thread rewrite the damaged files of the state directory, as part of the scrub of
+/// worker 0.
+async fn verify_state_files(driver: &WorkerDriver) -> Result<()> {
+    if driver.with(|_, runtime| runtime.worker()) == WorkerId(0) {
+        let (repaired, result) = oneshot::channel();
+        driver.with(|_, runtime| runtime.report(WorkerReport::CheckStateFiles { repaired }));
+        let files = result.await??.len() as u64;
+        with_state(driver, |state| state.replaced_files += files);
+    }
+    Ok(())
 }
 
 /// Requests a checkpoint, and waits until it is durable. A full disk can delay it indefinitely.
