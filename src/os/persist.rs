@@ -191,7 +191,7 @@ pub fn read_uncached(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// An I/O error. `path` is unchanged.
 pub fn write_spare(path: &Path, content: &[u8], access: FileReadPermission) -> io::Result<()> {
-    write(&spare(path), content, access, SyncPolicy::Unsynced)
+    overwrite(&spare(path), content, access, SyncPolicy::Unsynced)
 }
 
 /// Whether `replace` has ever written `path`, even if the content is now corrupt.

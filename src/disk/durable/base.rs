@@ -188,8 +188,8 @@ pub trait BaseStore: Send + Sync {
         Ok(())
     }
 
-    /// Reads all files from the disk, and salvages or rewrites the damaged ones (rule 77). `pace` is
-    /// called with the size of each read, and may sleep.
+    /// Reads all files from the disk, and salvages or rewrites the damaged ones (rule 77). `pace`
+    /// is called with the size of each read, and may sleep.
     fn scrub(&self, _pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
         Ok(StoreCheck { damaged: Vec::new(), is_complete: true })
     }

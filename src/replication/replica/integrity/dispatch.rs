@@ -196,7 +196,7 @@ impl Replica {
         self.advance_integrity(ctx);
     }
 
-    /// Takes the next steps of repairs and comparisons, and fails the reads that would wait in vain.
+    /// Takes the next steps of repairs and comparisons, and fails reads that would wait in vain.
     #[inline]
     pub(in crate::replica) fn advance_integrity(&mut self, ctx: &mut ReplicaContext<'_>) {
         if self.integrity.is_idle(&self.state) {

@@ -57,7 +57,7 @@ pub fn table_path(store: &Path, id: TableId) -> PathBuf {
 }
 
 impl SalvagedTable {
-    /// Writes the intact rows of the table `id` to a new file. `None` if `manifest` lacks the table.
+    /// Writes the intact rows of the table `id` to a new file, if `manifest` has that table.
     ///
     /// # Errors
     /// An I/O error, or the table cannot be salvaged.
