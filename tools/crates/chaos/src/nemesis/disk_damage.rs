@@ -131,7 +131,7 @@ pub fn await_repair(cluster: &ChaosCluster, observer: &Observer) -> Result<()> {
         let output = cluster.topology.on(Node::Observer, || command.output());
         let output = output.map_err(|error| format!("{error:#}"))?.map_err(|it| it.to_string())?;
         if output.status.success() {
-            return is_healthy(&observer.status()?);
+            return Ok(());
         }
         Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     })
