@@ -140,7 +140,9 @@ pub fn await_repair(cluster: &ChaosCluster, observer: &Observer) -> Result<()> {
 /// Whether an error in the log of a damaged process only reports the damage. Keys that no replica
 /// has, and rows that differ despite their checksums, remain failures.
 pub fn is_damage_report(line: &str) -> bool {
-    ["is damaged", "found damage", "quarantining"].iter().any(|text| line.contains(text))
+    ["is damaged", "found damage", "Checksum mismatch", "quarantining"]
+        .iter()
+        .any(|text| line.contains(text))
         && !line.contains("panicked")
 }
 
