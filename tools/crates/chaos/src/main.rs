@@ -80,7 +80,7 @@ pub struct Arguments {
     /// Duration of the load, excluding startup, healing and checking.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(10..))]
     seconds: u16,
-    /// Comma-separated fault types [default: all except `power`, `disk` and `meta-disk`].
+    /// Comma-separated fault types [default: all except `power` and `meta-disk`].
     #[arg(long, value_delimiter = ',', value_enum)]
     nemesis: Vec<FaultKind>,
     /// Number of power cuts for `--nemesis power`. Each kills and restarts all processes.
@@ -194,13 +194,15 @@ impl Arguments {
     fn kinds(&self) -> Vec<FaultKind> {
         let selected = |kind: &FaultKind| {
             let is_part_of_host = matches!(kind, FaultKind::KillMeta | FaultKind::PauseMeta);
-            let is_default = !matches!(kind, FaultKind::Disk | FaultKind::MetaDisk);
-            (self.nemesis.is_empty() && is_default || self.nemesis.contains(kind))
+            (self.nemesis.is_empty() && *kind != FaultKind::MetaDisk || self.nemesis.contains(kind))
                 && !(self.hosts && is_part_of_host)
                 && self.allows_damage(*kind)
         };
         if self.cuts_power() {
-            [FaultKind::Power, FaultKind::Disk].into_iter().filter(selected).collect()
+            // The other kinds of damage leave no intact copy, or no metaserver that knows of one.
+            let has_other_damage = self.disks_lie || self.never_sync || self.lose_state;
+            let damages = self.allows_damage(FaultKind::Disk) && !has_other_damage;
+            [FaultKind::Power].into_iter().chain(damages.then_some(FaultKind::Disk)).collect()
         } else {
             FaultKind::ALL.into_iter().filter(selected).collect()
         }
@@ -249,7 +251,7 @@ impl Arguments {
     fn time_max(&self) -> Duration {
         let rounds = if self.cuts_power() { u64::from(self.rounds) } else { 0 };
         let restores = u64::from(self.restores);
-        Duration::from_secs(600 + 2 * u64::from(self.seconds) + 10 * rounds + 60 * restores)
+        Duration::from_secs(600 + 2 * u64::from(self.seconds) + 20 * rounds + 60 * restores)
     }
 }
 

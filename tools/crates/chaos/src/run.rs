@@ -99,9 +99,8 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
         arguments.replicas
     );
     ensure!(
-        !arguments.cuts_power()
-            || arguments.nemesis.iter().all(|it| matches!(it, FaultKind::Power | FaultKind::Disk)),
-        "--nemesis power cannot be combined with other faults than disk"
+        !arguments.cuts_power() || arguments.nemesis == [FaultKind::Power],
+        "--nemesis power cannot be combined with other faults"
     );
     ensure!(
         arguments.nemesis.iter().all(|&kind| arguments.allows_damage(kind)),

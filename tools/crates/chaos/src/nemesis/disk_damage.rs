@@ -26,6 +26,21 @@ const SECTOR_BYTES: usize = 512;
 /// How long the resyncs and the scrubs after a fault may take.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Parts of the errors that report a damaged file. Those from the fifth on are from `lsm-tree`.
+const DAMAGE_REPORTS: [&str; 11] = [
+    "is damaged",
+    "is corrupt",
+    "found damage",
+    "quarantining",
+    "Checksum mismatch",
+    "checksum mismatch",
+    "Compaction failed",
+    "Invalid archive",
+    "Invalid checksum type",
+    "Invalid trailer header",
+    "Invalid version",
+];
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum FileFault {
     FlippedBit,
@@ -140,10 +155,7 @@ pub fn await_repair(cluster: &ChaosCluster, observer: &Observer) -> Result<()> {
 /// Whether an error in the log of a damaged process only reports the damage. Keys that no replica
 /// has, and rows that differ despite their checksums, remain failures.
 pub fn is_damage_report(line: &str) -> bool {
-    ["is damaged", "found damage", "Checksum mismatch", "quarantining"]
-        .iter()
-        .any(|text| line.contains(text))
-        && !line.contains("panicked")
+    DAMAGE_REPORTS.iter().any(|text| line.contains(text)) && !line.contains("panicked")
 }
 
 #[cfg(test)]

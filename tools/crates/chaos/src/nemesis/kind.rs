@@ -49,7 +49,7 @@ pub enum FaultKind {
     Disk,
     /// Damage the file of one of three metaservers. Needs `--hosts`.
     MetaDisk,
-    /// Repeatedly cut the power of all disks and processes. Can only be combined with `disk`.
+    /// Repeatedly cut the power of all disks and processes. Cannot be combined with other faults.
     Power,
 }
 
