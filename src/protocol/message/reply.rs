@@ -46,8 +46,8 @@ pub enum Reply {
     Mismatch { position: Position, found: Option<Revision> },
     /// The stored data does not allow the command.
     Rejected { position: Position, reason: Rejection },
-    /// One page of a scan. `more` is true if further records follow. With `keys_only`, the values
-    /// are omitted.
+    /// One page of a scan. `more` is true if further records may follow. With `keys_only`, the
+    /// values are omitted.
     Page { position: Position, records: Vec<ScannedKey>, more: bool, keys_only: bool },
     /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
     /// below the position's op.
