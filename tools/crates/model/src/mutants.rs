@@ -72,6 +72,11 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::BaseFromPrepared | Mutant::BaseByOpAlone | Mutant::ChangesWithoutDeletes => {
             Out("needs a member that is removed and added again: too many steps")
         }
+        Mutant::DamagedRowsServed
+        | Mutant::DamageNotCopied
+        | Mutant::RepairUndoesWrites
+        | Mutant::RepairFromOlderState
+        | Mutant::DivergenceIgnored => Out("no store loses rows here"),
         Mutant::ConfirmedByLease => Out("no clock stands still here"),
         Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {
             Out("no write is answered early here")
