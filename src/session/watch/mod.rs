@@ -146,6 +146,9 @@ pub struct Watcher {
     last_query: WatchQueryId,
     restarts: u64,
     steps: PendingWatchSteps,
+    /// The key set of the last delivered change. After a resume, other key sets can precede the
+    /// rest of a transaction.
+    last_changed: Option<KeySet>,
     position: WatchPosition,
 }
 
@@ -170,6 +173,7 @@ impl Watcher {
             last_query: WatchQueryId(0),
             restarts: 0,
             steps: PendingWatchSteps::default(),
+            last_changed: None,
             position,
         }
     }
@@ -219,7 +223,8 @@ impl Watcher {
     pub fn is_in_transaction(&self) -> bool {
         self.steps.has_unfinished_transaction()
             || matches!(self.steps.front(), Some(PendingWatchStep::Change { set, change, .. })
-            if self.position.partial.get(set).is_some_and(|it| it.op == change.revision.op))
+            if self.last_changed.is_none_or(|last| last == *set)
+                && self.position.partial.get(set).is_some_and(|it| it.op == change.revision.op))
     }
 
     /// Starts the watch on this cluster. Later calls do nothing.
@@ -435,6 +440,7 @@ impl Watcher {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
+                self.last_changed = Some(set);
                 WatcherEvent::Changed { set, change, served_at, served_within }
             }
             PendingWatchStep::Present(record) => {
