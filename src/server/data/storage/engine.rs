@@ -194,7 +194,7 @@ impl WorkerStorage {
                 done
             }
             DiskEvent::Counted(answers) => engine.on_counted(answers),
-            DiskEvent::Compacted => Vec::new(),
+            DiskEvent::Salvaged => Vec::new(),
             DiskEvent::Failed(error) => return Err(error),
         };
         done.splice(0..0, self.new_damage(machine));

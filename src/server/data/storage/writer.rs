@@ -66,8 +66,8 @@ pub enum DiskEvent {
     Found(DiskReadResult),
     /// The results of key counts.
     Counted(Vec<CountAnswer>),
-    /// A compaction has ended, which may have found damage.
-    Compacted,
+    /// A table was salvaged during a compaction, so the engine may have new damage.
+    Salvaged,
     /// The state of the disk is unknown, so the process must exit.
     Failed(Error),
 }
@@ -192,13 +192,16 @@ fn merge(
 ) {
     let mut reclaim = None;
     loop {
+        let salvaged = base.salvaged_tables();
         let reclaimed = reclaim.map_or(Ok(()), |it| base.reclaim(it));
         if let Err(error) = reclaimed.and_then(|()| base.merge()) {
             // The receiver is dropped only when the process exits.
             let _ = events.send(DiskEvent::Failed(Error::from(error).context("compaction failed")));
             return;
         }
-        let _ = events.send(DiskEvent::Compacted);
+        if base.salvaged_tables() > salvaged {
+            let _ = events.send(DiskEvent::Salvaged);
+        }
         let Ok(first) = awaited.recv() else { return };
         reclaim = awaited.try_iter().flatten().last().or(first);
     }
