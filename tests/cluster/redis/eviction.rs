@@ -138,10 +138,15 @@ fn consumers_drain_a_queue_on_a_full_server() {
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
     redis.pipeline(&["SADD idle a", "XADD events 1 a b", "XGROUP CREATE events workers 0"]);
-    // Servers measure their space at intervals, so many writes could exceed the consumers' share.
-    let ballast = "b".repeat(1 << 20);
-    let pairs = ["1", "2", "3", "4", "5"].into_iter().flat_map(|key| [key, &ballast]);
-    assert_eq!(redis.ask(&Vec::from_iter(["MSET"].into_iter().chain(pairs))), ok());
+    // Servers measure their space at intervals, so more writes could exceed the consumers' share.
+    // One transaction of this size would be refused (rule 79).
+    let ballast = "b".repeat(32 << 10);
+    for key in 0..160 {
+        let reply = redis.ask(&["SET", &key.to_string(), &ballast]);
+        if reply != ok() {
+            assert_error(&reply, "OOM");
+        }
+    }
     let refusal =
         wait::until("a full server", TIMEOUT, || match redis.ask(&["APPEND", "probe", "1"]) {
             Integer(length) => Err(format!("{length} writes have passed")),
