@@ -149,7 +149,15 @@ impl World {
                 for key in keys.filter(|it| !is_system(it)) {
                     let old = match window.iter().rev().find_map(|it| it.change_of(key)) {
                         Some(last) => last.value.cloned(),
-                        None => running.engine.get(set, key).map(|it| it.value),
+                        None => {
+                            let stored = running.engine.get(set, key);
+                            // The store may have lost the row after the primary had read it.
+                            let revision = stored.as_ref().map(|it| it.revision);
+                            if running.engine.damage(set).hides(key, revision) {
+                                continue;
+                            }
+                            stored.map(|it| it.value)
+                        }
                     };
                     // A pop may enlarge a header, so collections are compared by their elements.
                     let kind = entry.change_of(key).map(|it| it.kind).unwrap_or_default();
