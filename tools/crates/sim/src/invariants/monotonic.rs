@@ -34,8 +34,12 @@ impl Invariant for Monotonic {
             Fact::Invoked { command: Command::Watch { prefix, .. }, .. } if prefix.is_empty() => {
                 Ok(())
             }
-            Fact::Invoked { by, operation, set, .. } => {
-                let seen = self.seen.get(&(by, set)).copied().unwrap_or_default();
+            Fact::Invoked { by, operation, set, command, .. } => {
+                let mut seen = self.seen.get(&(by, set)).copied().unwrap_or_default();
+                // A watch that is behind gets the history one page at a time.
+                if let Command::Watch { after: Some(after), .. } = command {
+                    seen = seen.min((after.loss_epoch, after.op));
+                }
                 self.pending.insert(operation, (by, set, seen));
                 Ok(())
             }
