@@ -65,7 +65,7 @@ pub enum PageOrDamage {
 }
 
 impl Session {
-    /// Runs a range read. Unlike an `Error`, the result tells where a damaged range ends.
+    /// Runs a range read. Unlike an `Error`, the result has the end of a damaged range.
     ///
     /// # Errors
     /// The read has failed for another reason.

@@ -55,7 +55,7 @@ impl CopiedFile<'_> {
     }
 
     /// Makes the file and its copy intact and equal, and returns whether either was damaged.
-    /// `is_valid` tells whether the file can be parsed. A valid file that differs from its copy is
+    /// `is_valid` checks that the file can be parsed. A valid file that differs from its copy is
     /// damaged only if `is_copy_current`. Without a copy, the file's previous version is used.
     pub fn repair(&self, is_copy_current: bool, is_valid: impl Fn() -> bool) -> io::Result<bool> {
         let (path, spare) = (self.path(), persist::spare(&self.path()));

@@ -1,4 +1,4 @@
-//! Finds the intact frames of one log file, and tells a torn tail from damage (rule 75).
+//! Finds the intact frames of one log file, and classifies its end as torn or damaged (rule 75).
 //!
 //! Parity is used only if the frames' own checksums show damage, so it never changes an intact
 //! file. The rebuilt bytes must then pass the same checksums.

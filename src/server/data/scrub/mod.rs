@@ -10,7 +10,7 @@
 //! | `replicas` | compares the secondaries with their primaries |
 //! | `pacer` | limits both to a share of the time |
 //! | `record` | what survives a restart |
-//! | `report` | tells the metaserver about scrubs, repairs and damage |
+//! | `report` | reports scrubs, repairs and damage to the metaserver |
 
 mod files;
 mod pacer;
