@@ -41,7 +41,12 @@ pub async fn remove_when_unneeded(
             let view = machine.view();
             let mut own =
                 view.sets.iter().filter(|it| placement::worker(it.set, workers) == worker);
-            machine.member().is_some_and(|me| own.all(|it| is_restored(view, it, me, replicas)))
+            // The remains may have the rows of a range that every member has lost (rule 76).
+            let mut members = machine.replicas().iter().filter(|it| it.is_member());
+            members.all(|it| it.damage().is_empty())
+                && machine
+                    .member()
+                    .is_some_and(|me| own.all(|it| is_restored(view, it, me, replicas)))
         });
         if !is_unneeded {
             continue;
