@@ -75,6 +75,22 @@ tests:
           - exp_labels: { server: "2", severity: warning }
             exp_annotations: { summary: The scrub of server 2 is overdue }
       - { alertname: TandemScrubOverdue, eval_time: 75m, exp_alerts: [] }
+  - name: a clock that stays fast or slow alerts
+    interval: 1m
+    input_series:
+      - { series: 'tandem_clock_skew_seconds{process="metaserver"}', values: 4x20 }
+      - { series: 'tandem_clock_skew_seconds{process="server-1"}', values: 600x10 0x10 }
+      - { series: 'tandem_clock_skew_seconds{process="server-2"}', values: -6x10 0x10 }
+    alert_rule_test:
+      - { alertname: TandemClockSkew, eval_time: 4m, exp_alerts: [] }
+      - alertname: TandemClockSkew
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { process: server-1, severity: warning }
+            exp_annotations: { summary: "The clock of server-1 differs from the cluster's by 10m 0s" }
+          - exp_labels: { process: server-2, severity: warning }
+            exp_annotations: { summary: "The clock of server-2 differs from the cluster's by 6s" }
+      - { alertname: TandemClockSkew, eval_time: 12m, exp_alerts: [] }
   - name: the alerts about the deployment resolve
     interval: 1m
     input_series:

@@ -110,6 +110,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The scrub of server {{ $labels.server }} is overdue"
+      - alert: TandemClockSkew
+        expr: abs(tandem_clock_skew_seconds) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.process }} differs from the cluster's by {{ $value | humanizeDuration }}"
       - alert: TandemBackupOld
         expr: time() - tandem_last_backup_seconds > 2 * 86400
         for: 1m
