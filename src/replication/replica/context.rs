@@ -23,7 +23,7 @@ use super::scan_scheduler::ScanScheduler;
 use super::slice_scheduler::SliceScheduler;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
-use crate::space_claims::SpaceClaims;
+use crate::space_claims::{RecentWrites, SpaceClaims};
 use crate::stats::{IntegrityCounters, TransactionCounters};
 
 /// The worker's state as a replica sees it while it handles one input.
@@ -87,6 +87,8 @@ pub struct MemoryUsage {
     pub large_transactions: usize,
     /// The space that intents will still take in the store (rule 79).
     pub claimed_space: usize,
+    /// The uncommitted writes that `claimed_space` does not include.
+    pub plain_writes: usize,
 }
 
 impl MemoryUsage {
@@ -98,6 +100,7 @@ impl MemoryUsage {
         self.queued = self.queued + after.queued - before.queued;
         self.watch_history = self.watch_history + after.watch_history - before.watch_history;
         self.claimed_space = self.claimed_space + after.claimed_space - before.claimed_space;
+        self.plain_writes = self.plain_writes + after.plain_writes - before.plain_writes;
         self.large_transactions =
             self.large_transactions + after.large_transactions - before.large_transactions;
     }
@@ -120,6 +123,9 @@ pub struct WorkerCounters {
     pub watch_bytes: u64,
     /// The total of the bytes that were ever written for intents that claim space (rule 79).
     pub written_intent_bytes: u64,
+    /// The total of the bytes of all other committed entries (rule 16).
+    pub written_plain_bytes: u64,
+    pub recent_writes: RecentWrites,
 }
 
 impl WorkerCounters {
@@ -158,6 +164,7 @@ impl WorkerCounters {
     /// State-space reduction: see `explore`.
     pub fn canonicalize(&mut self, is_reading: bool) {
         self.beacons = 0;
+        (self.written_plain_bytes, self.recent_writes) = Default::default();
         self.transactions = TransactionCounters::default();
         if !is_reading {
             self.reads = 0;
@@ -196,7 +203,7 @@ impl PendingWork {
 }
 
 impl ReplicaContext<'_> {
-    /// The space that this server has for further intents, if that is measured (rule 79).
+    /// The space that this server has for further writes, if that is measured (rule 79).
     #[inline]
     pub(super) fn free_space(&self) -> Option<FreeSpace> {
         Some(SpaceClaims::of(self.memory, self.counters).free_of(*self.space_budget?))

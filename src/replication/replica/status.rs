@@ -143,6 +143,7 @@ impl Replica {
             watch_history,
             large_transactions,
             claimed_space: self.state.claimed_bytes(),
+            plain_writes: self.log().plain_bytes(),
         }
     }
 

@@ -3,8 +3,7 @@
 //! A durable engine is limited by the file system of its state directory, and by its capacity in
 //! `cluster.toml` if it has one. An in-memory engine is limited only by its capacity. The fullest
 //! resource determines the level, and at equal levels the one with less room is reported. The
-//! reserve above the last threshold covers the writes between two measurements, except for large
-//! intents: see `space_budget`.
+//! writes between two measurements count against the free space: see `space_budget`.
 
 use std::cmp::Reverse;
 use std::io;
@@ -50,6 +49,17 @@ const COMPACTION_FACTOR: u64 = 3;
 const LARGE_COMPACTION_SHARE: u64 = 4;
 const LARGE_COMPACTION_BYTES: u64 = 1 << 30;
 
+/// What a worker had written when it last measured, or the sum for all workers.
+#[derive(Clone, Copy, Default)]
+struct WriteProgress {
+    /// As in `SpaceClaims`.
+    written: u64,
+    /// The bytes that checkpoints will still add to the store.
+    backlog: u64,
+    /// The part of `backlog` that may stay until further writes make a checkpoint due.
+    idle_backlog: u64,
+}
+
 /// The limits on this server's space, and the memory that its workers use.
 pub struct SpaceGauge {
     engine: Engine,
@@ -61,8 +71,8 @@ pub struct SpaceGauge {
     memory: Vec<AtomicU64>,
     /// By worker. `None` with the in-memory engine, and until a restarted store is counted.
     stores: Vec<Mutex<Option<StoreFootprint>>>,
-    /// The bytes that the next checkpoint will add to the store, by worker.
-    backlogs: Vec<AtomicU64>,
+    /// By worker.
+    progress: Mutex<Vec<WriteProgress>>,
     pub shared: SharedSpace,
 }
 
@@ -79,7 +89,7 @@ impl SpaceGauge {
             state: server.state.as_path().into(),
             memory: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
             stores: server.workers.iter().map(|_| Mutex::default()).collect(),
-            backlogs: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
+            progress: Mutex::new(vec![WriteProgress::default(); server.workers.len()]),
             shared: SharedSpace::default(),
         }
     }
@@ -110,6 +120,17 @@ impl SpaceGauge {
         self.stores[worker].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records a worker's progress, and returns the sum for all workers.
+    fn record(&self, worker: WorkerId, own: WriteProgress) -> WriteProgress {
+        let mut all = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all[usize::from(worker.0)] = own;
+        all.iter().fold(WriteProgress::default(), |sum, it| WriteProgress {
+            written: sum.written + it.written,
+            backlog: sum.backlog + it.backlog,
+            idle_backlog: sum.idle_backlog + it.idle_backlog,
+        })
+    }
+
     /// The bytes to evict, so that the usage stays below the soft threshold. Deleted data occupies
     /// a disk until it is compacted, so a durable engine counts its live data instead.
     fn excess(&self, space: &SpaceUsage) -> Option<u64> {
@@ -127,22 +148,25 @@ impl SpaceGauge {
         Some(needed.checked_sub(limit)? / (COMPACTION_FACTOR + 1))
     }
 
-    /// The space that is left for intents (rule 79). Whatever a store gets is first in its worker's
+    /// The space that is left for writes (rule 79). Whatever a store gets is first in its worker's
     /// log, which can grow to `log_bytes_max`.
-    fn free_space(&self, space: &SpaceUsage, log_bytes_max: u64) -> FreeSpace {
+    fn free_space(&self, space: &SpaceUsage, backlog: u64, log_bytes_max: u64) -> FreeSpace {
         let free = FreeSpace::of(space, self.thresholds);
         if self.engine == Engine::Memory {
             return free;
         }
-        let backlog = self.backlogs.iter().map(|it| it.load(Ordering::Relaxed)).sum();
-        let logs = log_bytes_max * self.backlogs.len() as u64;
+        let logs = log_bytes_max * self.memory.len() as u64;
         free.less(backlog).map(|bytes| bytes - logs.min(bytes / 2))
     }
 
-    /// Measures the server's space. `before` is the previous level.
-    fn measure(&self, before: SpaceLevel) -> Result<SpaceUsage> {
+    /// Measures the server's space. `before` is the previous level. The server is also full if its
+    /// checkpoints, which cannot be refused, will fill it with `backlog`.
+    fn measure(&self, before: SpaceLevel, backlog: u64) -> Result<SpaceUsage> {
         let space = |of, DiskSpaceUsage { used, capacity }: DiskSpaceUsage| {
-            let level = self.thresholds.level(used, capacity, before);
+            let level = match self.thresholds.level(used + backlog, capacity, before) {
+                SpaceLevel::Hard => SpaceLevel::Hard,
+                _ => self.thresholds.level(used, capacity, before),
+            };
             SpaceUsage { level, of, used, capacity }
         };
         let spaces = match self.engine {
@@ -209,18 +233,25 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
         sleep(next.since(clock::now()).into()).await;
         next = clock::now() + if has_caches { CACHE_INTERVAL } else { INTERVAL };
-        let written = context.gauge.shared.written();
-        driver.with(|_, runtime| {
+        let progress = driver.with(|machine, runtime| {
             context.gauge.hold(worker, runtime.memory_bytes());
-            let backlog = runtime.engine.durable().map_or(0, |it| it.backlog());
-            context.gauge.backlogs[usize::from(worker.0)].store(backlog, Ordering::Relaxed);
             let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
             *context.gauge.store(worker.0.into()) = store;
+            let (backlog, idle_backlog) = match runtime.engine.durable() {
+                Some(engine) if engine.frozen().is_some() => {
+                    (engine.backlog() + CHECKPOINT_FILES * context.log_file_bytes, 0)
+                }
+                Some(engine) => (engine.backlog(), engine.backlog()),
+                None => (0, 0),
+            };
+            let written = machine.space_claims().written;
+            context.gauge.record(worker, WriteProgress { written, backlog, idle_backlog })
         });
         let before = known.map_or(SpaceLevel::Ok, |it| it.level);
         // A hung disk must not block requests that are served from memory.
         let measuring = context.clone();
-        let measured = tokio::task::spawn_blocking(move || measuring.gauge.measure(before)).await;
+        let measure = move || measuring.gauge.measure(before, progress.idle_backlog);
+        let measured = tokio::task::spawn_blocking(measure).await;
         let space = match measured {
             Ok(Ok(space)) => space,
             Ok(Err(error)) => {
@@ -238,7 +269,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             continue;
         }
         let log_bytes_max = CHECKPOINT_FILES * context.log_file_bytes + context.log_lag_bytes;
-        context.gauge.shared.on_measured(context.gauge.free_space(&space, log_bytes_max), written);
+        let free = context.gauge.free_space(&space, progress.backlog, log_bytes_max);
+        context.gauge.shared.on_measured(free, progress.written);
         // Even without an input, the worker gets its new budget.
         driver.inputs([]);
         driver.settle();
@@ -329,7 +361,7 @@ mod tests {
             state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
             memory: (0..2).map(|_| AtomicU64::new(0)).collect(),
             stores: (0..2).map(|_| Mutex::default()).collect(),
-            backlogs: (0..2).map(|_| AtomicU64::new(0)).collect(),
+            progress: Mutex::new(vec![WriteProgress::default(); 2]),
             shared: SharedSpace::default(),
         }
     }
@@ -339,10 +371,12 @@ mod tests {
         assert!(!gauge(Engine::Memory, None).measures());
         let gauge = gauge(Engine::Memory, Some(1_000));
         gauge.hold(WorkerId(0), 500);
-        let space = gauge.measure(SpaceLevel::Ok).expect("memory can be measured");
+        let space = gauge.measure(SpaceLevel::Ok, 0).expect("memory can be measured");
         assert_eq!((space.level, space.used), (SpaceLevel::Ok, 500));
+        let space = gauge.measure(SpaceLevel::Ok, 500).expect("memory can be measured");
+        assert_eq!((space.level, space.used), (SpaceLevel::Hard, 500), "a backlog counts");
         gauge.hold(WorkerId(1), 500);
-        let space = gauge.measure(SpaceLevel::Ok).expect("memory can be measured");
+        let space = gauge.measure(SpaceLevel::Ok, 0).expect("memory can be measured");
         assert_eq!(
             (space.level, space.of, space.used),
             (SpaceLevel::Hard, Resource::Memory, 1_000)
@@ -351,10 +385,10 @@ mod tests {
 
     #[test]
     fn the_fuller_of_capacity_and_file_system_counts() {
-        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok).expect("a directory");
+        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok, 0).expect("a directory");
         assert_eq!(all.of, Resource::Disk);
         assert!(all.used > 0 && all.used <= all.capacity, "{all:?}");
-        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok).expect("a directory");
+        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok, 0).expect("a directory");
         assert_eq!(
             (own.level, own.capacity),
             (SpaceLevel::Hard, 1),
@@ -362,7 +396,7 @@ mod tests {
         );
         assert!(own.used < all.used, "{own:?} compared with {all:?}");
         let roomy =
-            gauge(Engine::Durable, Some(64 << 20)).measure(SpaceLevel::Ok).expect("a directory");
+            gauge(Engine::Durable, Some(64 << 20)).measure(SpaceLevel::Ok, 0).expect("a directory");
         assert_eq!(roomy.capacity, 64 << 20, "it is emptier, but is reached first");
     }
 }

@@ -1,4 +1,4 @@
-//! Shares a server's free space among the intents of its workers (rule 79).
+//! Shares a server's free space among the writes of its workers (rules 16 and 79).
 //!
 //! ```text
 //!   limit             = free space at the last measurement + bytes written before that
@@ -21,7 +21,6 @@ pub struct SharedSpace {
     /// Both are `u64::MAX` until the first measurement.
     limit_for_writes: AtomicU64,
     limit_with_reserve: AtomicU64,
-    written: AtomicU64,
     claimed: AtomicU64,
 }
 
@@ -37,17 +36,12 @@ impl Default for SharedSpace {
         SharedSpace {
             limit_for_writes: AtomicU64::new(u64::MAX),
             limit_with_reserve: AtomicU64::new(u64::MAX),
-            written: AtomicU64::new(0),
             claimed: AtomicU64::new(0),
         }
     }
 }
 
 impl SharedSpace {
-    pub fn written(&self) -> u64 {
-        self.written.load(SeqCst)
-    }
-
     /// `written` was read before the measurement began, which may have missed all later writes.
     pub fn on_measured(&self, free: FreeSpace, written: u64) {
         let limit = free.map(|bytes| bytes.saturating_add(written));
@@ -63,7 +57,6 @@ impl WorkerSpaceBudget {
         let before = std::mem::replace(&mut self.published, claims);
         if before != claims {
             shared.claimed.fetch_add(claims.total().wrapping_sub(before.total()), SeqCst);
-            shared.written.fetch_add(claims.written - before.written, SeqCst);
         }
         let for_writes = Some(shared.limit_for_writes.load(SeqCst)).filter(|it| *it < u64::MAX)?;
         let limit = FreeSpace { for_writes, with_reserve: shared.limit_with_reserve.load(SeqCst) };
@@ -93,11 +86,10 @@ mod tests {
         measure(100, 0);
         assert_eq!((exchange(one, 0, 60), exchange(other, 0, 0)), (Some(100), Some(40)));
 
-        let written = shared.written();
         assert_eq!(exchange(one, 30, 30), None);
-        measure(100, written);
+        measure(100, 0);
         assert_eq!(exchange(other, 0, 0), None, "the measurement has missed the write");
-        measure(70, shared.written());
+        measure(70, 30);
         assert_eq!(exchange(other, 0, 0), None);
 
         exchange(one, 30, 0);

@@ -176,6 +176,42 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
 }
 
 #[test]
+fn a_burst_of_large_writes_leaves_the_reserve() {
+    isolated(|| {
+        run("ip", "link set lo up");
+        let settings = vec!["suspect = \"2s\"".to_owned(), "grace = \"2s\"".to_owned()];
+        let plan = ClusterSpec { spawn: false, servers: 2, settings, ..ClusterSpec::default() };
+        let mut cluster = TestCluster::create(&plan);
+        let mut disk = Disk::mount(&cluster.config().servers()[1].state, "200m");
+        cluster.start_all().expect("the binary starts");
+        let client = client(&cluster);
+        until_healthy(&client);
+        disk.take(86);
+        until_level(&client, |level| level == SpaceLevel::Soft);
+
+        let (session, large) =
+            (client.session().with_timeout(RECOVERY_TIMEOUT), value(1, 1_000_000));
+        let puts = (0..60).map(|number| session.put(key(number), large.clone()));
+        for result in block_on(futures_util::future::join_all(puts)) {
+            match result {
+                Ok(_) | Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { .. }), .. }) => {
+                }
+                Err(other) => panic!("{other}"),
+            }
+        }
+        let found = rustix::fs::statvfs(&disk.at).expect("the small disk is mounted");
+        let free_per_mille = found.f_bfree * 1_000 / found.f_blocks;
+        assert!(free_per_mille >= 10, "{free_per_mille} thousandths of the disk are free");
+        let log = log_of_small(&cluster);
+        assert!(
+            !log.contains("the disk is full") && !log.contains("checkpoint postponed"),
+            "{log}"
+        );
+        block_on(session.delete(key(0))).expect("deletes continue");
+    });
+}
+
+#[test]
 fn a_completely_full_disk_loses_no_write() {
     isolated(|| {
         let (mut cluster, mut disk, client, session) = filled("320m");

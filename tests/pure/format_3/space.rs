@@ -1,17 +1,20 @@
 //! Goal: an intent is admitted only if it fits twice in the space that other intents have left, and
-//! removals are always admitted (rule 79).
+//! removals are always admitted (rule 79). A burst of plain writes stops when it has used up the
+//! measured space of any replica (rule 16).
 //! Method: the test plays the coordinators, and the driver that sets the worker's budget.
 
-use tandem_protocol::message::Action;
+use tandem_protocol::message::{Action, PeerMessage};
 use tandem_protocol::space::FreeSpace;
 use tandem_protocol::types::ServerId;
 use tandem_replication::effect::WorkerInput;
+use tandem_replication::worker::harness::open_primary;
 
 use super::*;
 use crate::format_2::update;
 
 const VALUE_BYTES: u64 = 100_000;
 const FULL: Reply = Reply::Refused(Refusal::Full { server: ServerId(1) });
+const BUSY: Reply = Reply::Refused(Refusal::Busy);
 
 /// Reports a measurement that has found space for this many values.
 fn measure(node: &mut Node, values: u64) {
@@ -78,4 +81,39 @@ fn deletes_need_no_space() {
     measure(&mut node, 0);
     let deletes = batch((0..4).map(|index| update(&key(0, index), Action::Delete, "")));
     assert_eq!(outcome(stage_in(&mut node, 0, deletes).1), Outcome::Staged { parts: 2 });
+}
+
+fn plain_put(set: u16, index: usize) -> Command {
+    Command::Put { key: key(set, index), value: vec![0; VALUE_BYTES as usize].into() }
+}
+
+#[test]
+fn plain_writes_count_against_the_last_measurement() {
+    let mut node = node();
+    for _ in 0..2 {
+        measure(&mut node, 10);
+        let refused = (0..20).find(|&index| node.call(plain_put(index as u16 % 2, index)) == BUSY);
+        assert!(matches!(refused, Some(10 | 11)), "{refused:?}");
+    }
+    assert_eq!(node.call(standalone(values(0, 1))), BUSY);
+    let delete = batch([update(&key(0, 0), Action::Delete, "")]);
+    assert!(node.call(standalone(delete)).position().is_some());
+
+    node.run_for(200);
+    for index in 0..20 {
+        let small = standalone(batch([put(&key(0, index), "small")]));
+        assert!(node.call(small).position().is_some(), "these are no burst");
+    }
+}
+
+#[test]
+fn writes_in_flight_count_against_the_report_of_a_secondary() {
+    let mut harness = open_primary(ServerLimits::default());
+    let free = FreeSpace::default().map(|_| 5 * VALUE_BYTES);
+    harness.peer(10, PeerMessage::FreeSpace { set: SET, free });
+    let refused = (0..10).find(|&index| {
+        let request = harness.request(plain_put(0, index));
+        harness.answer(request) == Some(&BUSY)
+    });
+    assert_eq!(refused, Some(5));
 }

@@ -4,7 +4,7 @@
 //!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: only consumers can
 //! ```
 
-use tandem_protocol::message::{Batch, Refusal};
+use tandem_protocol::message::{Batch, BatchRole, Command, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{FreeSpace, SpaceLevel};
@@ -82,6 +82,37 @@ pub fn check_intent_space(
     let needed = (INTENT_COPIES * bytes) as u64;
     let short = own.into_iter().chain(others).find(|&(_, free)| usable(free) < needed);
     short.map_or(Ok(()), |(server, _)| Err(Refusal::Full { server }))
+}
+
+/// Whether a write must wait for a measurement of space, because the writes since the last one may
+/// have used up the free space of a replica's server (rule 16).
+#[inline]
+pub fn awaits_measurement(
+    ctx: &ReplicaContext<'_>,
+    followers: &Followers,
+    write: &Command,
+) -> bool {
+    if !ctx.counters.recent_writes.is_burst(ctx.now) {
+        return false;
+    }
+    // A follower's report may not include the entries that are on their way.
+    let in_flight = (ctx.memory.primary_writes + ctx.memory.large_writes) as u64;
+    let is_short = ctx.free_space().is_some_and(|free| free.for_writes == 0)
+        || followers.free_space().any(|(_, free)| free.for_writes <= in_flight);
+    // On a full server, the evaluation refuses the writes that add data.
+    is_short && may_store(write) && SpaceShortage::of(ctx, followers).full.is_none()
+}
+
+/// Whether a write may store data, other than in the parts that `check_intent_space` admits.
+fn may_store(write: &Command) -> bool {
+    let Command::Batch(command) = write else { return write.stores() };
+    match command.role {
+        BatchRole::Upload { .. } | BatchRole::Stage { .. } => false,
+        BatchRole::Script(_) => true,
+        BatchRole::Standalone | BatchRole::Prepare { .. } | BatchRole::Commit { .. } => {
+            write.stores()
+        }
+    }
 }
 
 /// Turns the first refusals of a shortage into retries.

@@ -25,6 +25,7 @@ use super::evaluate::{Mutation, UnchangedOutcome, check_ttl_allowed};
 use super::leases::read_revoked_keys;
 use super::primary_ack::apply_key_rule;
 use super::requests::QueuedRequest;
+use super::space::awaits_measurement;
 use super::task::Job;
 use crate::dedup::DedupLookup;
 use crate::replica::ReplicaContext;
@@ -80,6 +81,9 @@ impl Primary {
         }
         if !self.check_write(state, ctx, &mut queued) {
             return;
+        }
+        if awaits_measurement(ctx, &self.followers, &queued.request.command) {
+            return ctx.refuse(handle, Refusal::Busy);
         }
         if queued.batch().is_some_and(|command| matches!(command.role, BatchRole::Stage { .. })) {
             // The reply to a retry must not overtake the attempt that is being evaluated.
@@ -297,7 +301,11 @@ impl Primary {
         if let Some(watch) = &mut state.watch {
             watch.on_entries_received(ctx.now, std::slice::from_ref(&entry));
         }
+        let window_bytes = state.log.window_bytes();
         state.log.push(entry);
+        if requester.is_some() {
+            ctx.counters.recent_writes.add(ctx.now, state.log.window_bytes() - window_bytes);
+        }
         state.mark_dirty(ctx);
         if let Some(entry) = appended {
             self.update_tables(state, ctx, &entry);

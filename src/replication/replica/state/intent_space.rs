@@ -16,8 +16,8 @@ use super::ReplicaState;
 /// An intent is stored as a system row, and then as the rows that it changes.
 pub const INTENT_COPIES: usize = 2;
 
-/// A smaller intent of one row is left to the reserve, like any other write. So small transactions
-/// cause no reports, and no synchronization between workers.
+/// A smaller intent of one row counts as a plain write. So few small transactions cause a report,
+/// or synchronization between workers.
 pub const CLAIMING_INTENT_BYTES_MIN: usize = 64 << 10;
 
 /// The claim of a part that the primary may have admitted, and that has not arrived yet.

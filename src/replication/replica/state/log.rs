@@ -146,6 +146,12 @@ impl ReplicaLog {
         self.intent_bytes
     }
 
+    /// The bytes of the window, apart from the intents that claim space.
+    #[inline]
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.bytes - self.intent_bytes
+    }
+
     #[must_use]
     pub fn window_ops(&self) -> usize {
         self.window.len()

@@ -208,6 +208,7 @@ impl ReplicaState {
 
     /// Commits the next entry: records it in all tables, and applies it to the store.
     pub fn commit_next(&mut self, ctx: &mut ReplicaContext<'_>) -> Option<Rc<ReplicationLogEntry>> {
+        let window_bytes = self.log.window_bytes();
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
         self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
@@ -217,8 +218,12 @@ impl ReplicaState {
         }
         let intent_bytes = self.resident.intent_bytes();
         self.resident.record(&entry, revision);
-        ctx.counters.written_intent_bytes +=
-            intent_space::written_bytes(&entry, intent_bytes, self.resident.intent_bytes()) as u64;
+        match intent_space::written_bytes(&entry, intent_bytes, self.resident.intent_bytes()) {
+            0 => {
+                ctx.counters.written_plain_bytes += (window_bytes - self.log.window_bytes()) as u64
+            }
+            bytes => ctx.counters.written_intent_bytes += bytes as u64,
+        }
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
         self.changed_keys.take_if(|changed| !changed.record(&entry));
