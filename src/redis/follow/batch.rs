@@ -57,6 +57,8 @@ pub struct FollowBatch {
     pub required: BTreeSet<Bytes>,
     /// The keys that the commands may delete, or whose TTL they may remove, as a side effect.
     pub uncertain: BTreeSet<Bytes>,
+    /// The keys of the commands that may fail, although the batch commits.
+    pub fallible: BTreeSet<Bytes>,
     pub changes: TrackedChanges,
     /// The number of commands and snapshot items that are left out on request.
     pub skipped: u64,
@@ -256,6 +258,9 @@ impl BatchPlanner<'_> {
         }
         if keys.iter().any(|key| !self.scope.has_key(key) || !replaces && self.is_unusable(key)) {
             return keys.iter().for_each(|key| self.mark_stale(key));
+        }
+        if !replaces || restored.is_some() {
+            self.batch.fallible.extend(keys.iter().cloned());
         }
         for key in keys.iter().filter(|_| !replaces) {
             self.require(key);

@@ -56,7 +56,7 @@ pub(super) struct CheckpointDetails {
     pub loading: Vec<ShardPosition>,
     /// For each shard, the offset after which its stream has changed no data, if that is known.
     pub last_writes: Vec<u64>,
-    /// The last transaction has applied commands, whose errors only the next one can record.
+    /// The last transaction has applied commands, whose errors only the next one can count.
     pub is_unconfirmed: bool,
 }
 

@@ -169,9 +169,12 @@ impl CheckpointWriter {
     ) -> Result<CommitAttempt, FollowEnd> {
         let first_probe = batch.commands.len();
         let probes = self.add_probes(&mut batch);
+        let if_successful = self.assume_failures(&mut batch);
         let element_bytes_max = self.session().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
         let mut journal = self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
-        let next = self.next_checkpoint(&mut batch, &journal, phase);
+        let mut next = self.next_checkpoint(&mut batch, &journal, phase);
+        // A cutover waits for the next checkpoint, which counts those that remain stale.
+        next.stale_keys -= if_successful.len() as u64;
         if !journal.appended.is_empty() {
             let appended = std::mem::take(&mut journal.appended);
             batch.commands.push(self.on_journal("RPUSH", appended));
@@ -206,6 +209,10 @@ impl CheckpointWriter {
             }
         };
         self.index.on_committed(journal);
+        // The caller marks the keys of failed commands in the write that has these corrections.
+        if !replies.is_empty() {
+            if_successful.into_iter().for_each(|(key, state)| self.index.correct(key, state));
+        }
         for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {
             self.on_probed(probe, reply);
         }
@@ -262,6 +269,22 @@ impl CheckpointWriter {
             probes.push(KeyProbe { key: hash, deadline_ms });
         }
         probes
+    }
+
+    /// Makes the keys of commands that may fail stale, because the replies may be lost, or this
+    /// process may end before it has recorded an error. Returns their states after a success.
+    fn assume_failures(&self, batch: &mut FollowBatch) -> Vec<(KeyHash, TrackedState)> {
+        let mut if_successful = Vec::new();
+        for key in std::mem::take(&mut batch.fallible) {
+            let hash = KeyHash::of(&key);
+            let state = batch.changes.get(&hash).cloned().unwrap_or_else(|| self.index.state(hash));
+            if !matches!(state, TrackedState::Stale(_) | TrackedState::Omitted(_)) {
+                // A slice would keep a whole buffer of the stream in memory.
+                batch.changes.insert(hash, TrackedState::Stale(Bytes::copy_from_slice(&key)));
+                if_successful.push((hash, state));
+            }
+        }
+        if_successful
     }
 
     fn on_probed(&mut self, KeyProbe { key, deadline_ms }: KeyProbe, reply: &RespReply) {

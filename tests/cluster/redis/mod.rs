@@ -14,6 +14,7 @@ mod executors;
 mod format1;
 mod functions;
 mod groups;
+mod import;
 mod large;
 mod leases;
 mod limits;
