@@ -14,6 +14,7 @@ use crate::commands::CommandCall;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::at_primary::ParsedCall;
+use crate::execution::cluster::buffers_full;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::executor::Executor;
 use crate::execution::lease_ttls::LeaseTtlResolver;
@@ -21,7 +22,7 @@ use crate::execution::pipelines::{PipelineQueue, RespPipeline, needs_reservation
 use crate::execution::script_groups;
 use crate::execution::waiting_scripts::GROUP_COMMANDS_MAX;
 use crate::plan::CommandSize;
-use crate::resp::reply::RespReply;
+use crate::resp::reply::{RespReply, value_bytes};
 
 pub struct CommandQueue {
     id: ConnectionId,
@@ -151,8 +152,13 @@ impl CommandQueue {
         if has_failed && !self.is_cancelled(socket, None) {
             self.on_failure(socket);
         }
-        for result in results {
+        // The first reply does not wait.
+        let mut held_bytes = results.iter().skip(1).flatten().map(value_bytes).sum();
+        let mut results = results.into_iter().peekable();
+        while let Some(result) = results.next() {
+            socket.hold_results(held_bytes);
             socket.reply(result.unwrap_or_else(|error| error)).await;
+            held_bytes -= results.peek().and_then(|next| next.as_ref().ok()).map_or(0, value_bytes);
         }
     }
 
@@ -161,6 +167,7 @@ impl CommandQueue {
         let mut pipeline = self.new_pipeline(&commands, steps);
         let mut lease_ttls = LeaseTtlResolver::default();
         let mut results = Vec::new();
+        let mut has_memory = true;
         for command in commands.drain(..) {
             let mut outcome = match command.operations().next() {
                 Some(_) => pipeline.next_outcome(),
@@ -172,6 +179,7 @@ impl CommandQueue {
                     return socket.abort();
                 };
                 pipeline = returned;
+                has_memory = socket.hold_results(pipeline.result_bytes());
                 socket.now = clock::now();
                 self.cancel_backlog(socket, pipeline.cancellation());
                 outcome = pipeline.next_outcome();
@@ -180,6 +188,14 @@ impl CommandQueue {
             let reply_bytes_max = executor.cluster.options.reply_bytes_max;
             let is_large_read = |error: &Error| needs_reservation(error, reply_bytes_max);
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
+                CommandOutcome::Done
+                    if !has_memory
+                        && command.operations().next().is_some()
+                        && !command.has_write_step() =>
+                {
+                    command.operations().for_each(|_| drop(pipeline.next_result()));
+                    buffers_full()
+                }
                 CommandOutcome::Done => {
                     results.extend(command.operations().filter_map(|_| pipeline.next_result()));
                     if command.operations().any(|operation| operation.format.reports_ttl()) {
@@ -208,7 +224,13 @@ impl CommandQueue {
                 CommandOutcome::Failed(error) => self.failure_reply(&error, &command),
                 CommandOutcome::Cancelled => cancelled(),
             };
-            socket.reply_in_batch(reply).await;
+            socket.hold_results(pipeline.result_bytes());
+            // Without memory, the later results must be dropped before any wait for the client.
+            if has_memory || pipeline.result_bytes() == 0 {
+                socket.reply_in_batch(reply).await;
+            } else {
+                socket.buffer_reply(reply).await;
+            }
             if socket.is_closing {
                 return;
             }

@@ -12,7 +12,7 @@ use super::output::ConnectionWriter;
 use super::pending::UnansweredCommands;
 use super::tracking::ClientTracking;
 use crate::execution::offload::{YIELD_INTERVAL, has_many_elements};
-use crate::memory::BufferReservation;
+use crate::memory::{BufferReservation, EXEMPT_BYTES};
 use crate::pubsub::{PushMessage, PushQueue};
 use crate::resp::failure::Failure;
 use crate::resp::reply::{RespReply, RespVersion};
@@ -42,6 +42,8 @@ pub struct ClientSocket {
     /// Dropped when the client no longer waits for a reply.
     recipient: Option<RecipientGuard>,
     reservation: BufferReservation,
+    /// The size of the results that wait for their turn in `output`, if that is large.
+    held_bytes: usize,
     polled_at: Time,
     /// The latest reading of the clock. Commands that are parsed together share one reading, and so
     /// do replies that arrive together.
@@ -62,6 +64,7 @@ impl ClientSocket {
             output: ConnectionWriter::new(writer),
             unanswered: UnansweredCommands::new(server.clone(), record.clone()),
             reservation: server.shared.buffers.reserve(),
+            held_bytes: 0,
             server,
             record,
             version: RespVersion::Resp2,
@@ -93,13 +96,7 @@ impl ClientSocket {
             true => WRITE_BYTES,
             false => self.server.cluster.options.reply_bytes_max,
         };
-        match self.unanswered.on_reply(&reply, self.now) {
-            true if has_many_elements(&reply) => {
-                Box::pin(self.output.push_large(reply, self.version)).await;
-            }
-            true => self.output.push(&self.explain_denial(reply), self.version),
-            false => {}
-        }
+        self.buffer_reply(reply).await;
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
             while !self.update_reservation() && self.output.buffer.len() >= WRITE_BYTES
@@ -117,6 +114,29 @@ impl ClientSocket {
             tokio::task::yield_now().await;
             self.on_wake_up();
         }
+    }
+
+    /// Buffers a reply without waiting for the client, even above the buffer's limit.
+    pub async fn buffer_reply(&mut self, reply: RespReply) {
+        match self.unanswered.on_reply(&reply, self.now) {
+            true if has_many_elements(&reply) => {
+                Box::pin(self.output.push_large(reply, self.version)).await;
+            }
+            true => self.output.push(&self.explain_denial(reply), self.version),
+            false => {}
+        }
+    }
+
+    /// Counts the results that the caller keeps while earlier replies wait for the client. Returns
+    /// false if the shared memory has no room for them.
+    pub fn hold_results(&mut self, bytes: usize) -> bool {
+        let is_large = bytes > EXEMPT_BYTES;
+        let fits = !(is_large && self.server.shared.buffers.is_overdrawn());
+        if is_large || self.held_bytes > 0 {
+            self.held_bytes = if is_large { bytes } else { 0 };
+            self.update_reservation();
+        }
+        fits
     }
 
     /// Sends a reply that has the only copy of some data. Returns false only if the socket has
@@ -206,9 +226,10 @@ impl ClientSocket {
         fits
     }
 
-    /// Whether both buffers fit into the memory that all connections share.
+    /// Whether both buffers and the held results fit into the memory that all connections share.
     fn update_reservation(&mut self) -> bool {
-        self.reservation.resize(self.input.buffered_bytes() + self.output.buffer.len())
+        let buffered_bytes = self.input.buffered_bytes() + self.output.buffer.len();
+        self.reservation.resize(buffered_bytes + self.held_bytes)
     }
 
     async fn write_or_close(&mut self) {

@@ -283,10 +283,14 @@ impl ClusterAccess {
 /// A reply with so many bytes of values is large, and other replies have filled the buffers.
 pub fn check_buffer_space(buffers: Option<&BufferBudget>, bytes: usize) -> Result<(), RespReply> {
     if bytes > EXEMPT_BYTES && buffers.is_some_and(BufferBudget::is_overdrawn) {
-        let cause = "not applied: unread replies have filled the sidecar's buffers; retry later";
-        return Err(RespReply::Error(Failure::OutOfSpace(cause.to_owned())));
+        return Err(buffers_full());
     }
     Ok(())
+}
+
+pub fn buffers_full() -> RespReply {
+    let cause = "not applied: unread replies have filled the sidecar's buffers; retry later";
+    RespReply::Error(Failure::OutOfSpace(cause.to_owned()))
 }
 
 /// # Errors

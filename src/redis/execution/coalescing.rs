@@ -24,6 +24,7 @@ use super::lease_ttls::lease_ttl_ms;
 use crate::commands::errors::{error_reply, is_unavailable, unexpected_result};
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
+use crate::memory::{BufferReservation, EXEMPT_BYTES};
 use crate::resp::reply::RespReply;
 
 /// The maximum number of commands in a batch.
@@ -41,6 +42,8 @@ pub struct CoalescedCommands {
     reads: usize,
     key_commands: VecDeque<PendingReply>,
     completions: Vec<Completion>,
+    /// Counts the values that were read, if they are large, until the last reply.
+    reservation: Option<BufferReservation>,
 }
 
 /// The operation on one key.
@@ -206,12 +209,19 @@ impl CoalescedCommands {
                     let excess = (read_bytes + value.len()).saturating_sub(READ_BYTES_MAX);
                     let buffers = cluster.buffers.get().map(Arc::as_ref);
                     let checked = check_reply_size(cluster.reply_bytes_max(), excess)
-                        .and_then(|()| check_buffer_space(buffers, value.len()));
+                        .and_then(|()| check_buffer_space(buffers, read_bytes + value.len()));
                     if let Err(error) = checked {
                         operation.dropped = Some(Box::new(error));
                         continue;
                     }
                     read_bytes += value.len();
+                    if let Some(buffers) =
+                        cluster.buffers.get().filter(|_| read_bytes > EXEMPT_BYTES)
+                    {
+                        self.reservation
+                            .get_or_insert_with(|| buffers.reserve())
+                            .resize(read_bytes);
+                    }
                 }
                 operation.answer = Some(answer);
             }
@@ -259,6 +269,7 @@ impl CoalescedCommands {
             self.operations.clear();
             self.by_key.clear();
             self.reads = 0;
+            self.reservation = None;
         }
         Some(reply)
     }

@@ -17,7 +17,7 @@ use super::cluster::ClusterAccess;
 use super::coalescing::CoalescedCommands;
 use super::lease_ttls::LeaseTtlResolver;
 use super::offload::build_reply;
-use super::pipelines::{RespPipeline, needs_reservation, unreserved_read_bytes};
+use super::pipelines::{RespPipeline, execute_unreserved, needs_reservation};
 use super::{keyspace, optimistic, per_key_set, script_groups};
 use crate::commands::CommandCall;
 use crate::commands::errors::error_reply;
@@ -218,23 +218,27 @@ impl Executor {
         for command in commands {
             self.cluster.await_transactions(command).await;
         }
-        let execute = |read_bytes_max| {
+        let batch = || {
             let steps = commands.iter().flat_map(ParsedCommand::steps).collect();
+            Batch { conditions: conditions.clone(), steps }
+        };
+        let execute = |read_bytes_max| {
             let limits = TransactionLimits { patience: None, read_bytes_max: Some(read_bytes_max) };
-            self.session
-                .execute_batch_within(Batch { conditions: conditions.clone(), steps }, limits)
+            self.session.execute_batch_within(batch(), limits)
         };
         let (buffer_bytes, reply_bytes_max) =
             (self.cluster.options.reply_bytes_max, self.cluster.reply_bytes_max());
         let outcome = match self.session.reserve_memory() {
             None => execute(reply_bytes_max).await,
-            Some(reservation) => match execute(unreserved_read_bytes(buffer_bytes)).await {
-                Err(error) if needs_reservation(&error, buffer_bytes) => {
-                    reservation.grow(reply_bytes_max, &self.session).await?;
-                    execute(reply_bytes_max).await
+            Some(reservation) => {
+                match execute_unreserved(&self.session, batch(), None, buffer_bytes).await {
+                    Err(error) if needs_reservation(&error, buffer_bytes) => {
+                        reservation.grow(reply_bytes_max, &self.session).await?;
+                        execute(reply_bytes_max).await
+                    }
+                    outcome => outcome,
                 }
-                outcome => outcome,
-            },
+            }
         };
         Ok(match outcome? {
             BatchOutcome::Committed { mut results, .. } => {

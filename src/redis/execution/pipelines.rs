@@ -2,6 +2,7 @@
 //! of the ordered pipelines of the thread's connections.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -9,19 +10,28 @@ use futures_util::{FutureExt, StreamExt};
 use tandem_client::{BatchOutcome, Error, Session};
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::message::Batch;
+use tandem_protocol::message::{Batch, Refusal};
+use tandem_protocol::time::Span;
 use tandem_session::coordinator::TransactionLimits;
 use tandem_session::pipeline::{
     BatchFailure, BatchId, BatchOwner, ConnectionId, OrderedPipeline, PipelineScheduler,
     SchedulerEffect, SchedulerInput,
 };
+use tandem_session::session::NotDoneReason;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
 use crate::commands::errors::{error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
+use crate::memory::EXEMPT_BYTES;
 use crate::plan::CommandSize;
 use crate::random::random_number;
+
+/// So many reads at a time may each take `unreserved_read_bytes`. Further ones get less.
+const FULL_READS_MAX: usize = 16;
+
+/// The number of read-only transactions of steps that all threads have in flight.
+static READS_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 
 pub type RespPipeline = OrderedPipeline<Error>;
 
@@ -34,14 +44,60 @@ pub struct PipelineQueue {
 
 /// The bytes that a transaction of steps may read without a reservation of memory. A pipeline that
 /// reads more runs one command at a time, so this is a good part of the reply buffer.
-pub(super) fn unreserved_read_bytes(reply_bytes_max: usize) -> usize {
+fn unreserved_read_bytes(reply_bytes_max: usize) -> usize {
     (reply_bytes_max / 16).max(1 << 20)
 }
 
-/// Whether a read has stopped at `unreserved_read_bytes`.
+/// Whether `execute_unreserved` has stopped a read at its limit.
 pub fn needs_reservation(error: &Error, reply_bytes_max: usize) -> bool {
-    let bytes_max = u32::try_from(unreserved_read_bytes(reply_bytes_max)).unwrap_or(u32::MAX);
+    has_stopped_at(error, unreserved_read_bytes(reply_bytes_max))
+}
+
+fn has_stopped_at(error: &Error, bytes_max: usize) -> bool {
+    let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
     error.transaction_limit().and(error.size_limit()) == Some(bytes_max)
+}
+
+/// One of `READS_IN_FLIGHT`, and the bytes that it may read.
+struct ReadAllowance(usize);
+
+impl ReadAllowance {
+    /// The size of a result is unknown in advance. The limit is inversely proportional to the
+    /// number of reads in flight, so that their sum grows only with the logarithm of that number.
+    fn new(bytes_max: usize) -> ReadAllowance {
+        let reads = READS_IN_FLIGHT.fetch_add(1, Relaxed) + 1;
+        let share = bytes_max.saturating_mul(FULL_READS_MAX) / reads;
+        ReadAllowance(share.clamp(EXEMPT_BYTES, bytes_max))
+    }
+}
+
+impl Drop for ReadAllowance {
+    fn drop(&mut self) {
+        READS_IN_FLIGHT.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Runs a batch without a reservation of memory. A large read fails: see `needs_reservation`.
+pub(super) async fn execute_unreserved(
+    session: &Session,
+    batch: Batch,
+    patience: Option<Span>,
+    reply_bytes_max: usize,
+) -> Result<BatchOutcome, Error> {
+    let full_bytes = unreserved_read_bytes(reply_bytes_max);
+    let allowance = batch.is_read_only().then(|| ReadAllowance::new(full_bytes));
+    let allowed_bytes = allowance.as_ref().map_or(full_bytes, |allowance| allowance.0);
+    let limits = TransactionLimits { patience, read_bytes_max: Some(allowed_bytes) };
+    let outcome = session.execute_batch_within(batch, limits).await;
+    let has_stopped = outcome.as_ref().is_err_and(|error| has_stopped_at(error, allowed_bytes));
+    match outcome {
+        Err(Error::NotDone { what, .. }) if has_stopped => {
+            let bytes_max = u32::try_from(full_bytes).unwrap_or(u32::MAX);
+            let why = NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }).into();
+            Err(Error::NotDone { what, why })
+        }
+        outcome => outcome,
+    }
 }
 
 /// The connections' handle to the task, which ends when the handle is dropped.
@@ -129,9 +185,7 @@ async fn drive(
                     };
                     // A slow participant must leave time for the commit, or its outcome is unknown.
                     let patience = patience.map(|it| it.min((group_timeout / 2).into()));
-                    let read_bytes_max = Some(unreserved_read_bytes(reply_bytes_max));
-                    let limits = TransactionLimits { patience, read_bytes_max };
-                    running.push(execute(session, id, batch, limits));
+                    running.push(execute(session, id, batch, patience, reply_bytes_max));
                 }
                 SchedulerEffect::Return { connection, pipeline } => {
                     let owner = owners.remove(&connection).expect("a pipeline has an owner");
@@ -147,9 +201,10 @@ async fn execute(
     session: Session,
     id: BatchId,
     batch: Batch,
-    limits: TransactionLimits,
+    patience: Option<Span>,
+    reply_bytes_max: usize,
 ) -> SchedulerInput<Error> {
-    let result = match session.execute_batch_within(batch, limits).await {
+    let result = match execute_unreserved(&session, batch, patience, reply_bytes_max).await {
         Ok(BatchOutcome::Committed { results, .. }) => Ok(results),
         Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("a pipeline has no conditions"),
         Err(error) if !error.had_no_effect() => Err(BatchFailure::Unknown(error)),

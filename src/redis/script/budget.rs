@@ -25,6 +25,11 @@ pub const SMALL_HEAP_BYTES_MAX: usize = 8 << 20;
 /// Together they may take twice the limit of one script.
 static LARGE_HEAPS: AtomicUsize = AtomicUsize::new(0);
 
+/// Only so many interpreters may have a medium heap without a reservation, and keep it when idle.
+const MEDIUM_HEAPS_MAX: usize = 32;
+
+static MEDIUM_HEAPS: AtomicUsize = AtomicUsize::new(0);
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ScriptLimit {
     Time,
@@ -70,6 +75,8 @@ pub struct ScriptBudget {
     earliest_deadline: Cell<u64>,
     /// This interpreter's share of `LARGE_HEAPS`.
     large_heap: Cell<usize>,
+    /// This interpreter is one of `MEDIUM_HEAPS`.
+    has_medium_heap: Cell<bool>,
     /// The size of the heap at the latest check.
     heap_bytes: Cell<usize>,
     kill_flag: RefCell<KillFlag>,
@@ -83,6 +90,7 @@ impl ScriptBudget {
             deadline: Cell::new(Duration::MAX),
             earliest_deadline: Cell::new(u64::MAX),
             large_heap: Cell::default(),
+            has_medium_heap: Cell::default(),
             heap_bytes: Cell::default(),
             kill_flag: RefCell::default(),
             stop: RefCell::default(),
@@ -145,6 +153,15 @@ impl ScriptBudget {
         Ok(())
     }
 
+    /// Whether this interpreter is, or can become, one of the few with a medium heap.
+    pub fn allows_medium_heap(&self) -> bool {
+        if !self.has_medium_heap.get() {
+            let add = |count| (count < MEDIUM_HEAPS_MAX).then_some(count + 1);
+            self.has_medium_heap.set(MEDIUM_HEAPS.fetch_update(Relaxed, Relaxed, add).is_ok());
+        }
+        self.has_medium_heap.get()
+    }
+
     /// Sets this interpreter's share of `LARGE_HEAPS`.
     fn share(&self, bytes: usize) -> mlua::Result<()> {
         let share = bytes - bytes % SMALL_HEAP_BYTES_MAX;
@@ -177,6 +194,7 @@ impl ScriptBudget {
 impl Drop for ScriptBudget {
     fn drop(&mut self) {
         LARGE_HEAPS.fetch_sub(self.large_heap.get(), Relaxed);
+        MEDIUM_HEAPS.fetch_sub(self.has_medium_heap.get().into(), Relaxed);
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 
-use super::budget::{SMALL_HEAP_BYTES_MAX, ScriptLimit};
+use super::budget::{SMALL_HEAP_BYTES_MAX, ScriptBudget, ScriptLimit};
 use super::execution::ScriptState;
 use super::native::{LuaHostState, LuaLibraryBuilder};
 use super::{api, bit, cjson, cmsgpack, convert, failure, math, strings, structs, tables};
@@ -26,8 +26,10 @@ use crate::resp::reply::RespReply;
 /// that the interpreter has room to unwind.
 const HEAP_RESERVE_BYTES: usize = 8 << 20;
 
-/// An interpreter whose heap has grown beyond this is not reused.
-const REUSED_HEAP_BYTES_MAX: usize = 2 << 20;
+/// Every interpreter may have a heap of the first size without a reservation, and a few may have a
+/// medium heap. An interpreter whose heap needs a reservation is not reused.
+const BASE_HEAP_BYTES_MAX: usize = 512 << 10;
+const MEDIUM_HEAP_BYTES_MAX: usize = 2 << 20;
 
 /// The scripts that an interpreter keeps loaded. Loading one of BullMQ's takes longer than running
 /// it.
@@ -73,11 +75,21 @@ pub fn run(
     let outcome = budget.finish().map_or_else(|| result.map_err(failed), Err);
     if outcome.is_ok()
         && !sandbox.host.has_been_large.get()
-        && sandbox.lua.used_memory() <= REUSED_HEAP_BYTES_MAX
+        && heap_reservation(budget, sandbox.lua.used_memory()).is_none()
     {
         IDLE.set(Some(sandbox));
     }
     (outcome, state.evaluation)
+}
+
+/// The working memory that a heap must reserve. The budget limits the sum of what heaps have beyond
+/// `SMALL_HEAP_BYTES_MAX`.
+fn heap_reservation(budget: &ScriptBudget, heap_bytes: usize) -> Option<usize> {
+    if heap_bytes > MEDIUM_HEAP_BYTES_MAX {
+        return Some(SMALL_HEAP_BYTES_MAX);
+    }
+    let is_free = heap_bytes <= BASE_HEAP_BYTES_MAX || budget.allows_medium_heap();
+    (!is_free).then_some(MEDIUM_HEAP_BYTES_MAX)
 }
 
 /// Installs the hook for the running coroutine, and for those that it creates.
@@ -94,9 +106,8 @@ fn install_hook(lua: &Lua, host: Rc<LuaHostState>, is_large: bool) -> mlua::Resu
         let heap_bytes = lua.used_memory();
         host.budget.check_heap(heap_bytes)?;
         host.check_signals()?;
-        if heap_bytes > REUSED_HEAP_BYTES_MAX {
-            // The budget limits the sum of what heaps have beyond this size.
-            host.reserve_heap(SMALL_HEAP_BYTES_MAX)?;
+        if let Some(bytes) = heap_reservation(&host.budget, heap_bytes) {
+            host.reserve_heap(bytes)?;
         }
         if heap_bytes > SMALL_HEAP_BYTES_MAX && tightened != Some(lua.current_thread().to_pointer())
         {

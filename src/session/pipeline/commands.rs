@@ -163,6 +163,12 @@ impl<E: Clone> OrderedPipeline<E> {
         Some(result)
     }
 
+    /// The size of the results that `next_result` has yet to return.
+    #[must_use]
+    pub fn result_bytes(&self) -> usize {
+        self.result_bytes
+    }
+
     /// The effect of the pipeline's failures on later commands of its connection.
     #[must_use]
     pub fn cancellation(&self) -> &Cancellation {

@@ -138,3 +138,51 @@ fn unread_replies_have_a_limit_for_all_connections() {
     assert_error(&redis.ask(&["MGET", "row", "other"]), "OOM");
     assert_eq!(redis.ask(&["STRLEN", "row"]), Integer(1_000_000));
 }
+
+#[test]
+fn medium_heaps_have_a_limit_for_all_scripts() {
+    let (_cluster, sidecar) = start();
+    let mut connections = Vec::from_iter((0..400).map(|_| sidecar.connect()));
+    let before = peak_mebibytes(&sidecar);
+    // The script holds 1.6 MB during several round trips.
+    let script = "local held, part = {}, string.rep('x', 4e4) \
+                  for index = 1, 40 do held[index] = part .. index end \
+                  for _ = 1, 3 do redis.call('get', 'k' .. _) redis.call('dbsize') end \
+                  return #held";
+    connections.iter_mut().for_each(|redis| redis.send(&["EVAL", script, "0"]));
+    connections.iter_mut().for_each(|redis| assert_eq!(redis.receive(), Integer(40)));
+    let growth = peak_mebibytes(&sidecar) - before;
+    assert!(growth < 600, "{growth} MiB");
+}
+
+#[test]
+fn results_that_wait_behind_unread_replies_have_a_limit() {
+    let (_cluster, sidecar) = start();
+    let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["SET", "row", &"x".repeat(60_000)]), ok());
+    // Each reply is small, but together they have 4 MB.
+    let pipeline = "GET row\r\nSTRLEN row\r\n".repeat(66);
+    let mut stalled = Vec::new();
+    let is_refused = |_: &usize| {
+        let mut redis = sidecar.connect();
+        std::io::Write::write_all(redis.stream(), pipeline.as_bytes()).expect("the sidecar reads");
+        let mut first = [0; 4];
+        std::io::Read::read_exact(redis.stream(), &mut first).expect("the sidecar replies");
+        stalled.push(redis);
+        first == *b"-OOM"
+    };
+    let accepted = (0..120).find(is_refused);
+    assert!(accepted.is_some_and(|accepted| accepted > 50), "{accepted:?}");
+    assert_eq!(redis.ask(&["STRLEN", "row"]), Integer(60_000));
+}
+
+#[test]
+fn many_large_reads_in_flight_all_complete() {
+    let (_cluster, sidecar) = start();
+    let mut connections = Vec::from_iter((0..100).map(|_| sidecar.connect()));
+    let (keys, row) = (["a", "b", "c", "d", "e", "f", "g", "h"], "x".repeat(100_000));
+    keys.iter().for_each(|key| assert_eq!(connections[0].ask(&["SET", key, &row]), ok()));
+    connections.iter_mut().for_each(|redis| redis.send(&[&["MGET"], &keys[..]].concat()));
+    let values = Array(vec![BulkString(row.into()); keys.len()]);
+    connections.iter_mut().for_each(|redis| assert!(redis.receive() == values));
+}
