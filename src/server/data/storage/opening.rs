@@ -17,7 +17,8 @@ use super::writer::FULL_RETRY;
 /// The file that marks a directory in which a read found corruption.
 const CORRUPT_MARKER: &str = "damaged";
 
-/// The suffix of a quarantined directory. Further ones also have a number.
+/// The suffix of a quarantined directory, which a number follows. A directory without a number is
+/// from 0.2.0 or earlier, and only an operator deletes it.
 const ASIDE_SUFFIX: &str = ".aside";
 
 /// Opens a worker's data in `directory`. The log has files of `file_bytes`.
@@ -181,34 +182,33 @@ pub fn mark_corrupt(directory: &Path) -> Result<()> {
 /// some keys, like any directory that was quarantined earlier, so only `remains` deletes it.
 fn quarantine(directory: &Path) -> Result<()> {
     let rename = || {
-        let mut aside = persist::with_suffix(directory, ASIDE_SUFFIX);
+        let aside = |count| persist::with_suffix(directory, &format!("{ASIDE_SUFFIX}.{count}"));
         let mut count = 1_u64;
-        while aside.try_exists()? {
+        while aside(count).try_exists()? {
             count += 1;
-            aside = persist::with_suffix(directory, &format!("{ASIDE_SUFFIX}.{count}"));
         }
         // The reserved space holds no data, and the worker's new log needs it.
         let _ = std::fs::remove_file(directory.join("log").join(RESERVE_NAME));
-        std::fs::rename(directory, &aside)?;
+        std::fs::rename(directory, aside(count))?;
         persist::sync_directory(persist::parent(directory))
     };
     rename().with_context(|| format!("cannot quarantine {}", directory.display()))
 }
 
-/// The quarantined predecessors of a worker's directory.
+/// The predecessors of a worker's directory that `quarantine` has renamed.
 ///
 /// # Errors
 /// The state directory cannot be listed.
 pub fn quarantined(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let first = persist::with_suffix(directory, ASIDE_SUFFIX);
-    let is_later = |path: &Path| {
+    let stem = persist::with_suffix(directory, ASIDE_SUFFIX);
+    let is_quarantined = |path: &Path| {
         let count = path.extension().and_then(|it| it.to_str()?.parse::<u64>().ok());
-        count.is_some() && path.file_stem() == first.file_name()
+        count.is_some() && path.file_stem() == stem.file_name()
     };
     let mut found = Vec::new();
     for entry in std::fs::read_dir(persist::parent(directory))? {
         let path = entry?.path();
-        if path.file_name() == first.file_name() || is_later(&path) {
+        if is_quarantined(&path) {
             found.push(path);
         }
     }

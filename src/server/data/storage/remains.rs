@@ -14,6 +14,7 @@ use tandem_protocol::placement;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{Member, WorkerId};
 use tandem_protocol::view::{SetEntry, SetState, View};
+use tandem_replication::worker::Worker;
 
 use super::super::context::ServerContext;
 use super::super::thread::WorkerDriver;
@@ -35,20 +36,8 @@ pub async fn remove_when_unneeded(
     let workers = u16::try_from(context.server.workers.len()).unwrap_or(u16::MAX);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_unneeded = driver.with(|machine, _| {
-            let is_short_of_space = machine.level() >= Some(SpaceLevel::High);
-            let replicas = if is_short_of_space { 1 } else { context.replicas.load(Relaxed) };
-            let view = machine.view();
-            let mut own =
-                view.sets.iter().filter(|it| placement::worker(it.set, workers) == worker);
-            // The remains may have the rows of a range that every member has lost (rule 76).
-            let mut members = machine.replicas().iter().filter(|it| it.is_member());
-            members.all(|it| it.damage().is_empty())
-                && machine
-                    .member()
-                    .is_some_and(|me| own.all(|it| is_restored(view, it, me, replicas)))
-        });
-        if !is_unneeded {
+        let replicas = context.replicas.load(Relaxed);
+        if !driver.with(|machine, _| are_unneeded(machine, worker, workers, replicas)) {
             continue;
         }
         let directory = directory.clone();
@@ -63,6 +52,17 @@ pub async fn remove_when_unneeded(
         }
         return;
     }
+}
+
+/// Whether the key sets of `worker`, whose state is `machine`, no longer need its remains.
+fn are_unneeded(machine: &Worker, worker: WorkerId, workers: u16, replicas: usize) -> bool {
+    let replicas = if machine.level() >= Some(SpaceLevel::High) { 1 } else { replicas };
+    let view = machine.view();
+    let mut own = view.sets.iter().filter(|it| placement::worker(it.set, workers) == worker);
+    // The remains may have the rows of a range that every member has lost (rule 76).
+    let mut members = machine.replicas().iter().filter(|it| it.is_member());
+    members.all(|it| it.damage().is_empty())
+        && machine.member().is_some_and(|me| own.all(|it| is_restored(view, it, me, replicas)))
 }
 
 /// Whether `set` has `replicas` live members, and no longer lists a predecessor of `me`.
@@ -89,11 +89,15 @@ fn remove(directory: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: damaged data is kept while its key set is lost, short of replicas, or waits for it.
-    //! Method: hand-built views.
+    //! Goal: damaged data is kept while its key set is lost, short of replicas, damaged, or waits
+    //! for it. What an earlier version has quarantined is never deleted.
+    //! Method: hand-built views, a worker in its harness, and a state directory.
 
-    use tandem_protocol::types::{ClusterId, Incarnation};
-    use tandem_replication::worker::harness::configuration;
+    use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
+    use tandem_protocol::limits::ServerLimits;
+    use tandem_protocol::types::{ClusterId, Incarnation, Revision};
+    use tandem_replication::effect::WorkerInput;
+    use tandem_replication::worker::harness::{SET, configuration, open_primary};
 
     use super::*;
 
@@ -112,5 +116,28 @@ mod tests {
         assert!(!is_done(&view, successor, 1));
         view.dead.push(other);
         assert!(!is_done(&view, me, 2) && is_done(&view, me, 1));
+    }
+
+    #[test]
+    fn damaged_data_is_kept_while_a_member_has_a_damaged_range() {
+        let mut harness = open_primary(ServerLimits::default());
+        assert!(are_unneeded(&harness.worker, WorkerId(0), 1, 2));
+        let mut ranges = DamagedRanges::default();
+        ranges.insert(DamagedRange { keys: KeyRange::ALL, newest: Revision::default() });
+        harness.input(WorkerInput::Damaged { set: SET, ranges });
+        assert!(!are_unneeded(&harness.worker, WorkerId(0), 1, 2));
+    }
+
+    #[test]
+    fn a_directory_that_an_earlier_version_has_quarantined_stays() {
+        let state = tempfile::tempdir().expect("a temporary directory");
+        let [directory, earlier, own] =
+            ["worker-0", "worker-0.aside", "worker-0.aside.1"].map(|it| state.path().join(it));
+        for path in [&directory.join("log"), &earlier, &own] {
+            std::fs::create_dir_all(path).expect("the directory is writable");
+        }
+        assert!(remove(&directory).expect("the directory is writable"));
+        assert!(earlier.exists() && !own.exists());
+        assert!(!exist(&directory).expect("the directory is readable"));
     }
 }
