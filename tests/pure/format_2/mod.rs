@@ -4,6 +4,7 @@
 
 mod collections;
 mod counts;
+mod damage;
 mod key_polls;
 mod leases;
 mod limits;
