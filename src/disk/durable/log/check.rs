@@ -1,5 +1,6 @@
 //! Verifies a log while it is being written, for the scrub.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use tandem_os::persist::{self, is_unreadable};
 use super::frames::{HEADER_BYTES, LogFrame, frame, frame_bytes, read_header};
 use super::markers::{SYNCED_NAME, SyncedPosition};
 use super::parity::{RECORD_BYTES, StripeParity, parity_name};
-use super::{name_of, numbers};
+use super::{name_of, numbers, numbers_of};
 use crate::durable::files::{FsLogDirectory, LogDirectory};
 
 /// The size of a read between two calls of `pace`.
@@ -32,7 +33,8 @@ pub fn verify(directory: &Path, pace: &mut dyn FnMut(u64)) -> io::Result<LogChec
     let files = FsLogDirectory::existing(directory);
     // A read can overlap the writer's update of the marker.
     let synced = (0..3).find_map(|_| SyncedPosition::read(&files));
-    let numbers = numbers(&files.names()?);
+    let names = files.names()?;
+    let numbers = numbers(&names);
     let mut reader = PacedReader { directory, files, pace, check: LogCheck::default() };
     // Newest first, because each header has the end of the previous file.
     let mut next: Option<(u64, u64)> = None;
@@ -43,8 +45,13 @@ pub fn verify(directory: &Path, pace: &mut dyn FnMut(u64)) -> io::Result<LogChec
         next = reader.check_log(number, end)?.map(|end| (number.saturating_sub(1), end));
         reader.check_parity(number)?;
     }
-    let is_missing = |it: &SyncedPosition| numbers.last().is_none_or(|&last| last < it.number);
-    reader.check.damaged.extend(synced.filter(is_missing).map(|it| name_of(it.number)));
+    // A checkpoint removes the parity of a file first.
+    let exists = |name: String| reader.files.length(&name).is_ok();
+    let is_lost =
+        |&it: &u64| !numbers.contains(&it) && !exists(name_of(it)) && exists(parity_name(it));
+    let mut missing: BTreeSet<u64> = numbers_of(&names, ".parity").filter(is_lost).collect();
+    missing.extend(synced.map(|it| it.number).filter(|it| numbers.last() < Some(it)));
+    reader.check.damaged.extend(missing.into_iter().map(name_of));
     // The writer overwrites the whole marker after each sync.
     if synced.is_none() && reader.files.length(SYNCED_NAME).is_ok() {
         reader.check.damaged.push(SYNCED_NAME.to_owned());

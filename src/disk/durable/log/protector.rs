@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::markers::SYNCED_NAME;
-use super::parity::{RECORD_BYTES, STRIPE_BYTES, StripeBuilder, parity_name};
+use super::parity::{ParityBuilder, parity_name};
 use super::{name_of, pages};
 use crate::durable::files::LogDirectory;
 
@@ -57,14 +57,8 @@ impl SyncProgress {
 pub struct LogProtector {
     directory: Arc<dyn LogDirectory>,
     progress: Arc<SyncProgress>,
-    files: BTreeMap<u64, ProtectedFile>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct ProtectedFile {
-    /// The durable parity covers the bytes before this offset.
-    covered: usize,
-    last_stripe: StripeBuilder,
+    /// The durable parity of each file.
+    files: BTreeMap<u64, ParityBuilder>,
 }
 
 impl LogProtector {
@@ -106,7 +100,7 @@ impl LogProtector {
 
     fn extend_parity(&mut self, number: u64, end: usize) -> io::Result<()> {
         let known = self.files.entry(number).or_default();
-        if known.covered >= end {
+        if known.covered() >= end {
             return Ok(());
         }
         let (directory, name) = (&*self.directory, parity_name(number));
@@ -116,22 +110,18 @@ impl LogProtector {
         };
         // After a failed write or sync, the next call writes the same records again.
         let mut next = known.clone();
-        while next.covered < end {
-            let index = next.covered / STRIPE_BYTES;
-            let length = end.min((index + 1) * STRIPE_BYTES) - next.covered;
-            let bytes = directory.read_at(&name_of(number), next.covered, length)?;
+        while next.covered() < end {
+            let length = next.left_in_group().min(end - next.covered());
+            let bytes = directory.read_at(&name_of(number), next.covered(), length)?;
             if bytes.len() < length {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let record = next.last_stripe.extend(&bytes).encode(number, index);
-            file.write_at((index * RECORD_BYTES) as u64, &record)?;
-            next.covered += length;
-            if next.covered.is_multiple_of(STRIPE_BYTES) {
-                next.last_stripe = StripeBuilder::default();
+            for (offset, record) in next.extend(number, &bytes) {
+                file.write_at(offset as u64, &record)?;
             }
         }
         file.sync()?;
-        if known.covered == 0 {
+        if known.covered() == 0 {
             directory.sync()?;
         }
         *known = next;

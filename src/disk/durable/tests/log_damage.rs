@@ -1,6 +1,6 @@
-//! Goal: one bad sector of a log loses nothing. After worse damage, the log replays a prefix,
-//! reports the loss until an incarnation is synced, and keeps the rest (rule 75).
-//! Method: a log of two files with two stripes each, damaged in every way at chosen places.
+//! Goal: up to 64 KiB of adjacent bad pages of a log lose nothing. After worse damage, the log
+//! replays a prefix, reports the loss until an incarnation is synced, and keeps the rest (rule 75).
+//! Method: a log of two files, damaged in every way at chosen places.
 
 use tandem_protocol::types::Incarnation;
 use tandem_replication::recovered_replica::WriteLoss;
@@ -71,6 +71,30 @@ fn one_bad_sector_in_each_file_loses_nothing() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn up_to_16_adjacent_bad_pages_lose_nothing() {
+    const PAGE: usize = 4 << 10;
+    // Two frames that end in the second group of stripes.
+    let payloads = [1, 2].map(|first: u8| Vec::from_iter((first..251).cycle().take(1_100_000)));
+    let last = (40 + 2 * (1_100_000 + 17)) / PAGE;
+    for (pages, is_lost) in
+        [(0..16, false), (504..520, false), (last - 15..last + 1, false), (300..317, true)]
+    {
+        let disk = SimDisk::default();
+        let log = WriteAheadLog::open(Box::new(disk.clone()), 1, 3 << 20, |_| Ok(()));
+        let mut log = log.expect("the log opens");
+        let mut protector = log.protector();
+        for payload in &payloads {
+            log.append(payload).and_then(|()| log.sync()).expect("the disk is healthy");
+            protector.protect().expect("the disk is healthy");
+        }
+        let (offset, zeros) = ((pages.start * PAGE) as u64, vec![0; pages.len() * PAGE]);
+        disk.open(FILES[0]).and_then(|mut it| it.write_at(offset, &zeros)).expect("a write");
+        let (log, found) = open(disk);
+        assert_eq!((found != [1, 2], log.write_loss().is_some()), (is_lost, is_lost), "{pages:?}");
     }
 }
 
@@ -164,5 +188,10 @@ fn a_check_of_an_open_log_names_the_damaged_files() {
         std::fs::write(path.join(name), bytes).expect("the file is writable");
         assert_eq!(verify(path, &mut |_| ()).expect("the directory is readable").damaged, [name]);
         std::fs::write(path.join(name), intact).expect("the file is writable");
+    }
+    for count in 1..=FILES.len() {
+        std::fs::remove_file(path.join(FILES[count - 1])).expect("the file exists");
+        let check = verify(path, &mut |_| ()).expect("the directory is readable");
+        assert_eq!(check.damaged, FILES[..count]);
     }
 }
