@@ -56,7 +56,8 @@ impl CopiedFile<'_> {
 
     /// Makes the file and its copy intact and equal, and returns whether either was damaged.
     /// `is_valid` checks that the file can be parsed. A valid file that differs from its copy is
-    /// damaged only if `is_copy_current`. Without a copy, the file's previous version is used.
+    /// damaged only if `is_copy_current`, and so is a missing one: `rm DIRECTORY/*` leaves the
+    /// copies behind. Without a copy, the file's previous version is used.
     pub fn repair(&self, is_copy_current: bool, is_valid: impl Fn() -> bool) -> io::Result<bool> {
         let (path, spare) = (self.path(), persist::spare(&self.path()));
         let previous = read_from_disk(&spare);
@@ -67,7 +68,10 @@ impl CopiedFile<'_> {
             Ok(content) => Some(content).filter(|it| it.ends_with(b"\n") && is_valid()),
             Err(error) if persist::is_unreadable(&error) => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return remove(&self.copy_path()).map(|()| false);
+                if !is_copy_current || self.read_copy().is_none() {
+                    return remove(&self.copy_path()).map(|()| false);
+                }
+                None
             }
             Err(error) => return Err(error),
         };
@@ -136,7 +140,7 @@ mod tests {
     use tandem_protocol::types::{ClusterId, DiskGeneration, Epoch, Incarnation, Member, ServerId};
 
     use super::*;
-    use crate::process::{KnownCluster, StateDir, StoredIdentity};
+    use crate::process::{KnownCluster, StateDir, StateDirError, StoredIdentity};
 
     fn filled(path: &Path) -> StateDir {
         let state = StateDir::lock(path).expect("no process has it");
@@ -189,6 +193,36 @@ mod tests {
                 assert!(state.verify().expect("the directory is readable").is_empty());
             }
         }
+    }
+
+    #[test]
+    fn a_lost_file_is_restored_unless_the_directory_was_emptied() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (path, expected) = (directory.path(), facts(&filled(directory.path())));
+        let names = ["age", "cluster", "identity", "reset-seed", "settings", "voters", "workers"];
+        for name in names {
+            fs::remove_file(path.join(name)).expect("the file exists");
+            assert_eq!(facts(&StateDir::lock(path).expect("no process has it")), expected);
+        }
+        for name in names.into_iter().chain(["lock", "process"]) {
+            fs::remove_file(path.join(name)).expect("the file exists");
+        }
+        let state = StateDir::lock(path).expect("no process has it");
+        assert_eq!(state.cluster().expect("no file is fine"), None);
+    }
+
+    #[test]
+    fn only_damage_that_looks_like_a_later_version_is_repaired() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (path, expected) = (directory.path(), facts(&filled(directory.path())));
+        let file = CopiedFile { directory: path, name: "cluster", access: FileReadPermission::All };
+        let intact = fs::read_to_string(file.path()).expect("the file exists");
+        let later = intact.replace("format 2", "format 9");
+        fs::write(file.path(), &later).expect("the file is writable");
+        assert_eq!(facts(&StateDir::lock(path).expect("no process has it")), expected);
+        file.write(later.as_bytes()).expect("the file is writable");
+        let state = StateDir::lock(path).expect("no process has it");
+        assert!(matches!(state.cluster(), Err(StateDirError::UnsupportedFormat { .. })));
     }
 
     #[test]

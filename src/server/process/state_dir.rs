@@ -241,11 +241,14 @@ impl StateDir {
         ];
         let mut repaired = Vec::new();
         for (name, read_error) in readers {
-            if matches!(read_error(self), Some(StateDirError::UnsupportedFormat { .. })) {
+            // A flipped bit can look like a later version's field. Only a current copy can tell.
+            let is_later =
+                matches!(read_error(self), Some(StateDirError::UnsupportedFormat { .. }));
+            if is_later && !are_copies_current {
                 continue;
             }
-            let file = self.file(name);
-            let was_damaged = file.repair(are_copies_current, || read_error(self).is_none());
+            let (file, is_valid) = (self.file(name), || is_later || read_error(self).is_none());
+            let was_damaged = file.repair(are_copies_current, is_valid);
             if was_damaged.map_err(|error| failed(&file.path(), error))? {
                 tracing::warn!("repaired {}, which differed from its copy", file.path().display());
                 repaired.push(name.to_owned());

@@ -177,8 +177,9 @@ fn format_3_survives_a_restored_state_and_a_rebuild() {
 
     // A crash can leave a directory at format 3 with older settings. Its server must still confirm.
     let servers: Vec<_> = cluster.config().servers().iter().map(|it| it.id).collect();
-    let settings = cluster.config().servers()[0].state.join("settings");
-    fs::remove_file(settings).expect("the file exists");
+    for name in ["settings", ".settings.copy"] {
+        fs::remove_file(cluster.config().servers()[0].state.join(name)).expect("the file exists");
+    }
     servers.into_iter().for_each(|it| cluster.start_server(it).expect("the process starts"));
     until_healthy(&client(&cluster));
     finalize_format(&cluster);
