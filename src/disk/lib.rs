@@ -1,5 +1,6 @@
 //! Storage on disk: the durable engine of a server, and the journal of the metaserver.
 
+mod copy_file;
 pub mod durable;
 pub mod journal;
 pub mod rows;

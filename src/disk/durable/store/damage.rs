@@ -1,14 +1,13 @@
 //! How an open store gets past damage: whoever meets it salvages the table, and tries again.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::FjallStore;
 use super::manifest::ManifestTable;
 use super::salvage::losses::{self, LostRows};
-use super::salvage::{SalvagedTable, table_path};
+use super::salvage::{SalvagedTable, may_have_metadata, remove_unfinished, table_path};
 use super::tables::{FjallDatabase, rows_directory};
 use super::verify::{ReadPath, has_checksum};
 use crate::durable::base::{BaseStoreError, StoreCheck};
@@ -53,6 +52,11 @@ impl SalvageState {
         losses[std::mem::replace(taken, losses.len())..].to_vec()
     }
 
+    /// Whether a gap that no checkpoint has recorded yet may have held replica states.
+    pub fn has_lost_metadata(&self) -> bool {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner).0.iter().any(may_have_metadata)
+    }
+
     pub fn completed(&self) -> u64 {
         self.completed.load(Ordering::Acquire)
     }
@@ -65,6 +69,7 @@ impl FjallStore {
         keys: ReadKeys<'_>,
         operation: impl Fn() -> Result<R, BaseStoreError>,
     ) -> Result<R, BaseStoreError> {
+        let mut is_repeated = false;
         for _ in 0..SALVAGES_MAX {
             let completed = self.salvages.completed();
             let error = match operation() {
@@ -73,8 +78,15 @@ impl FjallStore {
             };
             let _running = self.salvages.running.lock().unwrap_or_else(PoisonError::into_inner);
             if completed == self.salvages.completed() {
-                let Some(table) = self.find_damaged_table(&keys)? else { return Err(error) };
-                self.salvage(table)?;
+                match self.find_damaged_table(&keys)? {
+                    Some(table) => self.salvage(table)?,
+                    // The disk may have misread the block once, or a compaction has replaced the
+                    // table. An I/O error may be a failed sync, which is never repeated.
+                    None if !is_repeated && matches!(error, BaseStoreError::Corrupt(_)) => {
+                        is_repeated = true;
+                    }
+                    None => return Err(error),
+                }
             }
         }
         operation()
@@ -106,10 +118,13 @@ impl FjallStore {
 
     /// The caller must hold `SalvageState::running`. Reads wait only while the store is reopened.
     fn salvage(&self, table: ManifestTable) -> Result<(), BaseStoreError> {
-        if let Some(manifest) = self.with(FjallDatabase::manifest)?
-            && let Some(salvaged) = SalvagedTable::write(&self.path, &manifest, table.id)?
-        {
-            self.reopen_after(|| salvaged.install())?;
+        self.with(|tables| tables.restore_files(&self.path))?;
+        if let Some(manifest) = self.with(FjallDatabase::manifest)? {
+            match SalvagedTable::write(&self.path, &manifest, table.id) {
+                Ok(Some(salvaged)) => self.reopen_after(|| salvaged.install())?,
+                Ok(None) => {}
+                Err(error) => return remove_unfinished(&self.path).and(Err(error)),
+            }
         }
         self.salvages.completed.fetch_add(1, Ordering::AcqRel);
         Ok(())
@@ -120,7 +135,9 @@ impl FjallStore {
         &self,
         pace: &mut dyn FnMut(u64),
     ) -> Result<StoreCheck, BaseStoreError> {
-        let mut damaged: Vec<PathBuf> = self.with(|tables| tables.fixed_files.restore())?;
+        let mut damaged = self.damaged_copies();
+        damaged.extend(self.with(|tables| tables.fixed_files.restore(&self.path))?);
+        damaged.extend(self.with(|tables| tables.restore_files(&self.path))?);
         match self.with(FjallDatabase::manifest) {
             // A salvage needs the manifest, which the next checkpoint replaces.
             Err(BaseStoreError::Corrupt(_)) => {
@@ -149,5 +166,34 @@ impl FjallStore {
         let (losses, taken) = &mut *lock();
         (*losses, *taken) = (rest, *taken - count);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: one misread block of an intact store is no corruption, which would quarantine it.
+    //! Method: an operation that fails a chosen number of times.
+
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::durable::StoreResourceLimits;
+
+    #[test]
+    fn only_a_failed_checksum_is_retried_and_only_once() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
+        let store = FjallStore::open(directory.path(), resources).expect("the directory is new");
+        let survives = |error: fn(String) -> BaseStoreError, failures: u32| {
+            let attempts = Cell::new(0);
+            let operation = || match attempts.replace(attempts.get() + 1) < failures {
+                true => Err(error(String::new())),
+                false => Ok(()),
+            };
+            store.despite_damage(None, operation).is_ok()
+        };
+        assert!(survives(BaseStoreError::Corrupt, 1));
+        assert!(!survives(BaseStoreError::Corrupt, 2));
+        assert!(!survives(BaseStoreError::Io, 1));
     }
 }

@@ -65,6 +65,14 @@ impl Manifest {
         Ok(Some(Manifest { directory: directory.to_path_buf(), number, bytes, tables }))
     }
 
+    /// The path and the content of the manifest's file, and of the file that names it.
+    pub fn files(&self) -> [(PathBuf, Vec<u8>); 2] {
+        [
+            (self.directory.join(format!("v{}", self.number)), self.bytes.clone()),
+            (self.directory.join("current"), pointer(self.number, &self.bytes)),
+        ]
+    }
+
     /// The runs of all levels, each with its tables in key order.
     pub fn runs(&self) -> Vec<Vec<ManifestTable>> {
         let levels = levels(&self.bytes[self.tables.clone()]).unwrap_or_default();

@@ -18,9 +18,11 @@
 //!
 //! On a full disk, the partial output of a failed ingestion or compaction stays until the next
 //! open. The store is therefore reopened, and continues from the state that a restart would
-//! recover. A damaged table is replaced in the same way (`damage`).
+//! recover. A damaged table is replaced in the same way (`damage`). The manifest and the replica
+//! states are stored twice (`copies`).
 
 pub(super) mod compaction;
+mod copies;
 mod damage;
 mod error;
 mod incremental_sync;
@@ -60,7 +62,7 @@ pub struct FjallStore {
     /// The snapshot that reads use. The lock is held for long only during a reopen. `None` if the
     /// disk was too full to reopen the store. Dropped before `tables`, because it pins their files.
     view: RwLock<Option<KeyspaceSnapshot>>,
-    /// Held while the view is replaced, so that an older view never replaces a newer one.
+    /// Held while the view or a copy is replaced, so that an older one never replaces a newer one.
     viewing: Mutex<()>,
     /// The write path of checkpoints and compactions. `None` as for `view`.
     tables: RwLock<Option<FjallDatabase>>,
@@ -75,6 +77,7 @@ impl FjallStore {
     /// The store is corrupt or unreadable.
     pub fn open(path: &Path, resources: StoreResourceLimits) -> Result<FjallStore, BaseStoreError> {
         let (tables, view) = FjallDatabase::open(path, resources)?;
+        salvage::remove_unfinished(path)?;
         let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
         let salvages = SalvageState::default();
         salvages.set_losses(losses::load(path)?);
@@ -113,6 +116,7 @@ impl FjallStore {
     fn refresh(&self) -> Result<(), BaseStoreError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = self.with(FjallDatabase::view)?;
+        self.with(|tables| tables.copy_files(&self.path))?;
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         let outdated = view.replace(fresh);
         drop(view);
@@ -201,7 +205,7 @@ impl FjallStore {
             })
         });
         match written {
-            Ok(()) => self.refresh(),
+            Ok(()) => self.refresh().and_then(|()| self.copy_checkpoint(changes, meta)),
             Err(error @ BaseStoreError::Full(_)) => {
                 self.reopen()?;
                 Err(error)
@@ -274,11 +278,11 @@ impl BaseStore for FjallStore {
     }
 
     fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
-        self.despite_damage(None, || self.read(tables::oversized))
+        Ok(self.latest_checkpoint()?.1)
     }
 
     fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
-        let mut meta = self.despite_damage(None, || self.with(FjallDatabase::meta))?;
+        let (mut meta, _) = self.latest_checkpoint()?;
         // The counts include the lost rows.
         meta.counts.take_if(|_| self.salvages.has_new_losses());
         Ok(meta)

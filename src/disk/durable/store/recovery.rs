@@ -1,5 +1,5 @@
-//! Prepares a store directory before `fjall` opens it: makes the metadata files durable, and
-//! removes a store whose creation was interrupted.
+//! Prepares a store directory before `fjall` opens it: repairs the metadata files, makes them
+//! durable, and removes a store whose creation was interrupted.
 //!
 //! ```text
 //!   version, *.jnl             fjall's version, and its journal, which Tandem never writes to
@@ -23,6 +23,10 @@ use std::time::Duration;
 
 use tandem_os::persist;
 
+use super::copies;
+use super::manifest::Manifest;
+use super::tables::rows_directory;
+use super::verify::SmallFiles;
 use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::io as failed;
 
@@ -42,11 +46,11 @@ const LOCK_RETRY: Duration = Duration::from_millis(1);
 /// Creates the store's directory if necessary, and makes its content durable.
 ///
 /// # Errors
-/// An I/O error, or another process has the store open.
+/// An I/O error, damage that the copies cannot repair, or another process has the store open.
 pub fn prepare(path: &Path) -> Result<(), BaseStoreError> {
     persist::create_directory(path).map_err(failed)?;
     let lock = lock(path)?;
-    let renewed = renew(path).map_err(failed);
+    let renewed = repair(path).and_then(|()| renew(path).map_err(failed));
     // Closing the file is not enough: between `fork` and `exec`, a child shares all descriptors.
     lock.map_or(Ok(()), |file| file.unlock()).map_err(failed)?;
     renewed
@@ -87,6 +91,13 @@ fn lock(path: &Path) -> Result<Option<File>, BaseStoreError> {
         }
     }
     Err(BaseStoreError::InUse)
+}
+
+fn repair(path: &Path) -> Result<(), BaseStoreError> {
+    copies::restore_files(path)?;
+    // These reads tell a bad sector from a failed write, which `renew` cannot.
+    SmallFiles::fixed(path)?;
+    Manifest::read(&rows_directory(path)).map(drop)
 }
 
 fn renew(path: &Path) -> io::Result<()> {

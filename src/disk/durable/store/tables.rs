@@ -11,14 +11,14 @@ use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 
 use super::rows::{KEY_MAX, ingest, row_key};
-use super::verify::{FixedFiles, check_closed_store};
+use super::verify::{SmallFiles, check_closed_store};
 use super::view::KeyspaceSnapshot;
 use crate::durable::base::{BaseStoreError, CheckpointMeta, StoredCounts};
 use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
 use crate::durable::store::manifest::Manifest;
-use crate::durable::store::{manifest, recovery};
+use crate::durable::store::{copies, manifest, recovery};
 
 /// The version of the row encoding. Other versions are rejected.
 const FORMAT: u8 = 1;
@@ -69,7 +69,7 @@ pub struct FjallDatabase {
     /// Held during a checkpoint, and during a compaction within level 0. Otherwise the compacted
     /// run could shadow newer changes.
     pub writing: Mutex<()>,
-    pub fixed_files: FixedFiles,
+    pub fixed_files: SmallFiles,
 }
 
 impl FjallDatabase {
@@ -79,9 +79,6 @@ impl FjallDatabase {
         resources: StoreResourceLimits,
     ) -> Result<(FjallDatabase, KeyspaceSnapshot), BaseStoreError> {
         let open = || {
-            // These reads tell a bad sector from a failed write, which `prepare` cannot.
-            FixedFiles::read(path)?;
-            Manifest::read(&rows_directory(path))?;
             recovery::prepare(path)?;
             check_closed_store(path, false)?;
             FjallDatabase::open_in(path, resources).or_else(|error| match error {
@@ -105,6 +102,7 @@ impl FjallDatabase {
             Ok(tables) => tables,
         };
         tables.compact_repaired_levels()?;
+        tables.copy_files(path)?;
         let view = tables.view()?;
         Ok((tables, view))
     }
@@ -129,7 +127,7 @@ impl FjallDatabase {
             error => error,
         })?;
         let rows = database.keyspace("rows", table_options).map_err(from_fjall)?;
-        let fixed_files = FixedFiles::read(path)?;
+        let fixed_files = SmallFiles::fixed(path)?;
         Ok(FjallDatabase { database, rows, directory, writing: Mutex::default(), fixed_files })
     }
 
@@ -137,6 +135,12 @@ impl FjallDatabase {
     pub fn manifest(&self) -> Result<Option<Manifest>, BaseStoreError> {
         let _unchanging = self.rows.tree.get_version_history_lock();
         Manifest::read(self.rows.path())
+    }
+
+    /// As `copies::restore_files`.
+    pub fn restore_files(&self, store: &Path) -> Result<Vec<PathBuf>, BaseStoreError> {
+        let _unchanging = self.rows.tree.get_version_history_lock();
+        copies::restore_files(store)
     }
 
     pub fn view(&self) -> Result<KeyspaceSnapshot, BaseStoreError> {

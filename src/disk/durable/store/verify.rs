@@ -9,7 +9,8 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
-use tandem_os::persist::is_unreadable;
+use serde::{Deserialize, Serialize};
+use tandem_os::persist::{self, is_unreadable};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::error::io;
@@ -105,18 +106,19 @@ pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStor
     Ok(())
 }
 
-/// Copies of the small files that never change while a store is open, to restore them from.
-#[derive(Default)]
-pub struct FixedFiles(Vec<(PathBuf, Vec<u8>)>);
+/// The content of some small files of a store, to restore them from. The paths are relative.
+#[derive(Clone, Eq, PartialEq, Serialize, Deserialize)]
+pub struct SmallFiles(Vec<(PathBuf, Vec<u8>)>);
 
-impl FixedFiles {
-    /// Reads `fjall`'s version and its list of keyspaces, as far as they exist.
+impl SmallFiles {
+    /// Reads the files that never change while a store is open, as far as they exist: `fjall`'s
+    /// version, its lock and its list of keyspaces.
     ///
     /// # Errors
     /// An I/O error. A bad sector is corruption.
-    pub fn read(store: &Path) -> Result<FixedFiles, BaseStoreError> {
+    pub fn fixed(store: &Path) -> Result<SmallFiles, BaseStoreError> {
         let mut files = Vec::new();
-        let mut paths = vec![store.join("version"), catalog_directory(store)];
+        let mut paths = vec![store.join("version"), store.join("lock"), catalog_directory(store)];
         while let Some(path) = paths.pop() {
             if path.is_dir() {
                 for entry in fs::read_dir(&path).map_err(io)? {
@@ -126,20 +128,41 @@ impl FixedFiles {
                 files.push((path, content));
             }
         }
-        Ok(FixedFiles(files))
+        Ok(SmallFiles::below(store, files))
+    }
+
+    pub fn of_manifest(store: &Path, manifest: &Manifest) -> SmallFiles {
+        SmallFiles::below(store, manifest.files().into())
+    }
+
+    fn below(store: &Path, mut files: Vec<(PathBuf, Vec<u8>)>) -> SmallFiles {
+        for (path, _) in &mut files {
+            *path = path.strip_prefix(store).expect("the file is in the store").to_owned();
+        }
+        SmallFiles(files)
+    }
+
+    /// Whether any of the files still has its content.
+    pub fn is_any_intact(&self, store: &Path) -> bool {
+        let SmallFiles(files) = self;
+        files
+            .iter()
+            .any(|(name, content)| fs::read(store.join(name)).is_ok_and(|it| it == *content))
     }
 
     /// Rewrites the files that differ from their copies, and returns them.
     ///
     /// # Errors
     /// An I/O error.
-    pub fn restore(&self) -> Result<Vec<PathBuf>, BaseStoreError> {
+    pub fn restore(&self, store: &Path) -> Result<Vec<PathBuf>, BaseStoreError> {
         let mut restored = Vec::new();
-        for (path, content) in &self.0 {
-            let checksum = xxhash_rust::xxh3::xxh3_128(content);
-            if !has_checksum(path, checksum, ReadPath::Direct, &mut |_| {})? {
-                write_synced(path, content).map_err(io)?;
-                restored.push(path.clone());
+        for (name, content) in &self.0 {
+            let (path, checksum) = (store.join(name), xxhash_rust::xxh3::xxh3_128(content));
+            if !has_checksum(&path, checksum, ReadPath::Direct, &mut |_| {})? {
+                persist::create_directory(persist::parent(&path)).map_err(io)?;
+                write_synced(&path, content).map_err(io)?;
+                persist::sync_directory(persist::parent(&path)).map_err(io)?;
+                restored.push(path);
             }
         }
         Ok(restored)

@@ -296,6 +296,7 @@ fn a_lost_table_or_tail_falls_back_to_the_previous_checkpoint() {
     for kept in [0, 5_000] {
         let directory = Fixture::copy_of(&prepared);
         edit(&tables(&directory)[1], |bytes| bytes.truncate(kept));
+        fs::remove_file(directory.path().join("store/states.copy")).expect("the copy exists");
         let mut fixture = Fixture::open(directory, model.clone()).expect("the store opens");
         assert_ne!(fixture.unreadable_keys(), Vec::<Key>::new());
         let damage = fixture.engine.layers().damage(SET).iter().next().expect("a range").clone();
@@ -306,14 +307,133 @@ fn a_lost_table_or_tail_falls_back_to_the_previous_checkpoint() {
     }
 }
 
+/// Damages the replica states in the newest table.
+fn flip_replica_states(directory: &TempDir) {
+    let entries = fs::read_dir(directory.path().join("store/keyspaces/1/tables")).expect("tables");
+    let newest = entries.map(|entry| entry.expect("an entry").path()).max().expect("a table");
+    edit(&newest, |bytes| {
+        // The key of the counts is the first of the metadata.
+        let at = bytes.windows(3).position(|it| it == [2, 0xff, 0xfe]);
+        bytes[at.expect("the table has metadata") + 1] ^= 1;
+    });
+}
+
 #[test]
-fn damaged_small_files_are_restored_while_open_and_refused_when_closed() {
+fn the_only_replica_states_are_taken_from_their_copy() {
+    let (directory, model) = Fixture::prepare();
+    let fixture = Fixture::open(directory, model).expect("the store opens");
+    fixture.engine.base().reclaim(MajorCompaction::default()).expect("a compaction");
+    // The next start writes the copy, as after an upgrade.
+    fs::remove_file(fixture.directory.path().join("store/states.copy")).expect("the copy exists");
+    let fixture = fixture.restart();
+    flip_replica_states(&fixture.directory);
+    let mut fixture = fixture.restart().restart();
+    assert_eq!(fixture.log.write_loss(), None);
+    assert!(fixture.unreadable_keys().len() < 100);
+    fixture.repair();
+    fixture.checkpoint();
+    fixture.restart().assert_intact();
+}
+
+#[test]
+fn a_damaged_range_survives_the_loss_of_the_states_that_record_it() {
+    let (directory, model) = Fixture::prepare();
+    flip_value_of(&tables(&directory)[1], 3);
+    let mut fixture = Fixture::open(directory, model).expect("the store opens");
+    let unreadable = fixture.unreadable_keys();
+    fixture.checkpoint();
+    flip_replica_states(&fixture.directory);
+    assert_eq!(fixture.restart().unreadable_keys(), unreadable);
+}
+
+/// The files of a store other than the tables of its rows.
+fn small_files(store: &Path, below: &Path) -> Vec<PathBuf> {
+    if store.join(below).is_file() {
+        return vec![below.to_owned()];
+    }
+    let entries = fs::read_dir(store.join(below)).expect("a directory");
+    let paths = entries.map(|entry| below.join(entry.expect("an entry").file_name()));
+    let paths = paths.filter(|path| !path.ends_with("1/tables"));
+    paths.flat_map(|path| small_files(store, &path)).collect()
+}
+
+#[test]
+fn no_small_file_of_a_closed_store_costs_a_row() {
     let (prepared, model) = Fixture::prepare();
+    // The second start truncates the large, sparse journal.
+    let Fixture { directory: prepared, engine, log, .. } =
+        Fixture::open(prepared, model.clone()).expect("the store opens");
+    drop((engine, log));
+    let names = small_files(prepared.path(), Path::new("store"));
+    assert!(names.len() >= 9, "{names:?}");
+    for (name, is_removed) in names.iter().flat_map(|name| [(name, false), (name, true)]) {
+        let directory = Fixture::copy_of(&prepared);
+        let path = directory.path().join(name);
+        match is_removed {
+            true => fs::remove_file(path).expect("the file exists"),
+            false => edit(&path, |bytes| bytes.last_mut().into_iter().for_each(|it| *it ^= 1)),
+        }
+        let opened = Fixture::open(directory, model.clone());
+        let mut fixture = opened.unwrap_or_else(|error| panic!("{name:?}: {error}"));
+        assert_eq!(fixture.log.write_loss(), None, "{name:?}");
+        assert_eq!(fixture.engine.base().scrub(&mut |_| {}).expect("a scrub").damaged.len(), 0);
+        fixture.assert_intact();
+    }
+}
+
+#[test]
+fn an_open_store_salvages_despite_a_damaged_manifest_and_scrubs_its_copies() {
+    let (directory, model) = Fixture::prepare();
+    let mut fixture = Fixture::open(directory, model).expect("the store opens");
+    let store = fixture.directory.path().join("store");
+    edit(&store.join("keyspaces/1/current"), |bytes| bytes[9] ^= 1);
+    flip_value_of(&tables(&fixture.directory)[0], 200);
+    assert!(fixture.unreadable_keys().contains(&key(200)));
+    let (base, copies) = (fixture.engine.base(), ["files.copy", "states.copy"]);
+    let copies = copies.map(|name| store.join(name));
+    copies.iter().for_each(|path| edit(path, |bytes| bytes[0] ^= 1));
+    assert_eq!(base.scrub(&mut |_| {}).expect("a scrub").damaged, copies);
+    fixture.checkpoint();
+    assert_eq!(base.scrub(&mut |_| {}).expect("a scrub").damaged.len(), 0);
+}
+
+#[test]
+fn a_start_frees_the_space_of_an_interrupted_salvage() {
+    let (directory, model) = Fixture::prepare();
+    let unfinished = directory.path().join("store/salvaged.new");
+    fs::write(&unfinished, "half a table").expect("the directory is writable");
+    let _open = Fixture::open(directory, model).expect("the store opens");
+    assert!(!unfinished.exists());
+}
+
+#[test]
+fn an_outdated_copy_of_the_manifest_is_not_used() {
+    let (directory, model) = Fixture::prepare();
+    let copy = directory.path().join("store/files.copy");
+    let outdated = fs::read(&copy).expect("the copy exists");
+    let mut fixture = Fixture::open(directory, model.clone()).expect("the store opens");
+    fixture.checkpoint();
+    let Fixture { directory, engine, log, .. } = fixture;
+    drop((engine, log));
+    fs::write(copy, outdated).expect("the copy is writable");
+    Fixture::open(Fixture::copy_of(&directory), model.clone()).expect("it opens").assert_intact();
+    edit(&directory.path().join("store/keyspaces/1/current"), |bytes| bytes[9] ^= 1);
+    assert!(Fixture::open(directory, model).is_err_and(|error| error.is_damage()));
+}
+
+#[test]
+fn without_copies_small_files_are_restored_while_open_and_refused_when_closed() {
+    let (prepared, model) = Fixture::prepare();
+    let remove_copy = |directory: &TempDir| {
+        fs::remove_file(directory.path().join("store/files.copy")).expect("the copy exists");
+    };
+    remove_copy(&prepared);
     for name in ["keyspaces/0/current", "keyspaces/1/current"] {
         let flip =
             |directory: &TempDir| edit(&directory.path().join("store").join(name), |it| it[9] ^= 1);
         let mut fixture =
             Fixture::open(Fixture::copy_of(&prepared), model.clone()).expect("it opens");
+        remove_copy(&fixture.directory);
         flip(&fixture.directory);
         assert_eq!(fixture.engine.base().scrub(&mut |_| {}).expect("a scrub").damaged.len(), 1);
         fixture.checkpoint();

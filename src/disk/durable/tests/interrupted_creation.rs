@@ -111,11 +111,12 @@ fn an_incompletely_created_store_is_created_again() {
 }
 
 #[test]
-fn a_store_without_its_version_file_is_corrupt() {
+fn a_store_without_its_version_file_and_its_copy_is_corrupt() {
     let scratch = tempdir().expect("a temporary directory");
     let directory = scratch.path();
     check_use(directory, "a new log opens");
     fs::write(directory.join("version"), "").expect("the file exists");
+    fs::remove_file(directory.join("files.copy")).expect("the copy exists");
     let error = FjallStore::open(directory, RESOURCES).err().expect("the store is corrupt");
     assert!(matches!(error, BaseStoreError::Corrupt(_)), "{error}");
     assert!(directory.join("keyspaces/1").exists(), "nothing was removed");

@@ -9,7 +9,7 @@
 //! after any step leaves the gaps recorded. At worst the table is then salvaged once more.
 //!
 //! The replica states of a checkpoint are only valid together. If a gap may include one, all of
-//! them are dropped, so that a restart replays the log from the previous checkpoint.
+//! them are dropped. A restart then uses their copy, or else the previous checkpoint.
 
 pub mod losses;
 mod table_file;
@@ -56,6 +56,17 @@ pub fn table_path(store: &Path, id: TableId) -> PathBuf {
     rows_directory(store).join("tables").join(id.to_string())
 }
 
+/// Frees the space of a new table that a crash or a full disk has left behind.
+///
+/// # Errors
+/// An I/O error.
+pub fn remove_unfinished(store: &Path) -> Result<(), BaseStoreError> {
+    match fs::remove_file(store.join(NEW_NAME)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 impl SalvagedTable {
     /// Writes the intact rows of the table `id` to a new file, if `manifest` has that table.
     ///
@@ -74,12 +85,8 @@ impl SalvagedTable {
         let file = TableFile::read(&table_path(store, id), id).map_err(io)?;
         let bounds = TableBounds::find(store, run, index, &file)?;
 
-        let path = store.join(NEW_NAME);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(io(error)),
-            Ok(()) | Err(_) => {}
-        }
-        let writer = Writer::new(path, id, 0).map_err(storage)?;
+        remove_unfinished(store)?;
+        let writer = Writer::new(store.join(NEW_NAME), id, 0).map_err(storage)?;
         let mut writer = writer.use_partitioned_index().use_partitioned_filter();
         let (mut gaps, mut metadata, mut is_empty) = (Vec::new(), Vec::new(), true);
         let mut keep = |row| {
@@ -139,7 +146,7 @@ impl SalvagedTable {
     }
 }
 
-fn may_have_metadata(rows: &LostRows) -> bool {
+pub fn may_have_metadata(rows: &LostRows) -> bool {
     rows.through.as_deref().is_none_or(|through| through >= &METADATA_START[..])
 }
 
