@@ -7,8 +7,11 @@
 //! A full disk loses nothing: `commit` can be retried with the same records, and first reopens the
 //! file as a restart would. Any other write error is fatal. The metaserver must then exit, because
 //! it cannot know whether the batch reached the disk.
+//!
+//! A damaged or missing file is restored from a second copy of the rows (`copy`).
 
 mod backend;
+mod copy;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,6 +28,7 @@ use tandem_protocol::records::MetaRecord;
 
 use self::backend::PreallocatedFile;
 pub use self::backend::{missing_reserve_bytes, release_reserve};
+use self::copy::JournalCopy;
 use crate::durable::log::is_full;
 use crate::rows::{FORMAT, MetaStore, RowDecodeError, decode, encode, is_extension, row};
 
@@ -36,6 +40,8 @@ const FILE_NEW: &str = "meta.redb.new";
 const FILE_MIGRATED: &str = "meta.redb.moved";
 /// A journal whose rows are in the majority store. Nothing reads it.
 const FILE_RETIRED: &str = "meta.redb.retired";
+/// A damaged journal that was replaced. Nothing reads it.
+const FILE_CORRUPT: &str = "meta.redb.corrupt";
 /// Locked while the journal is open, so that no second metaserver opens the directory.
 const LOCK: &str = "meta.lock";
 
@@ -57,6 +63,7 @@ pub struct Journal {
     database: Option<Database>,
     /// All rows as of the last commit.
     rows: BTreeMap<(u8, u64), MetaRecord>,
+    copy: JournalCopy,
     dir: PathBuf,
     path: PathBuf,
     lock: File,
@@ -156,6 +163,7 @@ impl Journal {
         if !Journal::is_in(dir) {
             return Ok(());
         }
+        JournalCopy::remove(dir)?;
         fs::rename(dir.join(FILE), dir.join(FILE_RETIRED))?;
         persist::sync_directory(dir)
     }
@@ -185,7 +193,8 @@ impl Journal {
     /// An I/O error.
     pub fn mark_migrated(self) -> Result<(), MetaStoreError> {
         let moved = self.dir.join(FILE_MIGRATED);
-        fs::rename(&self.path, moved)
+        JournalCopy::remove(&self.dir)
+            .and_then(|()| fs::rename(&self.path, moved))
             .and_then(|()| persist::sync_directory(&self.dir))
             .map_err(|error| io_error(&self.path, &error))
     }
@@ -195,14 +204,17 @@ impl Journal {
     pub fn open(dir: &Path) -> Result<(Journal, Vec<MetaRecord>), MetaStoreError> {
         let path = dir.join(FILE);
         let lock = lock(dir, &path)?;
-        if !path.try_exists().map_err(|error| io_error(&path, &error))? {
-            create(dir, &path)?;
-        }
-        let database = open_file(&path)?;
-        let records = read(&database, &path)?;
+        let copy = JournalCopy::read(dir);
+        let (database, records) = recover(dir, &path, copy.as_ref())?;
+        let copy = match copy {
+            Some(copy) if copy.has(&records) => copy,
+            Some(_) | None => JournalCopy::of(&records),
+        };
+        // An intact copy may be only in the page cache.
+        copy.write(dir)?;
         let rows = records.iter().map(|record| (row(record), record.clone())).collect();
         let dir = dir.to_owned();
-        let journal = Journal { database: Some(database), rows, dir, path, lock };
+        let journal = Journal { database: Some(database), rows, copy, dir, path, lock };
         keep_reserve(&journal.dir);
         Ok((journal, records))
     }
@@ -231,6 +243,8 @@ impl MetaStore for Journal {
                 self.rows.insert(row(record), record.clone());
             }
         }
+        self.copy.advance(&self.records());
+        self.copy.write(&self.dir)?;
         keep_reserve(&self.dir);
         Ok(())
     }
@@ -272,9 +286,42 @@ fn lock(dir: &Path, path: &Path) -> Result<File, MetaStoreError> {
     }
 }
 
-/// Creates an empty journal under a temporary name and renames it. An empty file under the final
-/// name is therefore always corruption, and never an interrupted first start.
-fn create(dir: &Path, path: &Path) -> Result<(), MetaStoreError> {
+/// Opens the file and reads its rows. If it is damaged or missing, it is restored from `copy`.
+fn recover(
+    dir: &Path,
+    path: &Path,
+    copy: Option<&JournalCopy>,
+) -> Result<(Database, Vec<MetaRecord>), MetaStoreError> {
+    let open = || {
+        let database = open_file(path)?;
+        read(&database, path).map(|records| (database, records))
+    };
+    let exists = path.try_exists().map_err(|error| io_error(path, &error))?;
+    // An earlier version leaves the copy behind when it migrates the rows.
+    let has_moved = [FILE_MIGRATED, FILE_RETIRED].iter().any(|name| dir.join(name).exists());
+    let (copy, damage) = match (exists.then(open), copy) {
+        (None, Some(copy)) if !has_moved => (copy, "the file is missing".to_owned()),
+        (None, _) => return create(dir, path, &[]).and_then(|()| open()),
+        (Some(Err(MetaStoreError::Corrupt { detail, .. })), Some(copy)) => (copy, detail),
+        (Some(Ok((_, records))), Some(copy)) if copy.is_ahead_of(&records) => {
+            (copy, "its latest transaction is missing".to_owned())
+        }
+        (Some(opened), _) => return opened,
+    };
+    let records = copy.records(dir)?;
+    tracing::error!(
+        "{} is damaged ({damage}): restoring it from its copy; check the disk",
+        path.display()
+    );
+    if exists {
+        fs::rename(path, dir.join(FILE_CORRUPT)).map_err(|error| io_error(path, &error))?;
+    }
+    create(dir, path, &records).and_then(|()| open())
+}
+
+/// Creates a journal under a temporary name and renames it. An empty file under the final name is
+/// therefore always corruption, and never an interrupted first start.
+fn create(dir: &Path, path: &Path, records: &[MetaRecord]) -> Result<(), MetaStoreError> {
     let new = dir.join(FILE_NEW);
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -285,7 +332,7 @@ fn create(dir: &Path, path: &Path) -> Result<(), MetaStoreError> {
     let file = PreallocatedFile::create(&new).map_err(|error| io_error(path, &error))?;
     let database = Builder::new().create_with_backend(file);
     let database = database.map_err(|error| from_redb(path, error))?;
-    write(&database, &[]).map_err(|error| from_redb(path, error))?;
+    write(&database, records).map_err(|error| from_redb(path, error))?;
     database.close().map_err(|error| from_redb(path, error))?;
     fs::rename(&new, path)
         .and_then(|()| persist::sync_directory(dir))
@@ -412,7 +459,6 @@ fn from_redb(path: &Path, error: impl Into<redb::Error>) -> MetaStoreError {
     let path = path.to_owned();
     match error.into() {
         redb::Error::DatabaseAlreadyOpen => MetaStoreError::InUse { path },
-        redb::Error::UpgradeRequired(found) => MetaStoreError::UnsupportedFormat { path, found },
         redb::Error::Io(error) if is_full(&error) => MetaStoreError::Full { path },
         redb::Error::Io(error)
             if !matches!(

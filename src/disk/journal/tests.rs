@@ -1,5 +1,5 @@
-//! Goal: after any crash, `open` returns exactly the rows of the last successful `commit`, or a
-//! clear error.
+//! Goal: after any crash, and after damage to one file, `open` returns exactly the rows of the last
+//! successful `commit`. After worse damage, it returns a clear error.
 //! Method: real files in a temporary directory. A copy of the file taken during a transaction
 //! simulates a killed process. Corruption is written into the file. A simulated disk persists only
 //! part of the data when a sync fails.
@@ -14,6 +14,7 @@ use tandem_protocol::types::{
 use tandem_protocol::view::{ServerEntry, SetState};
 use tempfile::tempdir;
 
+use super::copy::FILE_COPY;
 use super::*;
 
 thread_local! {
@@ -176,6 +177,7 @@ fn corruption_is_reported_with_file_and_remedy() {
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
     drop(journal);
+    fs::remove_file(scratch.path().join(FILE_COPY)).expect("the copy exists");
     let path = scratch.path().join(FILE);
     let intact = fs::read(&path).expect("reads");
     // Flip one bit in every copy of a row, located by the cluster's UUID.
@@ -199,6 +201,58 @@ fn corruption_is_reported_with_file_and_remedy() {
     }
     fs::write(&path, &intact).expect("writes");
     assert_eq!(records(scratch.path()), [cluster(1), set(1, 1)]);
+}
+
+/// The files of a journal with two batches, as a killed process leaves them: the journal before and
+/// after the second batch, and the copy.
+fn killed_after(batches: [&[MetaRecord]; 2]) -> [Vec<u8>; 3] {
+    let scratch = tempdir().expect("a temporary directory");
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let [earlier, latest] = batches.map(|batch| {
+        journal.commit(batch).expect("commits");
+        fs::read(journal.path()).expect("reads")
+    });
+    [earlier, latest, fs::read(scratch.path().join(FILE_COPY)).expect("reads")]
+}
+
+fn records_of(journal: Option<&[u8]>, copy: &[u8]) -> Vec<MetaRecord> {
+    let scratch = tempdir().expect("a temporary directory");
+    journal.inspect(|bytes| fs::write(scratch.path().join(FILE), bytes).expect("writes"));
+    fs::write(scratch.path().join(FILE_COPY), copy).expect("writes");
+    let found = records(scratch.path());
+    fs::remove_file(scratch.path().join(FILE)).expect("the journal exists");
+    assert_eq!(records(scratch.path()), found, "the copy is current again");
+    found
+}
+
+#[test]
+fn damage_to_the_journal_or_its_copy_loses_no_batch() {
+    let expected = [cluster(1), set(1, 2)];
+    let [earlier, intact, copy] = killed_after([&[cluster(1), set(1, 1)], &[set(1, 2)]]);
+    for journal in [None, Some(&[][..]), Some(&intact[..intact.len() / 2]), Some(&earlier)] {
+        assert_eq!(records_of(journal, &copy), expected);
+    }
+    let is_written = |&at: &usize| intact[at..].iter().take(8).any(|&byte| byte != 0);
+    let pages = (4_096..intact.len()).step_by(4_096).filter(is_written);
+    for at in (0..320).step_by(8).chain(pages) {
+        let mut journal = intact.clone();
+        journal[at] ^= 1;
+        assert_eq!(records_of(Some(&journal), &copy), expected, "byte {at}");
+    }
+    assert_eq!(records_of(Some(&intact), &copy[1..]), expected);
+}
+
+#[test]
+fn an_outdated_copy_is_not_used() {
+    let [_, _, outdated] = killed_after([&[cluster(1)], &[cluster(2)]]);
+    let [_, journal, _] = killed_after([&[cluster(2)], &[cluster(3)]]);
+    assert_eq!(records_of(Some(&journal), &outdated), [cluster(3)]);
+    for migrated in [FILE_MIGRATED, FILE_RETIRED] {
+        let scratch = tempdir().expect("a temporary directory");
+        fs::write(scratch.path().join(migrated), &journal).expect("writes");
+        fs::write(scratch.path().join(FILE_COPY), &outdated).expect("writes");
+        assert_eq!(records(scratch.path()), []);
+    }
 }
 
 #[test]
@@ -232,6 +286,7 @@ fn rows_with_a_wrong_format_or_key_are_rejected() {
         drop(rows);
         transaction.commit().expect("commits");
         drop(journal);
+        fs::remove_file(scratch.path().join(FILE_COPY)).expect("the copy exists");
         let error = Journal::open(scratch.path()).expect_err(message).to_string();
         assert!(error.contains(message), "{error}");
         fs::remove_file(scratch.path().join(FILE)).expect("the journal exists");
@@ -349,6 +404,7 @@ fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
         let renewed = backend::renew(&failing, &cached);
         assert_eq!(renewed.is_ok(), seed % 3 == 2);
         fs::write(scratch.path().join(FILE), failing.disk.take()).expect("writes");
+        fs::remove_file(scratch.path().join(FILE_COPY)).expect("the copy exists");
         let found = records(scratch.path());
         let is_old = found == first;
         assert!(is_old || found == second, "seed {seed}: neither commit was recovered");
