@@ -11,6 +11,8 @@
 //!
 //! A page that skips system rows takes several reads, and has the position of the first (rule 47).
 //! It may match any state from that position up to the server's commit point when it replied.
+//! A page that ends before a damaged range cannot know whether a key follows, so it may announce
+//! more keys although it is the last (rule 76).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -104,6 +106,8 @@ pub struct Linearizable {
     highest: BTreeMap<KeySet, Vec<(Time, OrderKey, usize)>>,
     /// For the position of a page, the server's latest commit point when it replied with one.
     late_pages: BTreeMap<(KeySet, Position), Op>,
+    /// The prefix, and the last key and its revision, of each page that a damaged range has ended.
+    cut_pages: BTreeSet<(KeySet, Key, Key, Revision)>,
 }
 
 impl Invariant for Linearizable {
@@ -175,6 +179,10 @@ impl Invariant for Linearizable {
                     let latest = self.late_pages.entry((set, position)).or_default();
                     *latest = applied.max(*latest);
                 }
+                Ok(())
+            }
+            Fact::PageCutByDamage { set, prefix, last } => {
+                self.cut_pages.insert((set, prefix.clone(), last.key.clone(), last.revision));
                 Ok(())
             }
             Fact::ReadUncommitted { key, answer } => {
@@ -322,6 +330,7 @@ impl Linearizable {
         if fits(command, answer, own_entry, state)
             || fits_script(completed, own_entry, state, truth)
             || is_uncommitted()
+            || self.fits_as_last_page(completed, state)
             || self.fits_later_read(completed, state, truth)
         {
             return Ok(());
@@ -352,8 +361,22 @@ impl Linearizable {
         let later = truth.writes_after(*set, position.revision());
         later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {
             state.apply(revision, write);
-            fits(command, answer, None, &state)
+            fits(command, answer, None, &state) || self.fits_as_last_page(completed, &state)
         })
+    }
+
+    /// Whether a damaged range has ended the page, which is correct except that no key follows.
+    fn fits_as_last_page(&self, completed: &CompletedOperation, state: &State) -> bool {
+        let CompletedOperation { set, command, answer, .. } = completed;
+        let (Command::Scan { prefix, .. }, &Reply::Page { position, ref records, keys_only, .. }) =
+            (command, answer)
+        else {
+            return false;
+        };
+        let Some(last) = records.last() else { return false };
+        let last_page = Reply::Page { position, records: records.clone(), keys_only, more: false };
+        self.cut_pages.contains(&(*set, prefix.clone(), last.key.clone(), last.revision))
+            && fits(command, &last_page, None, state)
     }
 }
 
@@ -381,6 +404,7 @@ mod tests {
     use std::rc::Rc;
 
     use tandem_protocol::message::Expect;
+    use tandem_protocol::row::{Expiration, Row, ValueKind};
     use tandem_protocol::types::{ReplicationLogEntry, Value};
 
     use super::super::tests::*;
@@ -398,6 +422,13 @@ mod tests {
     /// Commits `x` at op 1 and `y` at op 2 of key `a`, then checks `history`. Each operation has
     /// its start time, end time, command, request number and reply.
     fn check_history(history: &[(u64, u64, Command, Option<u64>, Reply)]) -> Result<(), String> {
+        check_history_after(&[], history)
+    }
+
+    fn check_history_after(
+        facts: &[Fact<'_>],
+        history: &[(u64, u64, Command, Option<u64>, Reply)],
+    ) -> Result<(), String> {
         let mut truth = GroundTruth::default();
         let entries: [Rc<ReplicationLogEntry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
@@ -405,7 +436,7 @@ mod tests {
             let process = Process(1);
             truth.add(&Fact::Applied { process, set: SET, revision, entry, copying: false });
         }
-        let mut events = Vec::new();
+        let mut events = Vec::from_iter(facts.iter().map(|&fact| (0, fact)));
         for (index, (began, ended, command, number, answer)) in history.iter().enumerate() {
             let operation = OperationId(index as u64);
             let write = number.map(|number| {
@@ -457,6 +488,31 @@ mod tests {
     fn a_value_from_nowhere_is_rejected() {
         assert!(check_history(&[(1, 2, get("a"), None, found(1, "z"))]).is_err());
         assert!(check_history(&[(1, 2, get("a"), None, absent(1, 2))]).is_err());
+    }
+
+    #[test]
+    fn a_last_page_announces_more_only_before_a_damaged_range() {
+        let row = |op, value: &'static str| Row {
+            key: Key::from("a"),
+            value: Value::from(value),
+            revision: revision(op),
+            expiration: Expiration::Never,
+            kind: ValueKind::String,
+        };
+        let (set, prefix, keys_only) = (SET, &Key::new(), false);
+        let scan = |last: Row, more| {
+            let (prefix, records) = (prefix.clone(), vec![last.into()]);
+            let (items_max, bytes_max) = (9, 999);
+            let scan = Command::Scan { set, prefix, after: None, items_max, bytes_max, keys_only };
+            [(1, 2, scan, None, Reply::Page { position: position(1, 2), records, keys_only, more })]
+        };
+        assert_eq!(check_history(&scan(row(2, "y"), false)), Ok(()));
+        assert!(check_history(&scan(row(2, "y"), true)).is_err());
+        let cut = [Fact::PageCutByDamage { set, prefix, last: &row(2, "y") }];
+        assert_eq!(check_history_after(&cut, &scan(row(2, "y"), true)), Ok(()));
+        assert!(check_history_after(&cut, &scan(row(2, "z"), true)).is_err());
+        let earlier = [Fact::PageCutByDamage { set, prefix, last: &row(1, "x") }];
+        assert!(check_history_after(&earlier, &scan(row(2, "y"), true)).is_err());
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{Batch, BatchRole, ChangeEvent, Command, Outcome, Reply, Request};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::records::ExitKind;
+use tandem_protocol::row::Row;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, Expiry, Key, KeySet, LogEntryId, LossEpoch, Member, Op, Origin, Position,
@@ -232,6 +233,13 @@ pub enum Fact<'a> {
     ReadUncommitted {
         key: &'a Key,
         answer: &'a Reply,
+    },
+    /// A store has ended a range read of `prefix` before a damaged range. `last` is the last user's
+    /// row that it has returned.
+    PageCutByDamage {
+        set: KeySet,
+        prefix: &'a Key,
+        last: &'a Row,
     },
     /// A process keeps its old replica from the loss epoch `lost` as the start of `loss_epoch`.
     KeptForRecovery {
@@ -505,6 +513,7 @@ impl GroundTruth {
             | Fact::Digested { .. }
             | Fact::Requested { .. }
             | Fact::Answered { .. }
+            | Fact::PageCutByDamage { .. }
             | Fact::Admitted { .. }
             | Fact::Abandoned { .. }
             | Fact::Invoked { .. }

@@ -8,6 +8,7 @@ use tandem_protocol::Machine;
 use tandem_protocol::message::{KeyFootprint, PeerMessage, Refusal, Reply, Request, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::system::is_system;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
@@ -201,7 +202,7 @@ impl World {
                 self.events.schedule(at, event);
             }
             WorkerEffect::Read(read) => {
-                let done = self.running(server).map(|it| it.engine.read(read));
+                let done = self.read_store(server, read);
                 done.into_iter().for_each(|done| self.complete(server, done));
             }
             WorkerEffect::Store(effect) => self.perform_store(server, process, effect),
@@ -218,9 +219,22 @@ impl World {
             let latest = self.slow_pages.entry(set).or_default();
             *latest = position.revision().max(*latest);
         }
-        let done = Input::Worker(running.engine.read(read));
+        let Some(done) = self.read_store(server, read).map(Input::Worker) else { return };
         self.counts.add(Count::SlowReads, 1);
         self.deliver_input(Node::Server(server), process, done);
+    }
+
+    fn read_store(&mut self, server: ServerId, read: StoreRead) -> Option<WorkerInput> {
+        let engine = &self.running(server)?.engine;
+        let done = engine.read(read.clone());
+        if let StoreRead::Range { set, ref prefix, .. } = read
+            && let WorkerInput::RangeDone { records, through: through @ Some(_), .. } = &done
+            && engine.damage(set).iter().any(|range| range.keys.after == *through)
+            && let Some(last) = records.iter().rfind(|row| !is_system(&row.key))
+        {
+            self.record(Fact::PageCutByDamage { set, prefix, last });
+        }
+        Some(done)
     }
 
     fn send_peer(&mut self, node: Node, link: LinkId, lane: PeerChannel, message: PeerMessage) {

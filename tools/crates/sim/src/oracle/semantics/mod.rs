@@ -373,8 +373,7 @@ fn is_page(
         ScannedKey { key: key.clone(), value, revision: row.revision, kind }
     });
     let same = records.iter().all(|record| there.next().as_ref() == Some(record));
-    // A page that ends before a damaged range cannot know whether a key follows (rule 76).
-    same && (more == there.next().is_some() || more && !records.is_empty())
+    same && more == there.next().is_some()
 }
 
 /// Whether `rows` is the first page of a backup's scan. It has no index rows. If it is also the
