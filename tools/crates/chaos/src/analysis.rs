@@ -329,6 +329,7 @@ mod tests {
             is_timed: true,
             grace: Span::from_millis(200),
             faults,
+            damage: crate::nemesis::disk_damage::DamageCoverage::default(),
             cuts: None,
             not_tried: None,
             samples: (20..20_000).step_by(20).filter(|&it| works(it)).map(write).collect(),

@@ -4,8 +4,8 @@
 //! monitor thread compares the running processes with the expected ones. A process that exits
 //! without the nemesis fails the run.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,7 +48,7 @@ pub struct ChaosCluster {
 struct Processes {
     cluster: Cluster,
     /// The environment variables that all processes share.
-    environment: Vec<(String, OsString)>,
+    environment: BTreeMap<String, OsString>,
     /// The processes that should run.
     expected: BTreeSet<Role>,
     /// The expected processes that the last check did not find. One miss is tolerated, because a
@@ -84,7 +84,7 @@ impl ChaosCluster {
         let config = cluster.config().clone();
         let (expected, missed) = (BTreeSet::new(), BTreeSet::new());
         let shared =
-            Processes { cluster, environment: Vec::new(), expected, missed, upgrade: None };
+            Processes { cluster, environment: BTreeMap::new(), expected, missed, upgrade: None };
         Ok(ChaosCluster { topology, config, shared: Arc::new(Mutex::new(shared)) })
     }
 
@@ -109,13 +109,15 @@ impl ChaosCluster {
         self.roles().filter(|&role| self.node_of(role) == node).collect()
     }
 
-    fn roles(&self) -> impl Iterator<Item = Role> {
+    /// The metaservers and the servers.
+    pub fn roles(&self) -> impl Iterator<Item = Role> {
         let standbys = self.config.standbys().iter().map(|it| Role::Standby(it.id));
         let servers = self.config.servers().iter().map(|it| Role::Server(it.id));
         [Role::Meta].into_iter().chain(standbys).chain(servers)
     }
 
-    fn node_of(&self, role: Role) -> Node {
+    /// The node on which `role` runs.
+    pub fn node_of(&self, role: Role) -> Node {
         match role {
             Role::Meta if self.has_shared_hosts() => Node::Server(1),
             Role::Meta => Node::Meta,
@@ -139,7 +141,7 @@ impl ChaosCluster {
     /// It cannot be started.
     pub fn start(&self, role: Role) -> Result<()> {
         let mut shared = self.lock();
-        let mut environment = shared.environment.clone();
+        let mut environment = Vec::from_iter(shared.environment.clone());
         // The data fits in the caches, so otherwise hardly any read would be overtaken by writes,
         // and hardly any resync would be paused.
         if matches!(role, Role::Server(id) if id.0 % 2 == 1) {
@@ -249,9 +251,21 @@ impl ChaosCluster {
         shared.cluster.kill_matching(|it| victims.contains(&it))
     }
 
-    /// Sets environment variables for all processes that are started later.
-    pub fn set_environment(&self, environment: Vec<(String, OsString)>) {
-        self.lock().environment = environment;
+    /// Sets an environment variable for all processes that are started later.
+    pub fn set_variable(&self, name: &str, value: impl AsRef<OsStr>) {
+        self.lock().environment.insert(name.to_owned(), value.as_ref().to_owned());
+    }
+
+    /// Preloads `library` in all processes that are started later. Libraries that this run preloads
+    /// itself come first, and take precedence.
+    pub fn preload(&self, library: &Path) {
+        let inherited = || std::env::var_os("LD_PRELOAD").unwrap_or_default();
+        let mut shared = self.lock();
+        let libraries = shared.environment.entry("LD_PRELOAD".to_owned()).or_insert_with(inherited);
+        if !libraries.is_empty() {
+            libraries.push(":");
+        }
+        libraries.push(library);
     }
 
     /// Sends SIGTERM to `role`, and waits until it has exited.

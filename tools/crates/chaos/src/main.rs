@@ -80,7 +80,7 @@ pub struct Arguments {
     /// Duration of the load, excluding startup, healing and checking.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(10..))]
     seconds: u16,
-    /// Comma-separated fault types [default: all except `power` and `meta-disk`].
+    /// Comma-separated fault types [default: all except `power`].
     #[arg(long, value_delimiter = ',', value_enum)]
     nemesis: Vec<FaultKind>,
     /// Number of power cuts for `--nemesis power`. Each kills and restarts all processes.
@@ -96,7 +96,7 @@ pub struct Arguments {
     never_sync: bool,
     /// With `--nemesis power`: delete the metaserver's state at every cut, and recreate it from the
     /// servers' disks with `rebuild`.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "hosts")]
     lose_state: bool,
     /// With `--nemesis power`: the storage for state directories.
     #[arg(long, value_enum, default_value = "auto")]
@@ -194,15 +194,20 @@ impl Arguments {
     fn kinds(&self) -> Vec<FaultKind> {
         let selected = |kind: &FaultKind| {
             let is_part_of_host = matches!(kind, FaultKind::KillMeta | FaultKind::PauseMeta);
-            (self.nemesis.is_empty() && *kind != FaultKind::MetaDisk || self.nemesis.contains(kind))
+            (self.nemesis.is_empty() || self.nemesis.contains(kind))
                 && !(self.hosts && is_part_of_host)
                 && self.allows_damage(*kind)
         };
         if self.cuts_power() {
             // The other kinds of damage leave no intact copy, or no metaserver that knows of one.
             let has_other_damage = self.disks_lie || self.never_sync || self.lose_state;
-            let damages = self.allows_damage(FaultKind::Disk) && !has_other_damage;
-            [FaultKind::Power].into_iter().chain(damages.then_some(FaultKind::Disk)).collect()
+            let damages = |kind: &FaultKind| {
+                kind.is_damage() && self.allows_damage(*kind) && !has_other_damage
+            };
+            [FaultKind::Power]
+                .into_iter()
+                .chain(FaultKind::ALL.into_iter().filter(damages))
+                .collect()
         } else {
             FaultKind::ALL.into_iter().filter(selected).collect()
         }

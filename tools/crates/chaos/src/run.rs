@@ -25,6 +25,7 @@ use crate::failures::FailureLog;
 use crate::key_count;
 use crate::load::with_value_limits;
 use crate::load::{Load, OpSample};
+use crate::nemesis::disk_damage::{DamageCoverage, DiskDamager};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
     ExtraDamage, FaultKind, FaultTargets, HEALTH_TIMEOUT, Nemesis, PowerCutStats, Schedule,
@@ -61,6 +62,7 @@ pub struct RunTrace {
     pub is_timed: bool,
     pub grace: Span,
     pub faults: Vec<FaultRecord>,
+    pub damage: DamageCoverage,
     /// The results of the power cuts, if there were any.
     pub cuts: Option<PowerCutStats>,
     /// A description of any requested fault that could not be injected.
@@ -119,15 +121,14 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
         "--lose-state applies only to power cuts: add --nemesis power"
     );
     ensure!(
-        !arguments.hosts || arguments.servers >= 3 && !arguments.cuts_power() && !kinds.is_empty(),
-        "--hosts needs three servers, and faults other than power, kill-meta and pause-meta"
+        !arguments.hosts || arguments.servers >= 3 && !kinds.is_empty(),
+        "--hosts needs three servers, and faults other than kill-meta and pause-meta"
     );
     tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
-    let is_damage =
-        |fault: &FaultRecord| matches!(fault.kind, FaultKind::Disk | FaultKind::MetaDisk);
-    for line in log_errors(&folder.join("logs"), trace.faults.iter().any(is_damage))? {
+    let has_damage = trace.faults.iter().any(|fault| fault.kind.is_damage());
+    for line in log_errors(&folder.join("logs"), has_damage)? {
         failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
     match arguments.hosts.then(|| commits::check(&folder.join("logs"))) {
@@ -161,6 +162,8 @@ fn execute(
     let network = NetworkFaults::default();
     let cluster = build(arguments, seed, &network)?;
     let (disks, not_tried) = disks_of(arguments, &cluster)?;
+    let has_damage = arguments.kinds().into_iter().any(FaultKind::is_damage);
+    let damager = has_damage.then(|| DiskDamager::install(&cluster)).transpose()?;
     cluster.start_all()?;
     let observer =
         Observer::start(cluster.connect(Node::Observer)?, failure_log.clone(), stop.clone())?;
@@ -186,6 +189,7 @@ fn execute(
         observer: observer.clone(),
         timeline: timeline.clone(),
         failure_log: failure_log.clone(),
+        damager: damager.clone(),
         origin: begin,
         stop: stop.clone(),
     };
@@ -234,6 +238,7 @@ fn execute(
         is_timed: !arguments.light,
         grace: cluster.config.timing().grace,
         faults: timeline.records(),
+        damage: damager.map(|damager| damager.coverage()).unwrap_or_default(),
         cuts,
         not_tried,
         samples,
@@ -257,8 +262,7 @@ fn inject_faults(
 ) -> Result<Option<PowerCutStats>> {
     if arguments.cuts_power() {
         let Arguments { rounds, disks_lie: erase_newest, never_sync, lose_state, .. } = *arguments;
-        let bad_sectors = arguments.kinds().contains(&FaultKind::Disk);
-        let damage = ExtraDamage { erase_newest, never_sync, lose_state, bad_sectors };
+        let damage = ExtraDamage { erase_newest, never_sync, lose_state };
         return nemesis.cut_power(load, disks, damage, rounds, seed).map(Some);
     }
     let (servers, clients) = (arguments.servers, arguments.clients);
@@ -288,7 +292,8 @@ fn disks_of(
     match created {
         Ok(disks) => {
             let sync_mode = if arguments.never_sync { SyncMode::Never } else { SyncMode::Real };
-            cluster.set_environment(disks.environment(sync_mode));
+            cluster.preload(disks.sync_library());
+            sync_mode.set_for(cluster);
             Ok((Some(disks), None))
         }
         Err(error) if arguments.disks == DiskKind::Images || arguments.never_sync => {

@@ -126,6 +126,7 @@ fn value(arguments: &Arguments, trace: &RunTrace, analysis: &Analysis, broken: &
         "seconds_starved": served.starved,
         "seconds_exempt": served.exempt,
         "faults": injected,
+        "disk_faults": trace.damage.value(),
         "recoveries": trace.recoveries.len(),
         "power_cuts": trace.cuts.as_ref().map(|cuts| power(trace, cuts)),
         "grace_ms": trace.grace.as_millis(),
@@ -227,6 +228,7 @@ fn lines(trace: &RunTrace, analysis: &Analysis) -> Vec<String> {
             seconds(it.begin.since(trace.begin))
         ));
     }
+    lines.extend(trace.damage.lines());
     lines
 }
 

@@ -15,7 +15,6 @@
 //! belong to the namespace that `topology` created, and every loop device belongs to its mount, so
 //! the kernel cleans up however a run exits.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -23,6 +22,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tandem_config::ClusterConfig;
 use tandem_local::wait;
+
+use crate::cluster::ChaosCluster;
 
 /// The size of an image, which is a sparse file.
 const IMAGE_BYTES: u64 = 2 << 30;
@@ -47,12 +48,14 @@ pub enum SyncMode {
 }
 
 impl SyncMode {
-    fn env_value(self) -> String {
-        match self {
+    /// Applies to the processes that are started later, if they preload `Disks::sync_library`.
+    pub fn set_for(self, cluster: &ChaosCluster) {
+        let value = match self {
             SyncMode::Real => "0".to_owned(),
             SyncMode::Late(ms) => ms.to_string(),
             SyncMode::Never => "never".to_owned(),
-        }
+        };
+        cluster.set_variable("CHAOS_SYNC", value);
     }
 }
 
@@ -82,7 +85,8 @@ impl Disks {
         let cut = compile(directory, "cut", include_str!("cut.c"), &[])?;
         let sync = compile(directory, "sync.so", include_str!("sync.c"), &["-shared", "-fPIC"])?;
         let servers = config.servers().iter().map(|it| it.state.clone());
-        let states = std::iter::once(config.meta().state.clone()).chain(servers);
+        let standbys = config.standbys().iter().map(|it| it.config.state.clone());
+        let states = std::iter::once(config.meta().state.clone()).chain(standbys).chain(servers);
         let mut disks = Disks { images: Vec::new(), cut, sync };
         for state in states {
             let name = state.file_name().context("a state directory has a name")?;
@@ -113,18 +117,9 @@ impl Disks {
         })
     }
 
-    /// The environment that makes a process sync according to `sync_mode`. Libraries that this run
-    /// preloads itself come first, and take precedence.
-    pub fn environment(&self, sync_mode: SyncMode) -> Vec<(String, OsString)> {
-        let mut preload = std::env::var_os("LD_PRELOAD").unwrap_or_default();
-        if !preload.is_empty() {
-            preload.push(":");
-        }
-        preload.push(&self.sync);
-        vec![
-            ("LD_PRELOAD".to_owned(), preload),
-            ("CHAOS_SYNC".to_owned(), sync_mode.env_value().into()),
-        ]
+    /// The library that makes a process sync according to a `SyncMode`.
+    pub fn sync_library(&self) -> &Path {
+        &self.sync
     }
 }
 
@@ -176,7 +171,10 @@ pub fn release(directory: &Path) -> Result<()> {
 }
 
 /// Compiles a C helper.
-fn compile(directory: &Path, name: &str, source: &str, options: &[&str]) -> Result<PathBuf> {
+///
+/// # Errors
+/// The directory cannot be written, or there is no C compiler.
+pub fn compile(directory: &Path, name: &str, source: &str, options: &[&str]) -> Result<PathBuf> {
     let (text, built) = (directory.join(name).with_extension("c"), directory.join(name));
     std::fs::write(&text, source).with_context(|| format!("writing {}", text.display()))?;
     run(Command::new("cc").args(["-O1", "-o"]).arg(&built).args(options).arg(&text))?;

@@ -47,7 +47,7 @@ pub enum FaultKind {
     Storm,
     /// Damage the tables and logs of a server that is running, stopped or being resynced.
     Disk,
-    /// Damage the file of one of three metaservers. Needs `--hosts`.
+    /// Damage the files of one of three metaservers. Needs `--hosts`.
     MetaDisk,
     /// Repeatedly cut the power of all disks and processes. Cannot be combined with other faults.
     Power,
@@ -107,6 +107,11 @@ impl FaultKind {
             | FaultKind::MetaDisk
             | FaultKind::Rebalance => false,
         }
+    }
+
+    /// Whether this fault damages files.
+    pub fn is_damage(self) -> bool {
+        matches!(self, FaultKind::Disk | FaultKind::MetaDisk)
     }
 
     pub fn name(self) -> &'static str {

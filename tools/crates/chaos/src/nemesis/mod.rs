@@ -25,6 +25,7 @@ use tandem_protocol::message::{ClusterRequest, ElasticRequest, Membership, Repli
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, ServerId};
 
+use self::disk_damage::DiskDamager;
 use crate::cluster::ChaosCluster;
 use crate::disks::Disks;
 use crate::failures::FailureLog;
@@ -55,6 +56,8 @@ pub struct Nemesis {
     pub observer: Observer,
     pub timeline: Timeline,
     pub failure_log: FailureLog,
+    /// Set if the run damages disks.
+    pub damager: Option<DiskDamager>,
     /// The start of the times in the output.
     pub origin: Time,
     pub stop: Arc<AtomicBool>,
@@ -69,6 +72,12 @@ struct ActiveFault<'a> {
     imposed: Option<FaultId>,
     /// When a flapping link changes next.
     next_flap: Option<Time>,
+}
+
+/// Whether `planned` is damage to a server that has yet to return with an empty disk.
+fn awaits_restart(planned: &PlannedFault, active: &[ActiveFault<'_>]) -> bool {
+    let is_down = |server| active.iter().any(|fault| fault.planned.victim() == Some(server));
+    planned.damaged().is_some_and(is_down)
 }
 
 impl Nemesis {
@@ -115,6 +124,7 @@ impl Nemesis {
             load,
             disks,
             damage,
+            damager: self.damager.clone(),
         };
         power.run(rounds, seed)
     }
@@ -135,7 +145,9 @@ impl Nemesis {
         let begin = clock::now();
         loop {
             let now = clock::now();
-            while let Some(planned) = waiting.pop_if(|it| begin + it.at <= now) {
+            while let Some(planned) =
+                waiting.pop_if(|it| begin + it.at <= now && !awaits_restart(it, &active))
+            {
                 active.push(self.inject(planned, step.storm)?);
             }
             for fault in &mut active {
@@ -170,15 +182,16 @@ impl Nemesis {
             (Vec::new(), Vec::new(), None, None);
         let (begin, mut label) = (clock::now(), planned.label.clone());
         match &planned.action {
-            &FaultAction::Damage { server, seed } => {
+            &FaultAction::Damage { server, occasion, seed } => {
                 nodes.push(Node::Server(server));
                 let is_target = |role: &Role| {
                     matches!(role, Role::Server(_)) == (planned.kind == FaultKind::Disk)
                 };
                 let role = self.cluster.roles_on(Node::Server(server)).into_iter().find(is_target);
                 let role = role.context("the host has no such process")?;
-                label =
-                    format!("{label}: {}", disk_damage::damage_files(&self.cluster, role, seed)?);
+                let damager = self.damager.as_ref().context("the run damages no disks")?;
+                let damage = damager.damage(role, occasion, &self.observer, seed)?;
+                label = format!("{label}, {damage}");
             }
             FaultAction::Impair { edges: all, impairment, flap } => {
                 edges.clone_from(all);

@@ -1,15 +1,17 @@
 //! The fault schedule, generated from a seed.
 //!
-//! Fault kinds are sampled without replacement. A step is one fault, or several concurrent faults.
-//! Each step is followed by a rest without faults, which is often too short for the cluster to
-//! recover.
+//! Fault kinds, and the scenarios of disk damage, are sampled without replacement. A step is one
+//! fault, or several concurrent faults. Each step is followed by a rest without faults, which is
+//! often too short for the cluster to recover.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 
 use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
+use super::disk_damage::DamageOccasion;
 use super::kind::FaultKind;
 use crate::nodes::{Edge, Node};
 use crate::relay::Impairment;
@@ -30,7 +32,37 @@ pub enum FaultAction {
     /// An admin request of the fault's kind, which is reverted afterwards.
     Move { server: u8 },
     /// Damages files of a server, or of the metaserver on its host. The seed determines how.
-    Damage { server: u8, seed: u64 },
+    Damage { server: u8, occasion: DamageOccasion, seed: u64 },
+}
+
+/// What else happens to a host whose disk is damaged.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum DamageScenario {
+    Running,
+    Paused,
+    Stopped,
+    /// It has returned with an empty disk, and is being resynced.
+    EmptyDisk,
+    /// Every key set gains a replica, so its server is both a source and a target of resyncs.
+    MoreCopies,
+}
+
+impl DamageScenario {
+    const ALL: [DamageScenario; 5] = [
+        DamageScenario::Running,
+        DamageScenario::Paused,
+        DamageScenario::Stopped,
+        DamageScenario::EmptyDisk,
+        DamageScenario::MoreCopies,
+    ];
+
+    fn occasion(self) -> DamageOccasion {
+        match self {
+            DamageScenario::Running | DamageScenario::Paused => DamageOccasion::Running,
+            DamageScenario::Stopped => DamageOccasion::Stopped,
+            DamageScenario::EmptyDisk | DamageScenario::MoreCopies => DamageOccasion::Resync,
+        }
+    }
 }
 
 /// A fault of a step.
@@ -99,20 +131,19 @@ pub struct Schedule {
     kinds: Vec<FaultKind>,
     /// The kinds that remain to be drawn in this round.
     remaining: Vec<FaultKind>,
+    /// The same for the scenarios of each kind of damage.
+    scenarios: BTreeMap<FaultKind, Vec<DamageScenario>>,
 }
 
 impl Schedule {
     pub fn new(seed: u64, targets: FaultTargets, kinds: Vec<FaultKind>) -> Schedule {
-        Schedule { rng: Rng::new(seed), targets, kinds, remaining: Vec::new() }
+        let (remaining, scenarios) = (Vec::new(), BTreeMap::new());
+        Schedule { rng: Rng::new(seed), targets, kinds, remaining, scenarios }
     }
 
     /// The next step.
     pub fn step(&mut self) -> FaultStep {
-        if self.remaining.is_empty() {
-            self.remaining.clone_from(&self.kinds);
-        }
-        let index = self.rng.below(self.remaining.len() as u64) as usize;
-        let kind = self.remaining.swap_remove(index);
+        let kind = draw(&mut self.rng, &mut self.remaining, &self.kinds);
         let faults = match kind {
             FaultKind::Storm => self.storm(),
             FaultKind::Kill => self.kills(),
@@ -133,27 +164,43 @@ impl Schedule {
     /// Damages a running, stopped or resynced server. The other faults of the step do not make the
     /// cluster continue without the intact replicas.
     fn damage(&mut self, kind: FaultKind) -> Vec<PlannedFault> {
-        let server = self.server();
-        let action = FaultAction::Damage { server, seed: self.rng.next_u64() };
+        let remaining = self.scenarios.entry(kind).or_default();
+        let scenario = draw(&mut self.rng, remaining, &DamageScenario::ALL);
+        let (server, occasion) = (self.server(), scenario.occasion());
+        let action = FaultAction::Damage { server, occasion, seed: self.rng.next_u64() };
         let mut damage = self.planned(kind, 0..=0, format!("server {server}"), action);
         let mut faults = Vec::new();
-        match self.rng.below(if kind == FaultKind::Disk { 4 } else { 3 }) {
-            0 => faults.push(self.pause(FaultKind::Pause, Node::Server(server))),
-            1 => {}
-            2 => {
-                damage.at = Span::from_millis(1);
+        let soon = Span::from_millis(1);
+        match scenario {
+            DamageScenario::Running => {}
+            DamageScenario::Paused => {
+                faults.push(self.pause(FaultKind::Pause, Node::Server(server)));
+            }
+            DamageScenario::Stopped => {
+                damage.at = soon;
                 let mut kill = self.kill(server, false);
                 kill.lasts = kill.lasts.max(damage.at);
                 faults.push(kill);
             }
-            _ => {
+            DamageScenario::EmptyDisk => {
                 let kill = self.kill(server, true);
-                damage.at = kill.lasts + self.span(200, 1_500);
+                damage.at = kill.lasts + soon;
                 faults.push(kill);
             }
+            DamageScenario::MoreCopies => {
+                damage.at = soon;
+                faults.push(self.one(FaultKind::Copies));
+            }
         }
-        let others = [FaultKind::Delay, FaultKind::Duplicate, FaultKind::Rebalance];
-        if let Some(&other) = others.get(self.rng.below(4) as usize) {
+        let mut others = vec![FaultKind::Delay, FaultKind::Duplicate, FaultKind::Rebalance];
+        // These could prevent a resync, or leave the choice of a survivor open after a pause.
+        if matches!(scenario, DamageScenario::Running | DamageScenario::Stopped) {
+            others.push(FaultKind::Drain);
+            if !self.targets.shared_hosts {
+                others.extend([FaultKind::KillMeta, FaultKind::PauseMeta]);
+            }
+        }
+        if let Some(&other) = others.get(self.rng.below(others.len() as u64 + 1) as usize) {
             faults.push(self.one(other));
         }
         std::iter::once(damage).chain(faults).collect()
@@ -417,6 +464,14 @@ impl Schedule {
     }
 }
 
+/// Removes a random item from `remaining`, which is refilled with `all` once it is empty.
+fn draw<T: Copy>(rng: &mut Rng, remaining: &mut Vec<T>, all: &[T]) -> T {
+    if remaining.is_empty() {
+        remaining.extend(all);
+    }
+    remaining.swap_remove(rng.below(remaining.len() as u64) as usize)
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: a seed determines the schedule, every kind occurs, and the observer is never affected.
@@ -448,6 +503,18 @@ mod tests {
             let singles = first.iter().filter(|it| !it.storm);
             let kinds: BTreeSet<FaultKind> = singles.map(|it| it.faults[0].kind).collect();
             assert_eq!((storms, kinds.len()), (1, FaultKind::ALL.len() - 1));
+        }
+    }
+
+    #[test]
+    fn five_rounds_damage_servers_and_metaservers_on_every_occasion() {
+        for seed in 0..20 {
+            let occasion_of = |fault: PlannedFault| match fault.action {
+                FaultAction::Damage { occasion, .. } => Some((fault.kind, occasion)),
+                _ => None,
+            };
+            let faults = steps(seed, 5 * FaultKind::ALL.len()).into_iter().flat_map(|it| it.faults);
+            assert_eq!(BTreeSet::from_iter(faults.filter_map(occasion_of)).len(), 2 * 3);
         }
     }
 
@@ -484,7 +551,8 @@ mod tests {
                 most_killed = most_killed.max(killed.iter().sum());
                 if !victims.is_empty() {
                     // A higher floor affects no replica, and damage only the destroyed one.
-                    let skips = matches!(step.faults[0].kind, FaultKind::Floor | FaultKind::Disk);
+                    let kind = step.faults[0].kind;
+                    let skips = kind == FaultKind::Floor || kind.is_damage();
                     let first = &step.faults[usize::from(skips)];
                     assert!(first.victim().is_some() && first.at == Span::ZERO, "{step:?}");
                 }

@@ -3,25 +3,35 @@
 //! Damage can stay unnoticed until something reads it. So a complete scrub must pass before any
 //! other replica is damaged or destroyed, which keeps an intact copy of everything.
 
-use std::fs::{File, OpenOptions};
+mod bad_sectors;
+mod coverage;
+mod file_fault;
+
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tandem_local::{Role, wait};
 use tandem_sim::rng::Rng;
 
+use self::bad_sectors::BadSectors;
+use self::coverage::{DamageCase, DamagedFileType};
+use self::file_fault::FileFault;
 use super::budget::is_healthy;
 use crate::cluster::ChaosCluster;
 use crate::nodes::Node;
 use crate::observer::Observer;
 
+pub use coverage::{DamageCoverage, DamageOccasion};
+
 /// A checkpoint interval so small that a short run has tables.
 pub const CHECKPOINT_LOG: &str = "checkpoint_log = \"128KiB\"";
 
-const SECTOR_BYTES: usize = 512;
+/// How long damage waits for the resync during which it is planned.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the resyncs and the scrubs after a fault may take.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,85 +51,100 @@ const DAMAGE_REPORTS: [&str; 11] = [
     "Invalid version",
 ];
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum FileFault {
-    FlippedBit,
-    ZeroedSector,
-    /// A sector gets the content of another one.
-    MisdirectedSector,
-    LostTail,
+/// Damages the disks of a cluster. Clones share the counts.
+#[derive(Clone)]
+pub struct DiskDamager {
+    cluster: ChaosCluster,
+    bad_sectors: BadSectors,
+    coverage: Arc<Mutex<DamageCoverage>>,
 }
 
-impl FileFault {
-    const ALL: [FileFault; 4] = [
-        FileFault::FlippedBit,
-        FileFault::ZeroedSector,
-        FileFault::MisdirectedSector,
-        FileFault::LostTail,
-    ];
-
-    /// Changes the written part of `file` in place, because a process may have it open. Returns the
-    /// offset of the damage, or `None` if nothing is written yet.
-    fn apply(self, file: &File, rng: &mut Rng) -> io::Result<Option<usize>> {
-        let mut bytes = Vec::new();
-        io::Read::read_to_end(&mut { file }, &mut bytes)?;
-        // A log file is preallocated with zeros.
-        let Some(last) = bytes.iter().rposition(|&byte| byte != 0) else { return Ok(None) };
-        let offset = rng.between(0, last as u64) as usize;
-        let start = offset - offset % SECTOR_BYTES;
-        let length = SECTOR_BYTES.min(bytes.len() - start);
-        match self {
-            FileFault::FlippedBit => {
-                file.write_all_at(&[bytes[offset] ^ (1 << rng.below(8))], offset as u64)?;
-            }
-            FileFault::ZeroedSector => file.write_all_at(&vec![0; length], start as u64)?,
-            FileFault::MisdirectedSector => {
-                let sectors = bytes[..=last].chunks(SECTOR_BYTES);
-                let others = sectors.enumerate().filter(|(index, _)| index * SECTOR_BYTES != start);
-                let others: Vec<&[u8]> = others.map(|(_, sector)| sector).collect();
-                let mut sector = rng.pick(&others).map_or_else(Vec::new, |it| it.to_vec());
-                sector.resize(length, 0xa5);
-                file.write_all_at(&sector, start as u64)?;
-            }
-            FileFault::LostTail => file.set_len(offset as u64)?,
-        }
-        file.sync_all()?;
-        Ok(Some(offset))
+impl DiskDamager {
+    /// Prepares a cluster whose processes have not started yet.
+    ///
+    /// # Errors
+    /// The library that fails reads cannot be compiled.
+    pub fn install(cluster: &ChaosCluster) -> Result<DiskDamager> {
+        let bad_sectors = BadSectors::create(&cluster.root().join("bad-sectors"))?;
+        cluster.preload(&bad_sectors.library);
+        cluster.set_variable(BadSectors::VARIABLE, &bad_sectors.directory);
+        Ok(DiskDamager { cluster: cluster.clone(), bad_sectors, coverage: Arc::default() })
     }
-}
 
-/// Damages up to three files of `role`, which may be running. Returns a description.
-///
-/// # Errors
-/// A file cannot be changed.
-pub fn damage_files(cluster: &ChaosCluster, role: Role, seed: u64) -> Result<String> {
-    let (state, rng) = (cluster.state_of(role)?, &mut Rng::new(seed));
-    let mut files = Vec::new();
-    list_files(state, &mut files);
-    files.sort();
-    let select = |is_selected: fn(&Path) -> bool| -> Vec<&PathBuf> {
-        files.iter().filter(|path| is_selected(path)).collect()
-    };
-    let mut groups = vec![
-        select(|path| path.parent().is_some_and(|parent| parent.ends_with("tables"))),
-        select(|path| path.extension().is_some_and(|extension| extension == "log")),
-        select(|path| path.ends_with("majority")),
-    ];
-    groups.retain(|group| !group.is_empty());
-    let mut done = Vec::new();
-    for _ in 0..rng.between(1, 3) {
-        let Some(path) = rng.pick(&groups).and_then(|group| rng.pick(group)) else { break };
-        let fault = FileFault::ALL[rng.below(FileFault::ALL.len() as u64) as usize];
-        let opened = OpenOptions::new().read(true).write(true).open(path);
-        let offset = match opened.and_then(|file| fault.apply(&file, rng)) {
-            // A checkpoint or a compaction has just deleted the file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            applied => applied.with_context(|| format!("damaging {}", path.display()))?,
+    /// Damages up to three files of `role`. For `DamageOccasion::Resync`, this first waits until
+    /// the server on its host is a learner. Returns a description.
+    ///
+    /// # Errors
+    /// A file cannot be changed.
+    pub fn damage(
+        &self,
+        role: Role,
+        planned: DamageOccasion,
+        observer: &Observer,
+        seed: u64,
+    ) -> Result<String> {
+        let host = self.cluster.node_of(role);
+        let is_learner = || {
+            let servers = observer.status()?.servers;
+            let is_learner =
+                servers.iter().any(|it| Node::server(it.id) == host && it.learner_of > 0);
+            is_learner.then_some(()).ok_or_else(|| format!("{host} is no learner"))
         };
-        let name = path.strip_prefix(state).unwrap_or(path).display();
-        done.extend(offset.map(|offset| format!("{fault:?} at {offset} of {name}")));
+        let is_resync = planned == DamageOccasion::Resync;
+        // A cluster whose servers all have every key set adds no replica, for example.
+        let has_begun = is_resync && wait::until("a resync", RESYNC_TIMEOUT, is_learner).is_ok();
+        let (cases, description) = self.damage_files(role, planned, &mut Rng::new(seed))?;
+        let has_missed = is_resync && !(has_begun && is_learner().is_ok());
+        let occasion = if has_missed { DamageOccasion::Running } else { planned };
+        cases.into_iter().for_each(|case| self.lock().add(DamageCase { occasion, ..case }));
+        Ok(format!("{}: {description}", occasion.name()))
     }
-    Ok(if done.is_empty() { "no file yet".to_owned() } else { done.join(", ") })
+
+    /// Prefers the cases that the run has had least often, so that few steps cover them all.
+    fn damage_files(
+        &self,
+        role: Role,
+        occasion: DamageOccasion,
+        rng: &mut Rng,
+    ) -> Result<(Vec<DamageCase>, String)> {
+        let (state, mut files) = (self.cluster.state_of(role)?, Vec::new());
+        list_files(state, &mut files);
+        files.sort();
+        let (mut coverage, mut cases, mut done) = (self.coverage(), Vec::new(), Vec::new());
+        let wanted = rng.between(1, 3) as usize;
+        while cases.len() < wanted {
+            let types = files.iter().enumerate();
+            let types = types.filter_map(|(index, path)| Some((index, DamagedFileType::of(path)?)));
+            let candidates = types.flat_map(|(index, file)| {
+                FileFault::ALL.map(|fault| (index, DamageCase { occasion, file, fault }))
+            });
+            let next = candidates.min_by_key(|&(_, case)| (coverage.rank(case), rng.next_u64()));
+            let Some((index, case)) = next else { break };
+            // A second fault in the same file could hide the first.
+            let path = files.remove(index);
+            let opened = File::options().read(true).write(true).open(&path);
+            let offset = match opened.and_then(|it| case.fault.apply(&it, &self.bad_sectors, rng)) {
+                // A checkpoint or a compaction has just deleted the file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                applied => applied.with_context(|| format!("damaging {}", path.display()))?,
+            };
+            let Some(offset) = offset else { continue };
+            let name = path.strip_prefix(state).unwrap_or(&path).display();
+            done.push(format!("{} at {offset} of {name}", case.fault.name()));
+            coverage.add(case);
+            cases.push(case);
+        }
+        Ok((cases, if done.is_empty() { "no file yet".to_owned() } else { done.join(", ") }))
+    }
+
+    /// The faults so far.
+    pub fn coverage(&self) -> DamageCoverage {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, DamageCoverage> {
+        self.coverage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Lists the files below `directory`, except for the quarantined ones.
@@ -134,13 +159,17 @@ fn list_files(directory: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Waits until the cluster is healthy, and a complete scrub has left no damage.
+/// Waits until the cluster is healthy, all metaservers vote, and a complete scrub has left no
+/// damage.
 ///
 /// # Errors
 /// That takes too long.
 pub fn await_repair(cluster: &ChaosCluster, observer: &Observer) -> Result<()> {
     wait::until("the repair of a damaged disk", REPAIR_TIMEOUT, || {
         is_healthy(&observer.status()?)?;
+        if cluster.has_shared_hosts() {
+            observer.check_voters()?;
+        }
         let mut command = cluster.admin_command();
         command.args(["admin", "scrub"]);
         let output = cluster.topology.on(Node::Observer, || command.output());
@@ -160,23 +189,10 @@ pub fn is_damage_report(line: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: every fault changes written data, and only reports of damage are excused.
-    //! Method: a file with distinct sectors and a preallocated end.
+    //! Goal: only reports of damage are excused.
+    //! Method: a report of a repair, and one of a loss.
 
     use super::*;
-
-    #[test]
-    fn every_fault_changes_the_written_part() {
-        let path = std::env::temp_dir().join(format!("tandem-chaos-{}-damage", std::process::id()));
-        let written: Vec<u8> = (1..=4).flat_map(|sector| [sector; SECTOR_BYTES]).collect();
-        for (fault, seed) in FileFault::ALL.into_iter().flat_map(|it| [(it, 1), (it, 2)]) {
-            std::fs::write(&path, [&written[..], &[0; 9_000]].concat()).expect("a writable file");
-            let file = OpenOptions::new().read(true).write(true).open(&path).expect("the file");
-            assert!(fault.apply(&file, &mut Rng::new(seed)).expect("a writable file").is_some());
-            assert!(!std::fs::read(&path).expect("the file").starts_with(&written), "{fault:?}");
-        }
-        std::fs::remove_file(&path).expect("a writable directory");
-    }
 
     #[test]
     fn lost_keys_are_not_excused() {

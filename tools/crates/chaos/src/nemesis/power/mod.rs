@@ -27,7 +27,7 @@ use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 
 use super::budget::is_healthy;
-use super::disk_damage;
+use super::disk_damage::{self, DamageOccasion, DiskDamager};
 use super::kind::FaultKind;
 use crate::cluster::ChaosCluster;
 use crate::disks::{Disks, SyncMode};
@@ -72,8 +72,6 @@ pub struct ExtraDamage {
     pub never_sync: bool,
     /// The metaserver's state, which is rebuilt from the servers' disks.
     pub lose_state: bool,
-    /// Some files of one server, in a third of the cuts.
-    pub bad_sectors: bool,
 }
 
 /// Cuts the power repeatedly.
@@ -88,6 +86,8 @@ pub struct PowerCutter<'a> {
     pub load: &'a Load,
     pub disks: Option<&'a Disks>,
     pub damage: ExtraDamage,
+    /// Damages some files of one host after a third of the cuts.
+    pub damager: Option<DiskDamager>,
 }
 
 /// The state before the latest start of a process.
@@ -140,7 +140,7 @@ impl PowerCutter<'_> {
             let early = rng.below(2) == 0;
             crash_point = if early { CrashPoint::draw_early(rng) } else { CrashPoint::draw(rng) };
         }
-        let damage_seed = (self.damage.bad_sectors && rng.below(3) == 0).then(|| rng.next_u64());
+        let damage_seed = (self.damager.is_some() && rng.below(3) == 0).then(|| rng.next_u64());
         if damage_seed.is_some() {
             // At the other crash points, one server may have the only copy of a write.
             crash_point = CrashPoint::Healthy;
@@ -166,8 +166,7 @@ impl PowerCutter<'_> {
     }
 
     fn all_roles(&self) -> BTreeSet<Role> {
-        let servers = self.cluster.config.servers().iter().map(|it| Role::Server(it.id));
-        servers.chain([Role::Meta]).collect()
+        self.cluster.roles().collect()
     }
 
     /// Kills `victims` at once, and starts them again; their disks keep their power.
@@ -196,15 +195,15 @@ impl PowerCutter<'_> {
             disks.cut_power()?;
             let sync_mode =
                 if self.damage.never_sync { SyncMode::Never } else { SyncMode::Late(late_ms) };
-            self.cluster.set_environment(disks.environment(sync_mode));
+            sync_mode.set_for(&self.cluster);
         }
         if self.damage.erase_newest {
             for (_, directory) in logs::directories(&self.cluster.config) {
                 logs::erase_newest(&directory)?;
             }
         }
-        if let Some(seed) = damage_seed {
-            self.damage_one_server(seed)?;
+        if let Some((damager, seed)) = self.damager.as_ref().zip(damage_seed) {
+            self.damage_one_host(damager, seed)?;
         }
         let baseline = self.baseline(&all_roles);
         self.timeline.end(record, clock::now());
@@ -215,14 +214,19 @@ impl PowerCutter<'_> {
         Ok(baseline)
     }
 
-    fn damage_one_server(&self, seed: u64) -> Result<()> {
+    /// Damages a server, and the metaserver on its host if there is one.
+    fn damage_one_host(&self, damager: &DiskDamager, seed: u64) -> Result<()> {
         let servers = self.cluster.config.servers();
-        let id = servers[(seed % servers.len() as u64) as usize].id;
-        let damage = disk_damage::damage_files(&self.cluster, Role::Server(id), seed)?;
-        let label = format!("{}: {damage}", Node::server(id));
-        println!("             disk {label}");
-        let record = self.begin(FaultKind::Disk, label, &BTreeSet::from([Role::Server(id)]));
-        self.timeline.end(record, clock::now());
+        let host = Node::server(servers[(seed % servers.len() as u64) as usize].id);
+        for role in self.cluster.roles_on(host) {
+            let is_server = matches!(role, Role::Server(_));
+            let kind = if is_server { FaultKind::Disk } else { FaultKind::MetaDisk };
+            let damage = damager.damage(role, DamageOccasion::PowerCut, &self.observer, seed)?;
+            let label = format!("{host}, {damage}");
+            println!("             {kind} {label}");
+            let record = self.begin(kind, label, &BTreeSet::from([role]));
+            self.timeline.end(record, clock::now());
+        }
         Ok(())
     }
 
@@ -284,7 +288,12 @@ impl PowerCutter<'_> {
                 CrashPoint::FirstWrite => gains.iter().any(|&gain| gain > 0),
                 CrashPoint::Serving => served && gains.iter().sum::<u64>() >= more,
                 CrashPoint::Checkpointed => served && finished > 0,
-                CrashPoint::Healthy => served && is_healthy(&self.observer.status()?).is_ok(),
+                CrashPoint::Healthy => {
+                    served
+                        && is_healthy(&self.observer.status()?).is_ok()
+                        && (!self.cluster.has_shared_hosts()
+                            || self.observer.check_voters().is_ok())
+                }
             };
             let seen = || format!("{gains:?} writes per key set, {finished} checkpoints, {logs:?}");
             if reached { Ok(()) } else { Err(seen()) }
