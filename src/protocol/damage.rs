@@ -8,10 +8,14 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::text;
+use crate::time::Span;
 use crate::types::{Key, Revision};
 
 /// A replica with more damaged ranges joins two of them, which bounds their memory.
 const RANGES_MAX: usize = 1_024;
+
+/// How often members that lacked a range are asked again. They may have repaired it meanwhile.
+pub const REPAIR_RETRY_INTERVAL: Span = Span::from_millis(5_000);
 
 /// The keys with `after < key <= through`. `None` is an open end.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -22,6 +26,17 @@ pub struct KeyRange {
 
 impl KeyRange {
     pub const ALL: KeyRange = KeyRange { after: None, through: None };
+
+    /// A short range that ends with `key`. Most keys have no immediate predecessor, so the range
+    /// also has keys with an unlikely suffix.
+    #[must_use]
+    pub fn ending_with(key: Key) -> KeyRange {
+        let after = key.split_last().map(|(&last, rest)| match last.checked_sub(1) {
+            Some(lower) => Key::from([rest, &[lower], &[u8::MAX; 4]].concat()),
+            None => Key::copy_from_slice(rest),
+        });
+        KeyRange { after, through: Some(key) }
+    }
 
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -183,6 +198,15 @@ mod tests {
                     assert!(!damage.hides(&key, Some(revision(6))));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn the_range_of_a_key_has_none_of_its_neighbors() {
+        let keys: [&[u8]; 7] = [b"", b"\0", b"a", b"a\0", b"a\xff", b"b", b"ba"];
+        for key in keys {
+            let range = KeyRange::ending_with(Key::from(key));
+            assert_eq!(Vec::from_iter(keys.into_iter().filter(|it| range.contains(it))), [key]);
         }
     }
 

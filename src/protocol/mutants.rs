@@ -44,6 +44,10 @@ mutants! {
         "a repair restores keys that were deleted after the source had read them";
     RepairFromOlderState "repair-from-older-state"
         "a repair uses a page from a member whose commit point is behind";
+    LostChangeIgnored "lost-change-ignored"
+        "an incremental resync leaves out a change that its primary has lost";
+    FormerMemberIgnored "former-member-ignored"
+        "a replaced replica is deleted although it has the last intact copy of a range";
     DivergenceIgnored "divergence-ignored"
         "a scrub accepts a secondary whose rows differ from the primary's";
     WatchSkipsEvicted "watch-skips-evicted"

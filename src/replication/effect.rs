@@ -402,6 +402,17 @@ pub struct DamagedRead {
     pub read: StoreRead,
     /// Present for a range read.
     pub page: Option<DamagedPage>,
+    /// Present for a read of changes.
+    pub changes: Option<DamagedChanges>,
+}
+
+/// What is left of the changes in a range of ops.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct DamagedChanges {
+    /// The state of each key as of its last change in the range, or later.
+    pub intact: ChangedKeys,
+    /// The other keys, each with the op of that change.
+    pub lost: Vec<(Key, Op)>,
 }
 
 /// A page that lies inside one damaged range.

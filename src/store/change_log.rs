@@ -9,13 +9,13 @@
 //! Keys are stored in a ring of byte blocks. The newest block grows, and the oldest block is
 //! recycled, so a write to a full log allocates nothing and touches only the end of one block.
 //! Values are not stored: a request for changes reads the keys' current records.
+//!
+//! The durable engine saves the log with each checkpoint, and so pins the part that is not saved.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use bytes::Bytes;
-use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::system::PAGE_PREFIX;
-use tandem_protocol::types::{ChangedKeys, Op};
+use tandem_protocol::types::{Op, ReplicationLogEntry};
 
 /// The size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
@@ -31,10 +31,20 @@ pub const TRANSACTION_BYTES_MAX: u64 = 512 << 10;
 /// The size of each key's length prefix.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
+/// The flags in a length prefix: the next key has the same op, and the key was deleted.
 const MORE: u32 = 1 << 31;
+const DELETED: u32 = 1 << 30;
 
 /// The number of blocks in a full log, if keys are smaller than a block.
 const BLOCKS: usize = 128;
+
+/// The change of one key by one write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct LoggedChange<'a> {
+    pub op: Op,
+    pub key: &'a [u8],
+    pub is_delete: bool,
+}
 
 /// The latest changes of one key set.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -48,6 +58,8 @@ pub struct ChangeLog {
     bytes_max: usize,
     /// Whether `bytes_max` includes `PAGES_FACTOR`.
     has_pages: bool,
+    /// The changes after this op are kept even if they exceed `bytes_max`.
+    pinned_after: Option<Op>,
 }
 
 /// Keys of consecutive writes.
@@ -56,23 +68,22 @@ struct ChangeLogBlock {
     /// The op of the last key.
     last: Op,
     count: u64,
-    /// Length-prefixed keys. The `MORE` bit in a length means that the next key has the same op.
+    /// Length-prefixed keys.
     keys: Vec<u8>,
 }
 
 impl ChangeLogBlock {
-    /// The keys with their ops.
-    fn keys(&self) -> impl Iterator<Item = (Op, &[u8])> {
+    fn changes(&self) -> impl Iterator<Item = LoggedChange<'_>> {
         let mut rest = &self.keys[..];
         let mut next = self.last.0 + 1 - self.count;
         std::iter::from_fn(move || {
             let (length, behind) = rest.split_first_chunk()?;
             let length = u32::from_le_bytes(*length);
-            let (key, behind) = behind.split_at_checked((length & !MORE) as usize)?;
+            let (key, behind) = behind.split_at_checked((length & !(MORE | DELETED)) as usize)?;
             rest = behind;
             let op = Op(next);
             next += u64::from(length & MORE == 0);
-            Some((op, key))
+            Some(LoggedChange { op, key, is_delete: length & DELETED != 0 })
         })
     }
 }
@@ -88,6 +99,7 @@ impl ChangeLog {
             bytes: 0,
             bytes_max,
             has_pages: false,
+            pinned_after: None,
         }
     }
 
@@ -97,55 +109,85 @@ impl ChangeLog {
         self.newest
     }
 
-    /// Empties the log. Changes up to `at` become unknown.
-    pub fn restart(&mut self, at: Op) {
-        *self =
-            ChangeLog { known_from: at, newest: at, blocks: VecDeque::new(), bytes: 0, ..*self };
+    /// The log has all changes after this op.
+    #[must_use]
+    pub fn known_from(&self) -> Op {
+        self.known_from
     }
 
-    /// Adds the keys that the write of `op` changed.
-    pub fn push<'a>(&mut self, op: Op, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+    /// Empties the log. Changes up to `at` become unknown.
+    pub fn restart(&mut self, at: Op) {
+        (self.known_from, self.newest) = (at, at);
+        (self.blocks, self.bytes) = (VecDeque::new(), 0);
+        self.pinned_after = self.pinned_after.map(|_| at);
+    }
+
+    /// Keeps all changes after the op `after`, and releases the older ones.
+    pub fn pin(&mut self, after: Op) {
+        self.pinned_after = Some(after);
+        self.evict(0);
+    }
+
+    /// A copy of the pinned changes, if there are any.
+    #[must_use]
+    pub fn pinned(&self) -> Option<ChangeLog> {
+        let known_from = self.pinned_after?.max(self.known_from);
+        let first = self.blocks.partition_point(|block| block.last <= known_from);
+        let blocks: VecDeque<_> = self.blocks.range(first..).cloned().collect();
+        let bytes = blocks.iter().map(|block| block.keys.len()).sum();
+        (known_from < self.newest).then_some(ChangeLog { known_from, blocks, bytes, ..*self })
+    }
+
+    /// Adds the changes of the entry that was committed as `op`.
+    pub fn record(&mut self, op: Op, entry: &ReplicationLogEntry) {
+        self.push(op, entry.changes().map(|it| (&it.key[..], it.value.is_none())));
+    }
+
+    /// Adds the keys that the write of `op` changed, each with whether it was deleted.
+    fn push<'a>(&mut self, op: Op, keys: impl Iterator<Item = (&'a [u8], bool)> + Clone) {
         if op <= self.newest {
             return;
         }
         if op > self.newest.next() {
             self.restart(Op(op.0 - 1));
         }
-        if !self.has_pages && keys.clone().any(|key| key.starts_with(PAGE_PREFIX)) {
+        if !self.has_pages && keys.clone().any(|(key, _)| key.starts_with(PAGE_PREFIX)) {
             (self.has_pages, self.bytes_max) = (true, self.bytes_max.saturating_mul(PAGES_FACTOR));
         }
         // Ops are counted by their keys, so a write without keys is logged like a no-op entry.
-        let placeholder = keys.clone().next().is_none().then_some(&[][..]);
+        let placeholder = keys.clone().next().is_none().then_some((&[][..], true));
         let keys = keys.chain(placeholder);
-        let bytes = keys.clone().map(|key| LENGTH_BYTES + key.len()).sum();
-        if bytes > self.bytes_max {
+        let bytes: usize = keys.clone().map(|(key, _)| LENGTH_BYTES + key.len()).sum();
+        if bytes > self.bytes_max && self.pinned_after.is_none() {
             return self.restart(op);
         }
         let fits = |block: &ChangeLogBlock| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
         if !self.blocks.back().is_some_and(fits) {
-            let block = self.next_block(bytes);
+            let block = self.evict(bytes.max(self.bytes_max / BLOCKS));
             self.blocks.push_back(block);
         }
         let block = self.blocks.back_mut().expect("a block was just added");
         block.last = op;
         block.count += 1;
         let mut keys = keys.peekable();
-        while let Some(key) = keys.next() {
-            let length = u32::try_from(key.len()).expect("no frame holds a key of 2 GiB");
+        while let Some((key, is_delete)) = keys.next() {
+            let length = u32::try_from(key.len()).expect("no frame holds a key of 1 GiB");
             let more = if keys.peek().is_some() { MORE } else { 0 };
-            block.keys.extend_from_slice(&(length | more).to_le_bytes());
+            let deleted = if is_delete { DELETED } else { 0 };
+            block.keys.extend_from_slice(&(length | more | deleted).to_le_bytes());
             block.keys.extend_from_slice(key);
         }
         self.newest = op;
         self.bytes += bytes;
     }
 
-    /// Returns an empty block. Evicts the oldest blocks until `bytes` more fit, and reuses the last
-    /// evicted block's memory.
-    fn next_block(&mut self, bytes: usize) -> ChangeLogBlock {
+    /// Evicts the oldest blocks until `bytes` more fit. Returns an empty block, which reuses the
+    /// last evicted block's memory.
+    fn evict(&mut self, bytes: usize) -> ChangeLogBlock {
         let mut free = ChangeLogBlock::default();
-        while self.bytes + bytes.max(self.bytes_max / BLOCKS) > self.bytes_max
-            && let Some(oldest) = self.blocks.pop_front()
+        let last_evictable = self.pinned_after.unwrap_or(self.newest);
+        while self.bytes + bytes > self.bytes_max
+            && let Some(oldest) = self.blocks.pop_front_if(|block| block.last <= last_evictable)
         {
             self.bytes -= oldest.keys.len();
             self.known_from = self.known_from.max(oldest.last);
@@ -168,61 +210,20 @@ impl ChangeLog {
         self.newest = self.newest.max(through);
     }
 
-    /// The keys that were changed by writes in `(after, through]`, with their ops. `None` if the
-    /// log does not cover that range.
-    fn changed(&self, after: Op, through: Op) -> Option<impl Iterator<Item = (Op, &[u8])>> {
-        if after < self.known_from || through > self.newest || after > through {
-            return None;
-        }
-        let blocks = self.blocks.iter().skip_while(move |block| block.last <= after);
-        let keys = blocks.flat_map(ChangeLogBlock::keys).skip_while(move |&(op, _)| op <= after);
-        Some(keys.take_while(move |&(op, _)| op <= through))
-    }
-
-    /// The current state, according to `read`, of the keys that were changed by writes in `(after,
-    /// through]`. The result stays within `items_max` keys and `bytes_max` bytes, but includes all
-    /// keys of the first write. `None` if the log does not cover the range, or if the first write
-    /// exceeds `TRANSACTION_BYTES_MAX`.
-    ///
-    /// # Errors
-    /// Any error from `read`.
-    pub fn changes<E>(
+    /// The changes of the ops `(after, through]`, oldest first. `None` if the log does not cover
+    /// that range.
+    #[must_use]
+    pub fn changed(
         &self,
         after: Op,
         through: Op,
-        items_max: u32,
-        bytes_max: u32,
-        mut read: impl FnMut(&[u8]) -> Result<Option<StoredValue>, E>,
-    ) -> Result<Option<ChangedKeys>, E> {
-        let Some(changed) = self.changed(after, through) else { return Ok(None) };
-        let mut changes = ChangedKeys { through, ..ChangedKeys::default() };
-        let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
-        let (mut bytes, mut largest) = (0_u64, 0);
-        for (op, key) in changed {
-            if seen.contains(key) {
-                continue;
-            }
-            let found = read(key)?;
-            let size = (key.len() + found.as_ref().map_or(0, |it| it.value.len())) as u64;
-            bytes += size;
-            if op == after.next() {
-                // A reader resumes after an op, so the first write cannot be split.
-                largest = largest.max(size);
-                if bytes - largest > TRANSACTION_BYTES_MAX {
-                    return Ok(None);
-                }
-            } else if seen.len() >= items_max as usize || bytes > u64::from(bytes_max) {
-                changes.through = Op(op.0 - 1);
-                break;
-            }
-            let name = Bytes::copy_from_slice(key);
-            match found {
-                Some(found) => changes.records.push(Row::new(name, found)),
-                None => changes.deleted.push(name),
-            }
-            seen.insert(key);
+    ) -> Option<impl Iterator<Item = LoggedChange<'_>>> {
+        if after < self.known_from || through > self.newest || after > through {
+            return None;
         }
-        Ok(Some(changes))
+        let blocks = self.blocks.range(self.blocks.partition_point(|block| block.last <= after)..);
+        let changes = blocks.flat_map(ChangeLogBlock::changes).skip_while(move |it| it.op <= after);
+        Some(changes.take_while(move |it| it.op <= through))
     }
 }
 
@@ -237,18 +238,25 @@ mod tests {
     //! Goal: the log returns every key that changed since a known op, or reports that it cannot.
     //! Method: writes and lookups are compared with a list of all writes.
 
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
     use std::convert::Infallible;
-    use std::iter::once;
 
-    use tandem_protocol::row::{Expiration, ValueKind};
-    use tandem_protocol::types::{Revision, Value};
+    use bytes::Bytes;
+    use tandem_protocol::row::{Expiration, StoredValue, ValueKind};
+    use tandem_protocol::types::{ChangedKeys, Revision, Value};
 
     use super::*;
+    use crate::changed_keys::read_changed_keys;
+
+    fn once(key: &[u8]) -> impl Iterator<Item = (&[u8], bool)> + Clone {
+        std::iter::once((key, false))
+    }
 
     fn ask(change_log: &ChangeLog, after: u64, through: u64, items: u32) -> Option<ChangedKeys> {
         let none = |_: &[u8]| Ok::<_, Infallible>(None);
-        change_log.changes(Op(after), Op(through), items, u32::MAX, none).unwrap_or_default()
+        let span = (Op(after), Op(through));
+        let changes = change_log.changed(span.0, span.1)?;
+        read_changed_keys(changes, span, items, u32::MAX, none).unwrap_or_default()
     }
 
     /// Counts the lookups that the log can and cannot answer.
@@ -299,7 +307,7 @@ mod tests {
         let keys: Vec<[u8; 1]> = (0..100).map(|key| [key]).collect();
         let mut change_log = ChangeLog::default();
         change_log.push(Op(1), once(&b"single"[..]));
-        change_log.push(Op(2), keys.iter().map(|key| &key[..]));
+        change_log.push(Op(2), keys.iter().map(|key| (&key[..], false)));
         change_log.push(Op(3), once(&b"later"[..]));
         let read = |after, value_bytes| {
             let (value, revision) = (Value::from(vec![0; value_bytes]), Revision::default());
@@ -310,7 +318,8 @@ mod tests {
                 kind: ValueKind::String,
             };
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
-            let Ok(changes) = change_log.changes(Op(after), Op(3), 64, 256 << 10, read);
+            let changes = change_log.changed(Op(after), Op(3))?;
+            let Ok(changes) = read_changed_keys(changes, (Op(after), Op(3)), 64, 256 << 10, read);
             changes.map(|it| (it.through, it.records.len()))
         };
         assert_eq!(read(0, 1), Some((Op(1), 64)), "a partial transaction is read again");
@@ -346,10 +355,24 @@ mod tests {
     }
 
     #[test]
+    fn pinned_changes_exceed_the_limit_until_they_are_released() {
+        let mut change_log = ChangeLog::new(200);
+        change_log.pin(Op(0));
+        (1..=1_000).for_each(|op| change_log.push(Op(op), once(b"key")));
+        change_log.pin(Op(400));
+        let pinned = change_log.pinned().expect("changes are pinned");
+        assert_eq!((pinned.known_from(), pinned.newest()), (Op(400), Op(1_000)));
+        assert_eq!(pinned.changed(Op(400), Op(1_000)).map(Iterator::count), Some(600));
+        change_log.pin(Op(1_000));
+        assert!(change_log.bytes <= 200 && change_log.pinned().is_none());
+        assert!(ask(&change_log, 990, 1_000, 9).is_some(), "the newest changes stay");
+    }
+
+    #[test]
     fn pages_raise_the_limit() {
         let retained = |key: &[u8]| {
             let mut change_log = ChangeLog::new(BLOCKS * 100);
-            (1..=10_000).for_each(|op| change_log.push(Op(op), std::iter::once(key)));
+            (1..=10_000).for_each(|op| change_log.push(Op(op), once(key)));
             10_000 - change_log.known_from.0
         };
         let page = [PAGE_PREFIX, b"123456"].concat();

@@ -12,6 +12,7 @@ use tandem_protocol::row::Row;
 use tandem_protocol::types::Key;
 
 pub mod change_log;
+pub mod changed_keys;
 pub mod memory;
 pub mod reference;
 pub mod screen;

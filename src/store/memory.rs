@@ -43,6 +43,7 @@ use self::record::StoredRecord;
 use self::sorted_index::{SlotKeyLookup, SortedIndex};
 use super::{ChunkRange, RangeReadPage};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
+use crate::changed_keys::read_changed_keys;
 use crate::screen::screen;
 
 /// Records of key sets `0..count`, in memory.
@@ -160,7 +161,9 @@ impl MemoryEngine {
         if damage.is_empty() {
             return self.read_rows(read);
         }
-        screen(damage, &read, self.read_rows(read.clone()))
+        let change_log = &self.contents(read.set()).change_log;
+        let changes = |after, through| change_log.changed(after, through).into_iter().flatten();
+        screen(damage, &read, self.read_rows(read.clone()), changes)
     }
 
     /// The ranges of `set` whose rows may be missing or outdated.
@@ -290,9 +293,9 @@ impl MemoryEngine {
         bytes_max: u32,
     ) -> Option<ChangedKeys> {
         let read = |key: &[u8]| Ok::<_, Infallible>(self.get(set, key));
-        let Ok(changes) =
-            self.contents(set).change_log.changes(span.0, span.1, items_max, bytes_max, read);
-        changes
+        let changes = self.contents(set).change_log.changed(span.0, span.1)?;
+        let Ok(found) = read_changed_keys(changes, span, items_max, bytes_max, read);
+        found
     }
 
     /// Applies a committed entry to its keys.
@@ -308,7 +311,7 @@ impl MemoryEngine {
         keep_tombstone: bool,
     ) {
         let contents = self.contents_mut(set);
-        contents.change_log.push(revision.op, entry.changes().map(|it| &it.key[..]));
+        contents.change_log.record(revision.op, entry);
         for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             if keep_tombstone && contents.revision(key).is_some_and(|existing| revision <= existing)
             {

@@ -2,33 +2,46 @@
 //!
 //! A page of a range read is cut short, so that it is either intact or inside one damaged range.
 
+use std::collections::BTreeMap;
+
 use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{ChangedKeys, Key, Op};
-use tandem_replication::effect::{DamagedPage, DamagedRead, StoreRead, WorkerInput};
+use tandem_protocol::types::{ChangedKeys, Key, Op, Revision};
+use tandem_replication::effect::{
+    DamagedChanges, DamagedPage, DamagedRead, StoreRead, WorkerInput,
+};
 
 use crate::RangeReadPage;
+use crate::change_log::LoggedChange;
 
 /// The completion of `read`, given the one that the store has computed from its remaining rows.
+/// For a read of changes, `changes` lists those of a range of ops again.
 #[must_use]
-pub fn screen(damage: &DamagedRanges, read: &StoreRead, done: WorkerInput) -> WorkerInput {
+pub fn screen<'a, I: Iterator<Item = LoggedChange<'a>>>(
+    damage: &DamagedRanges,
+    read: &StoreRead,
+    done: WorkerInput,
+    changes: impl FnOnce(Op, Op) -> I,
+) -> WorkerInput {
     if damage.is_empty() || planted(Mutant::DamagedRowsServed) {
         return done;
     }
-    let failed =
-        |page| WorkerInput::ReadDamaged(Box::new(DamagedRead { read: read.clone(), page }));
+    let failed = |page, changes| {
+        WorkerInput::ReadDamaged(Box::new(DamagedRead { read: read.clone(), page, changes }))
+    };
     match (read, done) {
         (_, WorkerInput::ReadDone { key, found, .. })
             if damage.hides(&key, found.as_ref().map(|it| it.revision)) =>
         {
-            failed(None)
+            failed(None, None)
         }
         (StoreRead::Changes { span, .. }, WorkerInput::ChangesDone { found: Some(found), .. })
             if hides_changes(damage, span.0, &found) =>
         {
-            failed(None)
+            let changes = changes(span.0, found.through);
+            failed(None, Some(screen_changes(damage, found, changes)))
         }
-        (_, WorkerInput::CountDone { .. }) => failed(None),
+        (_, WorkerInput::CountDone { .. }) => failed(None, None),
         (
             StoreRead::Range { prefix, after, .. },
             WorkerInput::RangeDone { set, token, applied, records, through },
@@ -37,7 +50,7 @@ pub fn screen(damage: &DamagedRanges, read: &StoreRead, done: WorkerInput) -> Wo
                 Ok(RangeReadPage { records, through }) => {
                     WorkerInput::RangeDone { set, token, applied, records, through }
                 }
-                Err(page) => failed(Some(page)),
+                Err(page) => failed(Some(page), None),
             }
         }
         (_, done) => done,
@@ -52,6 +65,38 @@ fn hides_changes(damage: &DamagedRanges, after: Op, changes: &ChangedKeys) -> bo
         |key: &Key| damage.iter().filter(may_predate).any(|it| it.keys.contains(key));
     changes.records.iter().any(|row| damage.hides(&row.key, Some(row.revision)))
         || changes.deleted.iter().any(hides_delete)
+}
+
+/// Separates the changes that the remaining rows confirm from those that are lost. A confirmed
+/// change need not be the last one of its key, but then the change log lists the key again.
+fn screen_changes<'a>(
+    damage: &DamagedRanges,
+    found: ChangedKeys,
+    changes: impl Iterator<Item = LoggedChange<'a>>,
+) -> DamagedChanges {
+    let latest: BTreeMap<_, _> = changes.map(|change| (change.key, change)).collect();
+    let mut rows: BTreeMap<_, _> =
+        found.records.into_iter().map(|row| (row.key.clone(), row)).collect();
+    let mut intact = ChangedKeys { through: found.through, ..ChangedKeys::default() };
+    let mut lost = Vec::new();
+    for LoggedChange { op, key, is_delete } in latest.into_values() {
+        let newest = damage.iter().find(|range| range.keys.contains(key)).map(|it| it.newest);
+        let is_current = |revision| {
+            newest.is_none_or(|newest| revision > newest || revision == Revision { op, ..newest })
+        };
+        match rows.remove(key) {
+            Some(row) if is_current(row.revision) => intact.records.push(row),
+            // An older row shows through, because the delete is lost.
+            Some(row) if is_delete && row.revision.op < op => {
+                intact.deleted.push(row.key);
+            }
+            None if is_delete || newest.is_none_or(|newest| newest.op < op) => {
+                intact.deleted.push(Key::copy_from_slice(key));
+            }
+            Some(_) | None => lost.push((Key::copy_from_slice(key), op)),
+        }
+    }
+    DamagedChanges { intact, lost }
 }
 
 /// The part of a page before its first damaged range, or the part inside that range if the page
@@ -90,7 +135,7 @@ mod tests {
     //! Method: every damaged range over a small set of keys, on the in-memory engine.
 
     use tandem_protocol::row::{Expiration, Row, ValueKind};
-    use tandem_protocol::types::{KeySet, Revision, Value};
+    use tandem_protocol::types::{KeySet, Value};
     use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect};
 
     use super::*;

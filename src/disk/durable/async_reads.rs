@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::KeySet;
+use tandem_protocol::types::{KeySet, Op};
 use tandem_replication::effect::{StoreRead, WorkerInput};
 use tandem_store::RangeReadPage;
 
-use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, ChangeBlock, RowSource, ScanLimit};
 use super::fetch::{FetchedRows, StoreQuery};
 use super::io_probe::IoProbe;
 use super::layers::LayeredStore;
@@ -227,5 +227,9 @@ impl RowSource for InlineReader<'_> {
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError> {
         self.measure(|| self.base.try_range(set, from, limit))
+    }
+
+    fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
+        Ok(self.measure(|| self.base.saved_changes(set, after)))
     }
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::row::StoredValue;
-use tandem_protocol::types::{Incarnation, KeySet, Record};
+use tandem_protocol::types::{Incarnation, KeySet, Op, Record};
 use tandem_store::RangeReadPage;
 
 use super::overlay::Overlay;
+pub use super::store::change_files::ChangeBlock;
 pub use super::store::salvage::losses::LostRows;
 
 /// An error from reading or writing the base store.
@@ -91,6 +92,9 @@ pub trait RowSource {
         from: Bound<&[u8]>,
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError>;
+
+    /// As `BaseStore::saved_changes`.
+    fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError>;
 }
 
 impl RowSource for Arc<dyn BaseStore> {
@@ -105,6 +109,10 @@ impl RowSource for Arc<dyn BaseStore> {
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError> {
         self.range(set, from, limit)
+    }
+
+    fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
+        Ok(self.saved_changes(set, after))
     }
 }
 
@@ -153,6 +161,14 @@ pub trait BaseStore: Send + Sync {
     fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
         Ok(Vec::new())
     }
+
+    /// The changes of `set` right after the op `after`, if a checkpoint has saved them.
+    fn saved_changes(&self, _set: KeySet, _after: Op) -> Option<ChangeBlock> {
+        None
+    }
+
+    /// Finds the changes that were saved up to the last checkpoint, `meta`, after a restart.
+    fn load_changes(&self, _meta: &CheckpointMeta) {}
 
     /// The metadata of the last checkpoint.
     fn meta(&self) -> Result<CheckpointMeta, BaseStoreError>;

@@ -196,7 +196,9 @@ impl DurableEngine {
     /// Returns the file number below which the log may be removed. That is the previous
     /// checkpoint's position, in case this checkpoint turns out to be torn.
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
-        self.layers.frozen = None;
+        if let Some(saved) = self.layers.frozen.take() {
+            self.layers.change_logs.release(&saved, &self.layers.recent);
+        }
         self.layers.sizes.invalidate_pages();
         self.reads.invalidate();
         std::mem::replace(&mut self.log_from, log_from)

@@ -15,6 +15,7 @@ use tandem_protocol::damage::{DamagedRange, DamagedRanges};
 use tandem_protocol::types::{KeySet, LossEpoch, Revision};
 use tandem_replication::effect::{DamagedRead, ReadToken, StoreRead, WorkerInput};
 
+use super::record::LogRecord;
 use super::{CountAnswer, DurableEngine};
 
 /// The damage of one key set, and the revisions that bound new damage.
@@ -73,7 +74,10 @@ impl DurableEngine {
                 else {
                     continue;
                 };
-                damage.ranges.insert(DamagedRange { keys, newest: damage.newest_in_base });
+                let range = DamagedRange { keys, newest: damage.newest_in_base };
+                // A restart replays the log if the checkpoint that records the range is damaged.
+                LogRecord::Damaged { set, range: range.clone() }.encode(&mut self.batch);
+                damage.ranges.insert(range);
                 self.damage.unreported.insert(set);
                 self.damage.miscounted.insert(set);
             }
@@ -101,5 +105,5 @@ impl DurableEngine {
 
 pub(super) fn failed_count(set: KeySet, token: ReadToken) -> WorkerInput {
     let read = StoreRead::Count { set, token };
-    WorkerInput::ReadDamaged(Box::new(DamagedRead { read, page: None }))
+    WorkerInput::ReadDamaged(Box::new(DamagedRead { read, page: None, changes: None }))
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use tandem_protocol::row::StoredValue;
-use tandem_protocol::types::{Key, KeySet};
+use tandem_protocol::types::{Key, KeySet, Op};
 use tandem_replication::effect::{StoreRead, WorkerInput};
 use tandem_store::RangeReadPage;
 
-use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, ChangeBlock, RowSource, ScanLimit};
 use super::layers::LayeredStore;
 
 /// An attempt ends at this many missing keys.
@@ -25,6 +25,7 @@ const FETCH_BYTES_MAX: usize = 1 << 20;
 pub enum StoreQuery {
     Keys(KeySet, Vec<Key>),
     Range(KeySet, Bound<Key>, ScanLimit),
+    Changes(KeySet, Op),
 }
 
 /// All rows belong to the key set of the read, and all pages have its limit.
@@ -33,6 +34,8 @@ pub struct FetchedRows {
     records: BTreeMap<Key, Option<StoredValue>>,
     /// Each page with its start.
     pages: Vec<(Bound<Key>, RangeReadPage)>,
+    /// The saved changes after an op.
+    changes: BTreeMap<Op, Option<ChangeBlock>>,
 }
 
 impl FetchedRows {
@@ -49,6 +52,9 @@ impl FetchedRows {
                         break;
                     }
                 }
+            }
+            StoreQuery::Changes(set, after) => {
+                self.changes.insert(after, base.saved_changes(set, after));
             }
             StoreQuery::Range(set, mut from, limit) => {
                 for _ in 0..self.pages.len().max(1) {
@@ -98,7 +104,9 @@ impl RowSource for Attempt<'_> {
                 keys.push(Key::copy_from_slice(key));
                 Ok(None)
             }
-            StoreQuery::Keys(..) | StoreQuery::Range(..) => Err(aborted()),
+            StoreQuery::Keys(..) | StoreQuery::Range(..) | StoreQuery::Changes(..) => {
+                Err(aborted())
+            }
         }
     }
 
@@ -114,5 +122,12 @@ impl RowSource for Attempt<'_> {
         }
         self.missing.replace(Some(StoreQuery::Range(set, from, limit)));
         Err(aborted())
+    }
+
+    fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
+        self.rows.changes.get(&after).cloned().ok_or_else(|| {
+            self.missing.replace(Some(StoreQuery::Changes(set, after)));
+            aborted()
+        })
     }
 }

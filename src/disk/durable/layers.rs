@@ -18,11 +18,11 @@ use tandem_protocol::types::{
     Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
 };
 use tandem_replication::effect::{PageLimits, StoreRead, WorkerInput};
-use tandem_store::change_log::ChangeLog;
 use tandem_store::screen::screen;
 use tandem_store::{ChunkRange, RangeReadPage, detach_value};
 
 use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
+use super::changes::ChangeLogs;
 use super::counts::tally::MemtableTally;
 use super::damage::KeySetDamage;
 use super::overlay::{ChangeRange, KeyVersion, Overlay};
@@ -56,8 +56,7 @@ pub struct LayeredStore {
     pub base: Arc<dyn BaseStore>,
     /// Deletes during a copy, by key set. They stop older chunks from resurrecting keys.
     tombstones: Vec<Tombstones>,
-    /// The change log of each key set.
-    change_logs: Vec<ChangeLog>,
+    pub(super) change_logs: ChangeLogs,
     pub(super) sizes: KeySetSizeEstimator,
     /// The effect of `recent` on the key counts, by key set.
     pub(super) tallies: Vec<MemtableTally>,
@@ -70,7 +69,7 @@ impl LayeredStore {
     pub fn new(key_sets: u16, base: Arc<dyn BaseStore>) -> LayeredStore {
         let count = usize::from(key_sets);
         let tombstones = vec![Tombstones::new(); count];
-        let change_logs = vec![ChangeLog::default(); count];
+        let change_logs = ChangeLogs::new(count);
         let sizes = KeySetSizeEstimator::new(count, base.count() == 0);
         LayeredStore {
             recent: Overlay::new(count),
@@ -113,6 +112,7 @@ impl LayeredStore {
     /// Freezes the recent changes for a checkpoint.
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let fresh = Overlay::new(self.tombstones.len());
+        self.change_logs.copy_unsaved(&mut self.recent);
         let frozen = Arc::new(std::mem::replace(&mut self.recent, fresh));
         for (set, Record { key, value, revision }) in frozen.oversized(KEY_MAX) {
             self.recent.insert(set, &key, KeyVersion::plain(Some(value), revision));
@@ -140,18 +140,13 @@ impl LayeredStore {
             StoreRead::Range { set, token, ref prefix, ref after, size } => {
                 let page = self.range_from(source, set, prefix, after.as_deref(), size)?;
                 let (records, through) = (page.records, page.through);
-                let applied = self.change_logs[usize::from(set.0)].newest();
+                let applied = self.change_logs[set].newest();
                 WorkerInput::RangeDone { set, token, applied, records, through }
             }
-            StoreRead::Changes { set, token, span, items_max, bytes_max } => {
-                let change_log = &self.change_logs[usize::from(set.0)];
-                let get = |key: &[u8]| self.get_from(source, set, key);
-                let found = change_log.changes(span.0, span.1, items_max, bytes_max, get)?;
-                WorkerInput::ChangesDone { set, token, found }
-            }
+            StoreRead::Changes { .. } => return self.answer_changes(source, read),
             StoreRead::Count { .. } => unreachable!("the engine passes counts to `KeyCounter`"),
         };
-        Ok(screen(self.damage(read.set()), read, done))
+        Ok(screen(self.damage(read.set()), read, done, |_, _| std::iter::empty()))
     }
 
     /// The ranges of `set` whose rows may be missing or outdated. Only `answer` heeds them.
@@ -168,7 +163,7 @@ impl LayeredStore {
         self.get_from(&self.base, set, key)
     }
 
-    fn get_from(
+    pub(super) fn get_from(
         &self,
         source: &dyn RowSource,
         set: KeySet,
@@ -266,8 +261,7 @@ impl LayeredStore {
         entry: &ReplicationLogEntry,
         keep_tombstone: bool,
     ) -> Result<(), BaseStoreError> {
-        let keys = entry.changes().map(|it| &it.key[..]);
-        self.change_logs[usize::from(set.0)].push(revision.op, keys);
+        self.change_logs[set].record(revision.op, entry);
         for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             if keep_tombstone
                 && self.revision(set, key)?.is_some_and(|existing| revision <= existing)
@@ -299,7 +293,7 @@ impl LayeredStore {
         read_at: Revision,
         records: &[Row],
     ) -> Result<(), BaseStoreError> {
-        self.change_logs[usize::from(set.0)].forget(read_at.op);
+        self.change_logs[set].forget(read_at.op);
         self.tombstones[usize::from(set.0)].retain(|_, revision| *revision > read_at);
         self.replace_range(set, range, read_at, records)
     }
@@ -354,7 +348,7 @@ impl LayeredStore {
         records: &[Row],
         deleted: &[Key],
     ) -> Result<(), BaseStoreError> {
-        self.change_logs[usize::from(set.0)].forget(read_at.op);
+        self.change_logs[set].forget(read_at.op);
         let puts = records.iter().map(|it| (&it.key, version_of(it)));
         let deletes = deleted.iter().map(|key| (key, KeyVersion::plain(None, read_at)));
         for (key, version) in puts.chain(deletes) {
@@ -390,9 +384,10 @@ impl LayeredStore {
         self.rebase(set, at);
     }
 
-    /// As `MemoryEngine::rebase`. Also used after a restart, when earlier changes are unknown.
+    /// As `MemoryEngine::rebase`.
     pub fn rebase(&mut self, set: KeySet, at: Op) {
-        self.change_logs[usize::from(set.0)].restart(at);
+        self.change_logs[set].restart(at);
+        self.recent.set_mut(set).has_restarted = true;
     }
 
     /// The revision of the key's record or tombstone.

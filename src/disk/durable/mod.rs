@@ -20,6 +20,7 @@
 
 mod async_reads;
 pub mod base;
+mod changes;
 mod checkpoint;
 mod counts;
 mod damage;
@@ -198,6 +199,7 @@ impl DurableEngine {
         file_bytes: u64,
     ) -> Result<RecoveredEngine, EngineOpenError> {
         let meta = base.meta()?;
+        base.load_changes(&meta);
         let counter = KeyCounter::new(base.clone(), key_sets, meta.counts, IoProbe::SYSTEM);
         let mut replay = LogReplay {
             layers: LayeredStore::new(key_sets, base),
@@ -225,7 +227,7 @@ impl DurableEngine {
             *stored = StoredReplica::from_recovered(recovered_replica);
             replay.layers.restore_tombstones(set, tombstones);
             replay.layers.damage[usize::from(set.0)].ranges = damage;
-            replay.layers.rebase(set, stored.committed());
+            replay.layers.change_logs[set].restart(stored.committed());
         }
         let mut failure = None;
         let log_from = meta.log_from.max(1);

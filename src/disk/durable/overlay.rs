@@ -7,6 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tandem_protocol::row::{Expiration, StoredValue, ValueKind};
 use tandem_protocol::types::{KeySet, Record, Revision, Value};
+use tandem_store::change_log::ChangeLog;
 
 /// The latest version of a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,6 +39,10 @@ impl KeyVersion {
 pub struct KeySetChanges {
     /// The key set was cleared, which hides all its records in older layers.
     pub cleared: bool,
+    /// The change log has restarted, which hides the changes that earlier checkpoints have saved.
+    pub has_restarted: bool,
+    /// In a checkpoint, the part of the change log that no earlier checkpoint has saved.
+    pub change_log: Option<ChangeLog>,
     keys: BTreeMap<Box<[u8]>, KeyVersion>,
 }
 
@@ -82,6 +87,10 @@ impl Overlay {
     #[must_use]
     pub fn set(&self, set: KeySet) -> &KeySetChanges {
         &self.sets[usize::from(set.0)]
+    }
+
+    pub fn set_mut(&mut self, set: KeySet) -> &mut KeySetChanges {
+        &mut self.sets[usize::from(set.0)]
     }
 
     pub fn sets(&self) -> impl Iterator<Item = (KeySet, &KeySetChanges)> {

@@ -219,6 +219,9 @@ impl MetaServer {
                 self.repair.on_copies_cancelled(cx, &self.placement, cancelled);
                 false
             }
+            ToMeta::RepairImpossible(set) => {
+                self.repair.on_repair_impossible(cx.state(), agenda, member, set)
+            }
             ToMeta::StaleReplicas { copies } => {
                 self.repair.on_stale_replicas(member.server, copies);
                 false

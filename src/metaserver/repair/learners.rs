@@ -110,8 +110,9 @@ impl Repair {
         let is_missing = |server: &ServerId| configuration.members().all(|it| it.server != *server);
         // A nearly full server still receives its target replicas. A full one could only wait.
         let has_space = |server: &ServerId| placement.usage().level(*server) < SpaceLevel::Hard;
-        let mut missing =
-            state.ledger.target(set).iter().copied().filter(is_missing).filter(has_space);
+        let wanted =
+            self.possible_sources(state, set).chain(state.ledger.target(set).iter().copied());
+        let mut missing = wanted.filter(is_missing).filter(has_space);
         missing.find_map(|server| state.available(server)).or_else(|| {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)

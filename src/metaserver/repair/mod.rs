@@ -16,6 +16,7 @@
 //! | `abandoned` | deleting the data of copies that were cancelled |
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
+//! | `former_members` | stale replicas as the last source of a damaged range |
 //! | `restart` | servers that restart with their data |
 //! | `crashes` | the backoff of step 4 for servers that keep crashing |
 //! | `losses`, `lost_writes` | key sets without a replica; acknowledged writes that are lost |
@@ -36,6 +37,7 @@ mod changes;
 mod copy_primary;
 mod copy_secondary;
 mod crashes;
+mod former_members;
 mod invalidate;
 mod learners;
 mod losses;
@@ -186,6 +188,7 @@ impl Repair {
         let new = Configuration { loss_epoch, epoch, primary, secondaries };
         let servers: BTreeSet<_> = new.members().map(|it| it.server).collect();
         assert!(servers.len() == new.copies(), "a server is a member of a key set once");
+        self.set_mut(set).former_members.on_change(old, &new, &row.target);
         row.configuration = Some(new.clone());
         row.state = SetState::Available;
         row.refused.clear();
@@ -258,6 +261,7 @@ impl Repair {
         !self.is_settled(state, set)
             || members.any(|it| !state.is_available(it))
             || self.epoch(set).has_work(state.now, &state.options.timing)
+            || self.possible_sources(state, set).any(|it| state.available(it).is_some())
     }
 
     /// Whether a pending removal or promotion could take `member` out of `set` although it is

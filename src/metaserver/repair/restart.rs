@@ -77,6 +77,7 @@ impl Repair {
         for (set, repair) in (0..=u16::MAX).map(KeySet).zip(&mut self.sets) {
             let end = logs.iter().find(|it| it.set == set).map(|it| (it.epoch, it.op));
             repair.recovered_logs.insert(server, end.unwrap_or_default());
+            repair.former_members.set_has_replica(server, end.is_some());
         }
     }
 

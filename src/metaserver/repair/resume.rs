@@ -85,7 +85,8 @@ impl Repair {
         let must_wait = is_mass_failure
             || state.now < self.set(set).resume_after
             || !state.is_fully_replicated(set)
-            || recovery::awaits_copies(state.ledger, set);
+            || recovery::awaits_copies(state.ledger, set)
+            || self.awaits_former_member(state, set);
         if must_wait || target.first() == Some(&configuration.primary.server) {
             return None;
         }
@@ -94,8 +95,8 @@ impl Repair {
     }
 }
 
-/// Whether the preferred primary of every key set of `recovery` has its role, is unavailable, or
-/// keeps crashing.
+/// Whether the preferred primary of every key set of `recovery` has its role, is unavailable,
+/// keeps crashing, or has to wait for a former member.
 pub(super) fn is_complete(repair: &Repair, state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery::sets_of(recovery).all(|set| {
         let Some(configuration) = state.ledger.configuration(set) else { return true };
@@ -103,6 +104,7 @@ pub(super) fn is_complete(repair: &Repair, state: ClusterStateRef, recovery: &Re
             configuration.primary.server == preferred
                 || state.available(preferred).is_none()
                 || repair.is_backing_off(state, preferred)
+                || repair.awaits_former_member(state, set)
         })
     })
 }

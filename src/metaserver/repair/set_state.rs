@@ -11,6 +11,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
+use super::former_members::FormerMembers;
 use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -29,6 +30,7 @@ pub(super) struct KeySetRepairState {
     pub(super) committed: Op,
     /// The end of the log that each restarted server recovered, until the key set opens again.
     pub(super) recovered_logs: BTreeMap<ServerId, (Epoch, Op)>,
+    pub(super) former_members: FormerMembers,
 }
 
 impl KeySetRepairState {

@@ -105,6 +105,7 @@ impl Repair {
             }
         };
         if is_due {
+            self.set_mut(set).former_members.set_has_replica(member.server, false);
             batch.add(BatchHeader::NotInTarget { link }, set, epoch);
             let sent = self.surplus_notices.sent.entry(member.server).or_default();
             sent.insert(set, SurplusReplicaNotice { link, epoch, at: state.now });
@@ -120,6 +121,7 @@ impl Repair {
             && row.ex_member.is_none_or(|(member, _)| member.server != server)
             && self.epoch(set).copy.is_none_or(|copy| copy.subject.server != server)
             && state.is_fully_replicated(set)
+            && self.possible_sources(state, set).all(|it| it != server)
     }
 
     /// A secondary requests its own removal from key sets. Every pass checks whether that is

@@ -267,6 +267,9 @@ pub enum ToMeta {
     /// This worker's scrubs and damage, when they have changed and on a new link. Requires
     /// `FEATURE_SCRUB`.
     Integrity(Box<super::IntegrityReport>),
+    /// From a primary, each time that it finds that no member has one of its damaged ranges (rule
+    /// 76). Requires `FEATURE_SCRUB`.
+    RepairImpossible(KeySet),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

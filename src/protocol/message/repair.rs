@@ -20,6 +20,14 @@ pub enum RepairMessage {
         read_at: Op,
         rows: Vec<Row>,
     },
+    /// The last chunk of an incremental resync, if the primary has lost some of the changes up to
+    /// the op `after`. Each key comes with the op of its last change.
+    DamagedKeys {
+        run: CopyRunId,
+        after: Op,
+        read_at: Op,
+        keys: Vec<(Key, Op)>,
+    },
 }
 
 /// Requests the first page of a range from another member.
@@ -89,7 +97,9 @@ impl RepairMessage {
         match self {
             RepairMessage::Reply(RangeReply { content: RangeContent::Rows(rows), .. })
             | RepairMessage::DamagedChunk { rows, .. } => rows,
-            RepairMessage::Reply(_) | RepairMessage::Request(_) => &[],
+            RepairMessage::Reply(_)
+            | RepairMessage::Request(_)
+            | RepairMessage::DamagedKeys { .. } => &[],
         }
     }
 }

@@ -192,7 +192,8 @@ impl Replica {
                 },
             ) => {
                 let changes = ChangedKeys { records, deleted, through: ends };
-                let chunk = DeltaChunk { resync: run, after, last_key: through, read_at, changes };
+                let (last_key, lost) = (through, Vec::new());
+                let chunk = DeltaChunk { resync: run, after, last_key, read_at, changes, lost };
                 learner.on_delta_chunk(state, ctx, sender, chunk);
             }
             (_, PeerMessage::ResyncCancelled { set, run }) => {

@@ -3,14 +3,14 @@
 //! Goal: whichever file is damaged, and wherever, the cluster recovers without an operator and
 //! loses no acknowledged write, although the damaged server starts first.
 //! Method: each round writes, kills both servers, and damages one file of the first at its start,
-//! middle or end. That server starts alone, and must either serve every write or wait for its peer.
+//! middle or end. That server starts alone, and must serve no wrong value before its peer returns.
 //! The rounds mostly wait for timeouts, so several clusters share them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use tandem::client::{Client, block_on};
+use tandem::client::{Client, ErrorKind, block_on};
 use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
@@ -78,13 +78,18 @@ impl DamagedCluster {
         }
     }
 
-    fn read_all(&mut self, what: &str) {
+    /// If `may_be_damaged`, a read may also fail because its key has no intact copy.
+    fn read_all(&mut self, what: &str, may_be_damaged: bool) {
         let session = self.client.session();
         for (key, value) in self.known.clone() {
             let read = wait::until(what, RECOVERY_TIMEOUT, || {
                 self.revive();
-                block_on(session.get(key.clone())).map_err(|it| it.to_string())
+                match block_on(session.get(key.clone())) {
+                    Err(error) if may_be_damaged && error.kind() == ErrorKind::DataLost => Ok(None),
+                    read => read.map(Some).map_err(|it| it.to_string()),
+                }
             });
+            let Some(read) = read else { continue };
             let found = read.item.map(|it| it.value);
             assert!(found.as_deref() == Some(value.as_bytes()), "{what}: {key} is wrong or lost");
         }
@@ -119,31 +124,24 @@ impl DamagedCluster {
         let what = format!("{damage:?} of {name}");
         println!("{what}");
         apply(&path, damage);
-        // Only a read finds a damaged table, and the peer must still be a member then. A metaserver
-        // that has just started waits for the peer.
-        let is_table = name.contains("/tables/");
-        if is_table {
-            self.cluster.kill(Role::Meta).expect("the metaserver exits");
-        }
         self.cluster.start_server(VICTIM).expect("the binary starts");
-        if is_table {
-            self.cluster.start_meta().expect("the binary starts");
-        } else {
-            let status = self.until(&what, |status| {
-                let mut members = status.sets[0].configuration.iter().flat_map(|it| it.members());
-                let own = status.servers[0].incarnation;
-                let is_member = members.any(|it| it.server == VICTIM && it.incarnation == own);
-                has_restarted(status, VICTIM) && (status.sets[0].open || !is_member)
-            });
-            if status.sets[0].open {
-                self.read_all(&what);
-            }
+        let is_table = name.contains("/tables/");
+        let status = self.until(&what, |status| {
+            let members = || status.sets[0].configuration.iter().flat_map(|it| it.members());
+            let own = status.servers[0].incarnation;
+            let is_member = members().any(|it| it.server == VICTIM && it.incarnation == own);
+            // A member that has lost its resident rows cannot open.
+            let is_alone = is_table && members().count() == 1;
+            has_restarted(status, VICTIM) && (status.sets[0].open || !is_member || is_alone)
+        });
+        if status.sets[0].open {
+            self.read_all(&what, is_table);
         }
         self.cluster.start_server(PEER).expect("the binary starts");
         self.until(&what, |it| {
             has_restarted(it, VICTIM) && has_restarted(it, PEER) && status::is_healthy(it)
         });
-        self.read_all(&what);
+        self.read_all(&what, false);
         true
     }
 }
@@ -214,7 +212,7 @@ fn no_write_is_lost_whichever_file_is_damaged() {
         }
     });
     let coverage = coverage.into_inner().expect("no thread has panicked");
-    for part in ["identity", "N.log", "N.parity", "synced", "/tables/"] {
+    for part in ["identity", "N.log", "N.parity", "synced", "/tables/", "/changes/"] {
         assert!(coverage.iter().any(|(name, _)| name.contains(part)), "no {part} was damaged");
     }
 }

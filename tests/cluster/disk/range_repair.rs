@@ -1,15 +1,16 @@
-//! Damaged tables on both replicas of a key set.
+//! Damaged tables on both replicas of a key set, or on the only one that is left.
 //!
 //! Goal: while each key has an intact copy, every key stays readable, no process exits, and both
 //! replicas become complete again. An unreadable sector is damage like a flipped bit.
 //! Method: with the cluster stopped, one server gets a flipped bit in one key, and the other a bad
-//! sector in another key. All keys are read, and then again from each server alone.
+//! sector in another key. All keys are read, and then again from each server alone. Or one server
+//! misses many writes, while the other gets a flipped bit.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use tandem::client::{Session, block_on};
-use tandem_local::{ClusterSpec, Role};
+use tandem::client::{ErrorKind, Operation, Session, block_on};
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
@@ -27,23 +28,36 @@ fn value(number: usize) -> String {
     format!("value of {number};").repeat(80)
 }
 
-/// A table of `server` that has the value of this key, and the value's offset.
-fn find(
-    cluster: &TestCluster,
-    server: ServerId,
-    number: usize,
-) -> Result<(PathBuf, usize), String> {
+/// The tables of `server` that have the value of this key, each with the value's offset.
+fn find_all(cluster: &TestCluster, server: ServerId, number: usize) -> Vec<(PathBuf, usize)> {
     let tables = format!("state/server-{}/worker-0/store/keyspaces/1/tables", server.0);
-    let tables =
-        std::fs::read_dir(cluster.directory().join(tables)).map_err(|it| it.to_string())?;
+    let tables = std::fs::read_dir(cluster.directory().join(tables)).into_iter().flatten();
     let text = value(number);
     let find_in = |path: PathBuf| {
         let bytes = std::fs::read(&path).ok()?;
         Some((path, bytes.windows(text.len()).position(|it| it == text.as_bytes())?))
     };
-    let mut found: Vec<_> = tables.flatten().filter_map(|entry| find_in(entry.path())).collect();
-    // During a compaction, two tables have the key.
+    tables.flatten().filter_map(|entry| find_in(entry.path())).collect()
+}
+
+/// The only such table. During a compaction, two tables have the key.
+fn find(
+    cluster: &TestCluster,
+    server: ServerId,
+    number: usize,
+) -> Result<(PathBuf, usize), String> {
+    let mut found = find_all(cluster, server, number);
     if found.len() == 1 { Ok(found.remove(0)) } else { Err(format!("found in {found:?}")) }
+}
+
+fn flip_bit(cluster: &TestCluster, server: ServerId, number: usize) {
+    let tables = find_all(cluster, server, number);
+    assert!(!tables.is_empty(), "no table has the key");
+    for (table, at) in tables {
+        let mut bytes = std::fs::read(&table).expect("a table");
+        bytes[at] ^= 1;
+        std::fs::write(&table, bytes).expect("the table is writable");
+    }
 }
 
 fn assert_all_readable(session: &Session) {
@@ -71,10 +85,7 @@ fn different_damage_on_both_replicas_loses_nothing() {
     }
     cluster.kill_all().expect("the processes end");
 
-    let (flipped, at) = find(&cluster, SERVERS[0], 5).expect("one table has the key");
-    let mut bytes = std::fs::read(&flipped).expect("a table");
-    bytes[at] ^= 1;
-    std::fs::write(&flipped, bytes).expect("the table is writable");
+    flip_bit(&cluster, SERVERS[0], 5);
     let (unreadable, at) = find(&cluster, SERVERS[1], 40).expect("one table has the key");
     // The link keeps the inode in use, so that no later file gets the bad sector.
     std::fs::hard_link(&unreadable, cluster.directory().join("bad-table")).expect("a link");
@@ -102,5 +113,62 @@ fn different_damage_on_both_replicas_loses_nothing() {
         assert_all_readable(&session);
         cluster.start_server(server).expect("the server starts");
         until_healthy(&client);
+    }
+}
+
+#[test]
+fn a_replica_that_has_missed_many_writes_repairs_the_members() {
+    for servers in [2, 3] {
+        let settings = ["checkpoint_log = \"16KiB\"", "replace_after = \"1s\""].map(str::to_owned);
+        let (settings, spawn) = (settings.to_vec(), false);
+        let plan = ClusterSpec { servers, key_sets: 1, spawn, settings, ..ClusterSpec::default() };
+        let mut cluster = TestCluster::start(&plan);
+        let client = client(&cluster);
+        until_healthy(&client);
+        let session = client.session();
+        for number in 0..KEYS {
+            block_on(session.put(key(number), value(number))).expect("the write succeeds");
+        }
+        let members = || {
+            let status = block_on(status::fetch(&client)).map_err(|it| format!("{it:#}"))?;
+            let members = status.sets[0].configuration.iter().flat_map(|it| it.members());
+            Ok::<_, String>(Vec::from_iter(members.map(|it| it.server)))
+        };
+        let [stale, damaged] = members().expect("the status")[..] else { panic!("two members") };
+        let spares = (1..=servers).map(ServerId).filter(|it| ![stale, damaged].contains(it));
+        let spares: Vec<_> = spares.collect();
+        for &server in spares.iter().chain([&stale]) {
+            cluster.kill(Role::Server(server)).expect("the server ends");
+        }
+
+        // These keys are several times the part of the change log that is in memory.
+        let missed = |number| format!("missed-{number:0400}");
+        let puts =
+            (0..1_500).map(|it| Operation::Put { key: missed(it).into(), value: "v".into() });
+        for written in block_on(session.batch(puts.collect::<Vec<_>>())) {
+            written.expect("the write succeeds");
+        }
+        wait::until("a checkpoint", RECOVERY_TIMEOUT, || find(&cluster, damaged, KEYS / 2));
+        cluster.kill(Role::Server(damaged)).expect("the server ends");
+        flip_bit(&cluster, damaged, 5);
+        for &server in spares.iter().chain([&damaged]) {
+            cluster.start_server(server).expect("the server starts");
+        }
+        wait::until("the damage", RECOVERY_TIMEOUT, || match block_on(session.get(key(5))) {
+            Err(error) if error.kind() == ErrorKind::DataLost => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+        wait::until("the replacement", RECOVERY_TIMEOUT, || match members()? {
+            members if members.len() == 1 + spares.len() => Ok(()),
+            members => Err(format!("{members:?}")),
+        });
+
+        cluster.start_server(stale).expect("the server starts");
+        wait::until("the repair", RECOVERY_TIMEOUT, || {
+            block_on(session.get(key(5))).map_err(|it| it.to_string())
+        });
+        assert_all_readable(&session);
+        until_healthy(&client);
+        assert!(block_on(session.get(missed(0))).expect("a read").item.is_some());
     }
 }

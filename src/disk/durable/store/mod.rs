@@ -21,6 +21,7 @@
 //! recover. A damaged table is replaced in the same way (`damage`). The manifest and the replica
 //! states are stored twice (`copies`).
 
+pub(super) mod change_files;
 pub(super) mod compaction;
 mod copies;
 mod damage;
@@ -39,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 
 use tandem_protocol::row::StoredValue;
-use tandem_protocol::types::{KeySet, Record};
+use tandem_protocol::types::{KeySet, Op, Record};
 use tandem_store::RangeReadPage;
 
 use super::base::{
@@ -47,6 +48,7 @@ use super::base::{
 };
 use super::files;
 use super::overlay::Overlay;
+use crate::durable::store::change_files::{ChangeBlock, ChangeFiles};
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
 use crate::durable::store::damage::SalvageState;
 use crate::durable::store::error::{from_fjall, io};
@@ -68,6 +70,7 @@ pub struct FjallStore {
     tables: RwLock<Option<FjallDatabase>>,
     compactions: CompactionLock,
     salvages: SalvageState,
+    change_files: ChangeFiles,
 }
 
 impl FjallStore {
@@ -89,6 +92,7 @@ impl FjallStore {
             tables,
             compactions: CompactionLock::default(),
             salvages,
+            change_files: ChangeFiles::new(path),
         })
     }
 
@@ -289,7 +293,17 @@ impl BaseStore for FjallStore {
     }
 
     fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        let disk = files::usage(&self.path).map_err(io)?;
+        self.change_files.save(changes, meta, change_files::budget(self.bytes(), disk));
         self.despite_damage(None, || self.write_checkpoint(changes, meta))
+    }
+
+    fn saved_changes(&self, set: KeySet, after: Op) -> Option<ChangeBlock> {
+        self.change_files.block(set, after)
+    }
+
+    fn load_changes(&self, meta: &CheckpointMeta) {
+        self.change_files.load(meta);
     }
 
     fn count(&self) -> u64 {
@@ -321,7 +335,9 @@ impl BaseStore for FjallStore {
     }
 
     fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
-        self.verify_files(pace)
+        let mut check = self.verify_files(pace)?;
+        check.damaged.extend(self.change_files.scrub(pace));
+        Ok(check)
     }
 
     fn salvaged_tables(&self) -> u64 {
@@ -345,7 +361,7 @@ mod tests {
     use std::time::Duration;
 
     use fjall::AbstractTree as _;
-    use tandem_protocol::types::{LossEpoch, Op, Revision};
+    use tandem_protocol::types::{LossEpoch, Revision};
     use tempfile::tempdir;
 
     use super::*;

@@ -23,11 +23,11 @@ const KEYS: u32 = 400;
 const LAST_OP: Op = Op(2);
 
 /// An open engine, and the state that it should have.
-struct Fixture {
-    directory: TempDir,
-    engine: DurableEngine,
+pub struct Fixture {
+    pub directory: TempDir,
+    pub engine: DurableEngine,
     log: WriteAheadLog,
-    model: ReferenceStore,
+    pub model: ReferenceStore,
 }
 
 fn key(number: u32) -> Key {
@@ -51,7 +51,7 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 impl Fixture {
-    fn open(directory: TempDir, model: ReferenceStore) -> Result<Fixture, EngineOpenError> {
+    pub fn open(directory: TempDir, model: ReferenceStore) -> Result<Fixture, EngineOpenError> {
         let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
         let store = Arc::new(FjallStore::open(&directory.path().join("store"), resources)?);
         let log = Box::new(FsLogDirectory::open(&directory.path().join("log")).expect("a log"));
@@ -99,18 +99,18 @@ impl Fixture {
         directory
     }
 
-    fn restart(self) -> Fixture {
+    pub fn restart(self) -> Fixture {
         let Fixture { directory, engine, log, model } = self;
         drop((engine, log));
         Fixture::open(directory, model).expect("a salvaged store opens")
     }
 
-    fn perform(&mut self, effect: StoreEffect) {
+    pub fn perform(&mut self, effect: StoreEffect) {
         self.model.apply(effect.clone());
         self.engine.perform(effect).expect("the effect succeeds");
     }
 
-    fn checkpoint(&mut self) {
+    pub fn checkpoint(&mut self) {
         let replicas = ReplicaSnapshots::of_model(self.model.recovered_replicas());
         let (batch, mut checkpoint) = self.engine.begin_checkpoint(replicas);
         self.log.append(&batch.payload.joined()).expect("an append");
@@ -120,7 +120,7 @@ impl Fixture {
     }
 
     /// Runs a read as a worker does, with the work of the other threads.
-    fn read(&mut self, read: StoreRead) -> WorkerInput {
+    pub fn read(&mut self, read: StoreRead) -> WorkerInput {
         let mut done = self.engine.read(read).expect("damage is no error");
         while let Some(lookup) = self.engine.next_lookup() {
             let rows = lookup.read().expect("damage is no error");

@@ -8,6 +8,7 @@
 //! it here, and `store_and_model_agree` compares the real one with the model.
 
 mod async_reads;
+mod change_files;
 mod counts;
 mod crash_cycles;
 mod damaged_tables;

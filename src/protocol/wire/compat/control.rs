@@ -50,7 +50,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::Location(_) if features & FEATURE_LOCATION == 0 => None,
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::EvictedKeys(_) if features & FEATURE_FORMAT_3 == 0 => None,
-        ToMeta::Integrity(_) if features & FEATURE_SCRUB == 0 => None,
+        ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
         ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
         ToMeta::CopyCancelled { .. } if features & FEATURE_ABANDONED_COPIES == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,

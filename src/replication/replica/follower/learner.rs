@@ -48,6 +48,8 @@ pub struct DeltaChunk {
     pub last_key: Option<Key>,
     pub read_at: Op,
     pub changes: ChangedKeys,
+    /// The keys whose last change the primary has lost, with the op of that change (rule 76).
+    pub lost: Vec<(Key, Op)>,
 }
 
 /// The state of a learner during one resync.
@@ -234,9 +236,7 @@ impl Learner {
         }
         if let Some(newest) = damaged_through.filter(|_| !planted(Mutant::DamageNotCopied)) {
             let keys = KeyRange { after: after.clone(), through: through.clone() };
-            let range = DamagedRange { keys, newest };
-            state.damage.insert(range.clone());
-            ctx.effect(StoreEffect::MarkDamaged { set: state.set, range });
+            mark_damaged(state, ctx, DamagedRange { keys, newest });
         }
         state.on_chunk(read_at, &records);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
@@ -251,7 +251,7 @@ impl Learner {
         sender: PeerMessageSource,
         chunk: DeltaChunk,
     ) {
-        let DeltaChunk { resync: run, after, last_key: through, read_at, changes } = chunk;
+        let DeltaChunk { resync: run, after, last_key: through, read_at, changes, lost } = chunk;
         let expected = match self.received {
             ResyncCoverage::Nothing => state.resync_base().first().map(|write| write.op),
             ResyncCoverage::ChangesThrough(op) => Some(op),
@@ -261,6 +261,10 @@ impl Learner {
             return reject_resync(ctx, state.set, sender.link, run);
         }
         self.received = ResyncCoverage::ChangesThrough(changes.through);
+        for (key, op) in lost {
+            let newest = state.revision_at(Op(op.0.saturating_sub(1)));
+            mark_damaged(state, ctx, DamagedRange { keys: KeyRange::ending_with(key), newest });
+        }
         state.on_chunk(read_at, &changes.records);
         let (set, read_at) = (state.set, state.revision_at(read_at));
         let ChangedKeys { records, deleted, .. } = changes;
@@ -316,6 +320,11 @@ impl Learner {
             state.drop_tombstones_if_due(ctx);
         }
     }
+}
+
+fn mark_damaged(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, range: DamagedRange) {
+    state.damage.insert(range.clone());
+    ctx.effect(StoreEffect::MarkDamaged { set: state.set, range });
 }
 
 /// Notifies a primary that this replica cannot continue the resync `run`.

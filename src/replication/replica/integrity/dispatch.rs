@@ -3,13 +3,13 @@
 use tandem_protocol::damage::{DamagedRanges, KeyRange};
 use tandem_protocol::message::{FEATURE_REPAIR, RepairMessage};
 use tandem_protocol::row::Row;
-use tandem_protocol::types::{Key, LinkId};
+use tandem_protocol::types::{ChangedKeys, Key, LinkId};
 
 use super::fetch::{RangeFetch, replace};
 use super::{Comparison, RepairPeer};
 use crate::effect::{DamagedRead, ReadToken, StoreRead, WorkerEvent};
 use crate::links::PeerMessageSource;
-use crate::replica::follower::{RangeChunk, reject_resync};
+use crate::replica::follower::{DeltaChunk, RangeChunk, reject_resync};
 use crate::replica::{Replica, ReplicaContext, ReplicaRole};
 
 impl Replica {
@@ -22,7 +22,8 @@ impl Replica {
     /// Whether this replica has damage that another member may be able to repair.
     #[must_use]
     pub fn is_repairing(&self) -> bool {
-        !self.state.damage.is_empty() && !self.integrity.has_given_up()
+        let has_new_members = self.integrity.epoch != self.state.epoch();
+        !self.state.damage.is_empty() && (has_new_members || !self.integrity.has_given_up())
     }
 
     /// The state of the latest `WorkerInput::Compare`.
@@ -34,7 +35,7 @@ impl Replica {
     /// The store has found damage.
     pub(crate) fn on_damaged(&mut self, ctx: &mut ReplicaContext<'_>, ranges: &DamagedRanges) {
         ranges.iter().for_each(|range| self.state.damage.insert(range.clone()));
-        self.integrity.retry_at = None;
+        (self.integrity.retry_at, self.integrity.is_reported) = (None, false);
         self.advance_integrity(ctx);
     }
 
@@ -134,7 +135,19 @@ impl Replica {
                 };
                 learner.on_range_chunk(state, ctx, sender, chunk);
             }
-            (RepairMessage::DamagedChunk { run, .. }, _) => {
+            (
+                RepairMessage::DamagedKeys { run, after, read_at, keys: lost },
+                ReplicaRole::Learner(learner),
+            ) => {
+                let changes = ChangedKeys { through: after, ..ChangedKeys::default() };
+                let chunk =
+                    DeltaChunk { resync: run, after, last_key: None, read_at, changes, lost };
+                learner.on_delta_chunk(state, ctx, sender, chunk);
+            }
+            (
+                RepairMessage::DamagedChunk { run, .. } | RepairMessage::DamagedKeys { run, .. },
+                _,
+            ) => {
                 reject_resync(ctx, state.set, sender.link, run);
             }
         }

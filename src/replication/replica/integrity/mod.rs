@@ -21,8 +21,9 @@ mod source;
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange, REPAIR_RETRY_INTERVAL};
+use tandem_protocol::message::ToMeta;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, Key, LinkId, LossEpoch, Member, Op, Revision};
 
 use self::fetch::{FetchOutcome, RangeFetch};
@@ -30,9 +31,6 @@ use self::source::RangeSource;
 use super::ReplicaContext;
 use super::state::ReplicaState;
 use crate::effect::{DamagedRead, WorkerEvent};
-
-/// How often members that lacked a range are asked again. They may have repaired it meanwhile.
-const RETRY_INTERVAL: Span = Span::from_millis(5_000);
 
 /// The repairs and comparisons of one replica.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -44,6 +42,8 @@ pub struct Integrity {
     lacking: BTreeMap<Member, DamagedRanges>,
     /// When `lacking` is forgotten. Set once no member has any of the damaged ranges.
     retry_at: Option<Time>,
+    /// Whether the metaserver knows that the latest attempt has failed.
+    is_reported: bool,
     /// The reads that wait for a repair.
     waiting: Vec<DamagedRead>,
     source: RangeSource,
@@ -117,13 +117,13 @@ impl Integrity {
             self.continue_fetch(state, ctx, fetch);
         }
         if state.damage.is_empty() {
-            self.lacking.clear();
+            self.forget_lacking();
             self.retry_at = None;
             return true;
         }
         if let Some(retry_at) = self.retry_at.as_mut().filter(|at| **at <= ctx.now) {
-            *retry_at = ctx.now + RETRY_INTERVAL;
-            self.lacking.clear();
+            *retry_at = ctx.now + REPAIR_RETRY_INTERVAL;
+            self.forget_lacking();
         }
         if self.fetch.is_some() {
             return true;
@@ -135,8 +135,13 @@ impl Integrity {
             RepairStep::Wait => {}
             RepairStep::GiveUp => {
                 if self.retry_at.is_none() {
-                    self.retry_at = Some(ctx.now + RETRY_INTERVAL);
+                    self.retry_at = Some(ctx.now + REPAIR_RETRY_INTERVAL);
                     ctx.note(WorkerEvent::RepairImpossible { set: state.set });
+                }
+                if !std::mem::replace(&mut self.is_reported, true)
+                    && state.primary() == Some(ctx.me)
+                {
+                    ctx.send_meta(ToMeta::RepairImpossible(state.set));
                 }
                 return false;
             }
@@ -161,8 +166,13 @@ impl Integrity {
 
     fn stop_fetching(&mut self, state: &mut ReplicaState) {
         self.abort_fetch(state);
-        self.lacking.clear();
+        self.forget_lacking();
         self.retry_at = None;
+    }
+
+    fn forget_lacking(&mut self) {
+        self.lacking.clear();
+        self.is_reported = false;
     }
 
     fn abort_fetch(&mut self, state: &mut ReplicaState) {

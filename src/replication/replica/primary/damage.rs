@@ -58,9 +58,11 @@ impl Primary {
         match (self.requests.reads.purpose(token)?, &failed.page) {
             (PendingStoreRead::GarbagePage(_), _) => return Some(failed),
             // An older learner could not tell the damaged range from an empty one.
-            (PendingStoreRead::RangeChunk { chunk, .. }, _)
-                if !ctx.peers.supports(chunk.learner(), FEATURE_REPAIR) =>
-            {
+            (
+                PendingStoreRead::RangeChunk { chunk, .. }
+                | PendingStoreRead::DeltaChunk { chunk, .. },
+                _,
+            ) if !ctx.peers.supports(chunk.learner(), FEATURE_REPAIR) => {
                 return Some(failed);
             }
             (
@@ -73,7 +75,7 @@ impl Primary {
                 let applied = state.log.committed();
                 self.on_range_done(state, ctx, token, applied, rows.clone(), through.clone());
             }
-            _ if matches!(failed.read, StoreRead::Changes { .. }) => {
+            (PendingStoreRead::Scan { .. }, _) if failed.changes.is_some() => {
                 self.on_changes_done(state, ctx, token, None);
             }
             _ => self.fail_reader(state, ctx, failed),
@@ -86,7 +88,7 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        DamagedRead { read, page }: DamagedRead,
+        DamagedRead { read, page, changes }: DamagedRead,
     ) {
         let Some(purpose) = self.requests.reads.finish(read.token()) else { return };
         match (purpose, read, page) {
@@ -121,6 +123,13 @@ impl Primary {
                 let (followers, reads) = (&mut self.followers, &mut self.requests.reads);
                 if let Some(chunks) = ChunkSender::after_read(state, chunk, followers, reads) {
                     chunks.send_damaged_chunk(ctx, chunk, after, page);
+                }
+            }
+            (PendingStoreRead::DeltaChunk { chunk, after }, ..) => {
+                let (followers, reads) = (&mut self.followers, &mut self.requests.reads);
+                let chunks = ChunkSender::after_read(state, chunk, followers, reads);
+                if let Some((chunks, changes)) = chunks.zip(changes) {
+                    chunks.send_damaged_changes(ctx, chunk, after, changes);
                 }
             }
             (purpose, read, _) => unreachable!("{purpose:?} does not start {read:?}"),

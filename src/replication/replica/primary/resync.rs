@@ -14,7 +14,7 @@
 //! the keys that have changed since, as long as the store knows those keys. Otherwise it sends all
 //! records. Messages and events call a resync a "run".
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use tandem_protocol::damage::{DamagedRange, KeyRange};
@@ -34,11 +34,15 @@ use super::progress::{FollowerProgress, Followers};
 use super::replicate::send_prepare;
 use super::requests::{PendingStoreRead, PendingStoreReads};
 use crate::effect::{
-    DamagedPage, PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent,
+    DamagedChanges, DamagedPage, PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect,
+    WorkerEvent,
 };
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
+
+/// The size limit of `RepairMessage::DamagedKeys`. If more changes are lost, the resync is full.
+const LOST_KEYS_BYTES_MAX: usize = 128 << 10;
 
 /// The resync of one learner, across all attempts.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -54,6 +58,10 @@ pub struct Resync {
     stream_start: Op,
     /// The op as of which the learner already has the key set. `None` for a full resync.
     base: Option<Op>,
+    /// An incremental resync sends the keys that have changed up to this op.
+    changes_end: Op,
+    /// The keys whose latest change so far is lost to damage, with the op of that change (rule 76).
+    lost_keys: BTreeMap<Key, Op>,
     /// When the last chunk was acknowledged, or the first one was requested.
     last_progress: Time,
     /// The last op and the size of each unacknowledged `Prepare`.
@@ -134,6 +142,8 @@ impl Resync {
             started_at: not_before,
             stream_start: Op(0),
             base: None,
+            changes_end: Op(0),
+            lost_keys: BTreeMap::new(),
             last_progress: not_before,
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
@@ -203,7 +213,7 @@ impl Resync {
         self.id = run;
         self.stage = ResyncStage::Starting { has_ttl_table };
         self.started_at = sent;
-        self.stream_start = committed;
+        (self.stream_start, self.changes_end) = (committed, committed);
 
         let dedup = if planted(Mutant::DedupNotCopied) {
             DedupSnapshot::default()
@@ -383,7 +393,7 @@ impl<'a> ChunkSender<'a> {
 
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.
     fn read_next_chunk(self, ctx: &mut ReplicaContext<'_>) {
-        let ChunkSender { resync, state, learner, is_full, reads, .. } = self;
+        let ChunkSender { resync, state, learner, link, is_full, reads, .. } = self;
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
         if is_full
             || resync.flow != ResyncFlowState::Running
@@ -405,9 +415,20 @@ impl<'a> ChunkSender<'a> {
                 let size = PageLimits::new(items_max, bytes_max);
                 ctx.effect(StoreRead::Range { set, token, prefix: Key::new(), after, size });
             }
+            ResyncCursor::Changes(after)
+                if after == resync.changes_end && !resync.lost_keys.is_empty() =>
+            {
+                chunks.is_reading = false;
+                chunks.on_chunk_sent(ResyncCursor::Changes(after), true);
+                let keys = std::mem::take(&mut resync.lost_keys).into_iter().collect();
+                let (run, read_at) = (chunk.resync, chunk.read_at);
+                let message = RepairMessage::DamagedKeys { run, after, read_at, keys };
+                let (lane, message) = (PeerChannel::Bulk(set), PeerMessage::repair(set, message));
+                ctx.effect(WorkerEffect::SendPeer { link, lane, message });
+            }
             ResyncCursor::Changes(after) => {
                 let token = reads.start(ctx, PendingStoreRead::DeltaChunk { chunk, after });
-                let span = (after, resync.stream_start);
+                let span = (after, resync.changes_end);
                 let items_max = items_max.min(ctx.limits.changes_items_max);
                 ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
             }
@@ -455,6 +476,25 @@ impl<'a> ChunkSender<'a> {
         self.send(ctx, PeerMessage::repair(set, message));
     }
 
+    /// Sends what is left of the changes after the op `after`. The learner keeps its other rows of
+    /// the damaged ranges, which may be the only intact ones (rule 76).
+    pub fn send_damaged_changes(
+        self,
+        ctx: &mut ReplicaContext<'_>,
+        chunk: ChunkRead,
+        after: Op,
+        DamagedChanges { intact, lost }: DamagedChanges,
+    ) {
+        // An intact row may be outdated, if a later change in the replication stream is lost.
+        self.resync.changes_end = self.state.log.committed();
+        if !planted(Mutant::LostChangeIgnored) {
+            self.resync.lost_keys.extend(lost);
+        }
+        let sizes = self.resync.lost_keys.keys().map(|key| key.len() + size_of::<(Key, Op)>());
+        let fits = sizes.sum::<usize>() <= LOST_KEYS_BYTES_MAX;
+        self.send_delta_chunk(ctx, chunk, after, fits.then_some(intact));
+    }
+
     /// Sends the changes after the op `after`. Falls back to a full resync if the store no longer
     /// knows them.
     pub fn send_delta_chunk(
@@ -474,12 +514,17 @@ impl<'a> ChunkSender<'a> {
         if planted(Mutant::ChangesWithoutDeletes) {
             deleted.clear();
         }
+        let lost_keys = &mut self.resync.lost_keys;
+        for key in records.iter().map(|it| &it.key).chain(&deleted) {
+            lost_keys.remove(key);
+        }
+        let is_last = ends >= self.resync.changes_end && lost_keys.is_empty();
         let last_key = records.last().map(|it| &it.key).or(deleted.last());
-        let through = last_key.filter(|_| ends < self.resync.stream_start).cloned();
+        let through = (!is_last).then(|| last_key.cloned().unwrap_or_default());
         if planted(Mutant::SystemRowsNotTransferred) {
             records.retain(|row| !is_system(&row.key));
         }
-        chunks.on_chunk_sent(ResyncCursor::Changes(ends), through.is_none());
+        chunks.on_chunk_sent(ResyncCursor::Changes(ends), is_last);
         self.resync.count_sent(&records, &deleted);
         self.resync.copied.base = self.resync.base;
         let message =

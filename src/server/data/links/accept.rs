@@ -200,7 +200,10 @@ impl FrameHandler for ResyncChunkReader {
         let is_chunk = match &message {
             PeerMessage::CopyChunk { .. } | PeerMessage::CopyChanges { .. } => true,
             PeerMessage::Repair { message, .. } => {
-                matches!(**message, RepairMessage::DamagedChunk { .. })
+                matches!(
+                    **message,
+                    RepairMessage::DamagedChunk { .. } | RepairMessage::DamagedKeys { .. }
+                )
             }
             _ => false,
         };

@@ -173,6 +173,7 @@ impl RebuildReportCollector {
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
             | ToMeta::Integrity(_)
+            | ToMeta::RepairImpossible(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

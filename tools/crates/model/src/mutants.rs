@@ -76,6 +76,8 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::DamageNotCopied
         | Mutant::RepairUndoesWrites
         | Mutant::RepairFromOlderState
+        | Mutant::LostChangeIgnored
+        | Mutant::FormerMemberIgnored
         | Mutant::DivergenceIgnored => Out("no store loses rows here"),
         Mutant::ConfirmedByLease => Out("no clock stands still here"),
         Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {

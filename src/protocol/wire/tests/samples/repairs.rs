@@ -36,6 +36,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         read_at: Op(4),
         rows: vec![row.clone()],
     };
+    let (run, keys) = (CopyRunId(5), vec![(key.clone(), Op(2))]);
+    let lost = RepairMessage::DamagedKeys { run, after: Op(3), read_at: Op(4), keys };
     vec![
         ("peer.repair_request", peer(RepairMessage::Request(request))),
         // This also pins the hash, which replicas of different versions must agree on.
@@ -43,6 +45,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("peer.repair_rows", reply(RangeContent::Rows(vec![row]))),
         ("peer.repair_damaged", reply(RangeContent::Damaged)),
         ("peer.repair_damaged_chunk", peer(chunk)),
+        ("peer.repair_damaged_keys", peer(lost)),
+        ("to_meta.repair_impossible", Message::ToMeta(ToMeta::RepairImpossible(SET))),
         (
             "reply.damaged",
             Message::Reply(Reply::Refused(Refusal::Damaged { resume_after: Some(key) })),

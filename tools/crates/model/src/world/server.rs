@@ -364,6 +364,7 @@ impl ModelWorld {
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
             | ToMeta::Integrity(_)
+            | ToMeta::RepairImpossible(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }

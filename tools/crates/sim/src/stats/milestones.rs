@@ -68,6 +68,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::Process(_)
         | ToMeta::EvictedKeys(_)
         | ToMeta::Integrity(_)
+        | ToMeta::RepairImpossible(_)
         | ToMeta::CopyCancelled { .. }
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }

@@ -157,6 +157,8 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         | Mutant::DamageNotCopied
         | Mutant::RepairUndoesWrites
         | Mutant::RepairFromOlderState
+        | Mutant::LostChangeIgnored
+        | Mutant::FormerMemberIgnored
         | Mutant::DivergenceIgnored => FIRST_DAMAGE_SEED,
         _ if NEED_FORMAT_3.contains(&mutant) => FIRST_FORMAT_3_SEED,
         _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,

@@ -72,7 +72,11 @@ fn value_of(outcome: SessionCallOutcome) -> Value {
 
 impl Pair {
     fn new() -> Pair {
-        let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) };
+        Pair::among(2)
+    }
+
+    fn among(servers: u16) -> Pair {
+        let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(servers, 2, 1) };
         settings.limits.queue_requests_max = 4;
         let mut world = World::new(settings, 1, Trace::default());
         world.use_damage();
@@ -246,4 +250,55 @@ fn a_primary_that_cannot_open_is_repaired_from_its_learner() {
     pair.world.start_all();
     pair.until(|world| healed::obstacle(world).is_none());
     assert_eq!(value_of(pair.call(get("b"))), "b");
+}
+
+#[test]
+fn a_returning_replica_repairs_all_keys_but_those_whose_last_change_is_lost() {
+    let mut pair = Pair::new();
+    pair.call(put("d"));
+    let old_rows = pair.world.rows_of(pair.primary, SET);
+    pair.world.kill(Node::Server(pair.secondary));
+    pair.await_members(1);
+    for key in ["b", "c", "e"] {
+        pair.call(Command::Put { key: key.into(), value: "new".into() });
+    }
+    for key in ["d", "e"] {
+        pair.call(Command::Delete { key: key.into() });
+    }
+    // The change of `c` remains, and the old rows of `b` and `d` show through.
+    let mut remains = pair.world.rows_of(pair.primary, SET);
+    remains.retain(|row| row.key == "c");
+    remains.extend(old_rows.into_iter().filter(|row| row.key == "b" || row.key == "d"));
+    let keys = KeyRange { after: Some("0".into()), through: None };
+    pair.world.lose_rows(pair.primary, SET, keys, remains);
+    pair.world.start(Node::Server(pair.secondary));
+    let (primary, only_b) = (pair.primary, KeyRange::ending_with("b".into()));
+    pair.until(|world| world.damage_of(primary, SET).iter().map(|it| &it.keys).eq([&only_b]));
+    assert_eq!(value_of(pair.call(get("a"))), "a");
+    assert_eq!(pair.call(get("b")), damaged(None));
+    assert_eq!(value_of(pair.call(get("c"))), "new");
+    for key in ["d", "e"] {
+        assert!(matches!(pair.call(get(key)), SessionCallOutcome::Done(Reply::Absent { .. })));
+    }
+}
+
+#[test]
+fn a_replaced_replica_repairs_a_range_when_it_returns() {
+    for is_primary in [false, true] {
+        let mut pair = Pair::among(3);
+        let (failed, damaged_server) = match is_primary {
+            true => (pair.primary, pair.secondary),
+            false => (pair.secondary, pair.primary),
+        };
+        pair.world.kill(Node::Server(failed));
+        pair.await_members(1);
+        pair.call(put("c"));
+        pair.world.lose_rows(damaged_server, SET, only_b(), Vec::new());
+        pair.await_members(2);
+        pair.world.run(TIMEOUT);
+        assert_eq!(pair.call(get("b")), damaged(None));
+        pair.world.start(Node::Server(failed));
+        pair.until(|world| healed::obstacle(world).is_none());
+        assert_eq!(value_of(pair.call(get("b"))), "b");
+    }
 }

@@ -21,8 +21,13 @@ const TIMEOUT: Span = Span::from_millis(10_000);
 
 /// Two durable servers that have the key of `put`: the world, the primary and the secondary.
 fn pair() -> Result<(World, ServerId, ServerId), String> {
+    pair_among(2)
+}
+
+/// The same in a cluster with this number of servers.
+fn pair_among(servers: u16) -> Result<(World, ServerId, ServerId), String> {
     let mut world =
-        start_cluster(WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) })?;
+        start_cluster(WorldSettings { durable: true, ..WorldSettings::quiet(servers, 2, 1) })?;
     world.use_damage();
     put(&mut world, "value")?;
     world.run(Span::from_millis(200));
@@ -40,6 +45,18 @@ fn committed(world: &World, server: ServerId) -> Option<Op> {
 
 fn lose_all_rows(world: &mut World, server: ServerId) {
     world.lose_rows(server, SET, KeyRange::ALL, Vec::new());
+}
+
+/// The resident rows stay intact.
+fn lose_user_rows(world: &mut World, server: ServerId) {
+    world.lose_rows(server, SET, KeyRange { after: Some("0".into()), through: None }, Vec::new());
+}
+
+fn await_removal(world: &mut World, server: ServerId) -> Result<(), String> {
+    world.kill(Node::Server(server));
+    until(world, "the removal", |world| {
+        current_configuration(world).is_ok_and(|it| it.members().all(|it| it.server != server))
+    })
 }
 
 fn await_repair(world: &mut World, server: ServerId) -> Result<(), String> {
@@ -68,8 +85,7 @@ pub fn read_during_a_repair() -> Result<(), String> {
 pub fn resync_from_a_damaged_primary() -> Result<(), String> {
     let (mut world, primary, secondary) = pair()?;
     world.wipe(secondary);
-    // The resident rows stay intact.
-    world.lose_rows(primary, SET, KeyRange { after: Some("0".into()), through: None }, Vec::new());
+    lose_user_rows(&mut world, primary);
     world.start(Node::Server(secondary));
     until(&mut world, "the resync", |world| {
         world.replica_at(secondary, SET).is_some_and(Replica::is_secondary)
@@ -104,6 +120,35 @@ pub fn repair_right_after_a_commit() -> Result<(), String> {
     await_repair(&mut world, primary)?;
     let has_write = world.rows_of(primary, SET).iter().any(|row| row.value == "new");
     ensure(has_write, "a repair has lost a committed write")
+}
+
+/// The primary loses a row that has changed since its secondary was removed.
+pub fn repair_from_an_outdated_row() -> Result<(), String> {
+    let (mut world, primary, secondary) = pair()?;
+    await_removal(&mut world, secondary)?;
+    put(&mut world, "new")?;
+    lose_user_rows(&mut world, primary);
+    world.start(Node::Server(secondary));
+    until(&mut world, "the resync", |world| {
+        world.replica_at(secondary, SET).is_some_and(Replica::is_secondary)
+    })?;
+    world.run(Span::from_millis(200));
+    verdict(&world)?;
+    world.check_rows(secondary, SET)
+}
+
+/// A third server replaces the secondary, and its copy lacks a range. Then the secondary returns.
+pub fn repair_from_a_replaced_server() -> Result<(), String> {
+    let (mut world, primary, secondary) = pair_among(3)?;
+    await_removal(&mut world, secondary)?;
+    lose_user_rows(&mut world, primary);
+    until(&mut world, "the replacement", |world| {
+        current_configuration(world).is_ok_and(|it| it.copies() == 2)
+    })?;
+    world.start(Node::Server(secondary));
+    let is_repaired = world.run_until(TIMEOUT, |world| world.damage_of(primary, SET).is_empty());
+    verdict(&world)?;
+    ensure(is_repaired, "the only intact copy of a range was not used")
 }
 
 /// A row of the secondary disappears without a trace, and a comparison follows.

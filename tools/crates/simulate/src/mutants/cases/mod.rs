@@ -701,6 +701,18 @@ pub const ALL: &[Case] = &[
         run: damage::repair_right_after_a_commit,
     },
     Case {
+        name: "repair-from-an-outdated-row",
+        against: Mutant::LostChangeIgnored,
+        check: "damage-repaired",
+        run: damage::repair_from_an_outdated_row,
+    },
+    Case {
+        name: "repair-from-a-replaced-server",
+        against: Mutant::FormerMemberIgnored,
+        check: "damage-repaired",
+        run: damage::repair_from_a_replaced_server,
+    },
+    Case {
         name: "row-disappears",
         against: Mutant::DivergenceIgnored,
         check: "damage-repaired",

@@ -1,0 +1,317 @@
+//! The older part of the change logs, on disk: one file for each checkpoint (rule 5).
+//!
+//! ```text
+//!   changes/N:   block | block | ... | index | length of the index (u32) | its XXH3-64 (u64)
+//!
+//!   the latest checkpoint --> changes/9 --previous--> changes/7 --previous--> ...
+//! ```
+//!
+//! N is the first log file after the checkpoint. A block covers consecutive ops of one key set. A
+//! file has only the last change of each key, because readers need only the current rows.
+//!
+//! The files hold no data of their own. If one is missing or damaged, its changes and all older
+//! ones are unknown, which costs a full resync.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rustix::fs::{Advice, fadvise};
+use serde::{Deserialize, Serialize};
+use tandem_os::persist;
+use tandem_protocol::types::{KeySet, Op};
+use tandem_store::change_log::{ChangeLog, LoggedChange};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
+
+use crate::durable::base::CheckpointMeta;
+use crate::durable::files::DiskSpaceUsage;
+use crate::durable::overlay::Overlay;
+
+const DIRECTORY: &str = "changes";
+const TRAILER_BYTES: u64 = 12;
+
+/// A block ends with the op that reaches this size.
+const BLOCK_BYTES: usize = 16 << 10;
+
+/// A start reads the index of each file.
+const FILES_MAX: usize = 128;
+
+/// The files may take this much space, or a sixteenth of the store if that is more: a longer list
+/// of changes would be no faster to copy than the store.
+const BUDGET_MIN: u64 = 32 << 20;
+const STORE_DIVISOR: u64 = 16;
+
+/// They never take more than one part in this many of the disk, or of four times its free space.
+const DISK_DIVISOR: u64 = 100;
+
+/// The changes of one key set in the ops up to `through`.
+#[derive(Clone, Debug)]
+pub struct ChangeBlock {
+    pub through: Op,
+    bytes: Vec<u8>,
+}
+
+impl ChangeBlock {
+    /// The changes of the ops `(after, through]`, oldest first.
+    pub fn changed(&self, after: Op, through: Op) -> impl Iterator<Item = LoggedChange<'_>> {
+        let mut rest = &self.bytes[..];
+        let changes = std::iter::from_fn(move || {
+            let ((op, is_delete, key), behind) = postcard::take_from_bytes(rest).ok()?;
+            rest = behind;
+            Some(LoggedChange { op, key, is_delete })
+        });
+        changes.skip_while(move |it| it.op <= after).take_while(move |it| it.op <= through)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct FileIndex {
+    /// The `fingerprint` of the file's checkpoint.
+    checkpoint: u64,
+    /// The file of the previous checkpoint.
+    previous: Option<u64>,
+    /// The key sets whose logs have restarted since then, which invalidates their older blocks.
+    restarted: Vec<KeySet>,
+    blocks: Vec<(KeySet, BlockPlace)>,
+}
+
+/// Where the changes of the ops `(after, through]` are.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct BlockPlace {
+    after: Op,
+    through: Op,
+    file: u64,
+    offset: u64,
+    length: u64,
+    checksum: u64,
+}
+
+/// The usable files and blocks, oldest first.
+#[derive(Default)]
+struct Catalog {
+    /// The number and the size of each file.
+    files: VecDeque<(u64, u64)>,
+    blocks: BTreeMap<KeySet, VecDeque<BlockPlace>>,
+}
+
+impl Catalog {
+    fn add(&mut self, number: u64, bytes: u64, index: FileIndex) {
+        self.files.push_back((number, bytes));
+        self.blocks.retain(|set, _| !index.restarted.contains(set));
+        for (set, place) in index.blocks {
+            self.blocks.entry(set).or_default().push_back(place);
+        }
+    }
+}
+
+/// The change files of one store.
+pub struct ChangeFiles {
+    directory: PathBuf,
+    /// Never held during I/O, because the worker's thread takes it.
+    catalog: Mutex<Catalog>,
+}
+
+impl ChangeFiles {
+    /// No file is used until `load` is called.
+    pub fn new(store: &Path) -> ChangeFiles {
+        ChangeFiles { directory: store.join(DIRECTORY), catalog: Mutex::default() }
+    }
+
+    /// Uses the files that lead up to the checkpoint `meta`, and removes all others.
+    pub fn load(&self, meta: &CheckpointMeta) {
+        let (mut chain, mut next) = (Vec::new(), Some(meta.log_from));
+        while let Some(number) = next
+            && let Some((bytes, index)) = self.read_index(number)
+            && (!chain.is_empty() || index.checkpoint == fingerprint(meta))
+        {
+            next = index.previous.filter(|&previous| previous < number);
+            chain.push((number, bytes, index));
+        }
+        let used: BTreeSet<PathBuf> = chain.iter().map(|it| self.path(it.0)).collect();
+        let found = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        found.map(|it| it.path()).filter(|it| !used.contains(it)).for_each(|it| remove(&it));
+        let mut catalog = Catalog::default();
+        for (number, bytes, index) in chain.into_iter().rev() {
+            catalog.add(number, bytes, index);
+        }
+        *self.catalog() = catalog;
+    }
+
+    /// Saves the change logs of a checkpoint that is about to be written, and removes the files
+    /// that exceed the budget. A repeated call has no effect.
+    pub fn save(&self, changes: &Overlay, meta: &CheckpointMeta, budget: u64) {
+        let number = meta.log_from;
+        let previous = self.catalog().files.back().map(|it| it.0);
+        if previous >= Some(number) {
+            return;
+        }
+        match self.write(changes, meta, previous) {
+            Ok((bytes, index)) => self.catalog().add(number, bytes, index),
+            Err(error) => {
+                tracing::warn!("cannot save the change log: {error}; resyncs may take longer");
+                remove(&self.path(number));
+                return self.remove_through(u64::MAX);
+            }
+        }
+        let mut total = 0;
+        let files = self.catalog().files.clone();
+        let surplus = files.into_iter().rev().enumerate().find(|&(newer, (_, bytes))| {
+            total += bytes;
+            total > budget || newer >= FILES_MAX
+        });
+        if let Some((_, (number, _))) = surplus {
+            self.remove_through(number);
+        }
+    }
+
+    /// The block that has the changes of `set` right after the op `after`.
+    pub fn block(&self, set: KeySet, after: Op) -> Option<ChangeBlock> {
+        let place = self.catalog().blocks.get(&set).and_then(|places| {
+            places.get(places.partition_point(|it| it.through <= after)).copied()
+        });
+        let place = place.filter(|it| it.after <= after)?;
+        let block = self.read_block(place);
+        if block.is_none() {
+            self.remove_through(place.file);
+        }
+        block
+    }
+
+    /// Reads all files, and removes the newest damaged one with all that are older. Returns its
+    /// path. `pace` is called with the size of each file.
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Option<PathBuf> {
+        let files = self.catalog().files.clone();
+        let (damaged, _) = files.into_iter().rev().find(|&(number, bytes)| {
+            pace(bytes);
+            if let Ok(file) = File::open(self.path(number)) {
+                // If the pages stay cached, the next scrub tries again.
+                let _ = fadvise(file, 0, None, Advice::DontNeed);
+            }
+            let is_intact = self.read_index(number).is_some_and(|(_, index)| {
+                index.blocks.into_iter().all(|(_, place)| self.read_block(place).is_some())
+            });
+            // A checkpoint may have removed the file meanwhile.
+            !is_intact && self.catalog().files.contains(&(number, bytes))
+        })?;
+        self.remove_through(damaged);
+        Some(self.path(damaged))
+    }
+
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.directory.join(number.to_string())
+    }
+
+    /// Removes the files up to the number `last`.
+    fn remove_through(&self, last: u64) {
+        let mut catalog = self.catalog();
+        for places in catalog.blocks.values_mut() {
+            places.drain(..places.partition_point(|it| it.file <= last));
+        }
+        let count = catalog.files.partition_point(|it| it.0 <= last);
+        let removed: Vec<_> = catalog.files.drain(..count).collect();
+        drop(catalog);
+        removed.into_iter().for_each(|(number, _)| remove(&self.path(number)));
+    }
+
+    /// Returns the size and the index of the new file.
+    fn write(
+        &self,
+        changes: &Overlay,
+        meta: &CheckpointMeta,
+        previous: Option<u64>,
+    ) -> io::Result<(u64, FileIndex)> {
+        persist::create_directory(&self.directory)?;
+        let mut file = BufWriter::new(File::create(self.path(meta.log_from))?);
+        let (mut restarted, mut blocks, mut offset) = (Vec::new(), Vec::new(), 0);
+        for (set, changes) in changes.sets() {
+            restarted.extend(changes.has_restarted.then_some(set));
+            let Some(log) = &changes.change_log else { continue };
+            let mut after = log.known_from();
+            for ChangeBlock { through, bytes } in encode_blocks(log) {
+                file.write_all(&bytes)?;
+                let (file, length, checksum) = (meta.log_from, bytes.len() as u64, xxh3_64(&bytes));
+                blocks.push((set, BlockPlace { after, through, file, offset, length, checksum }));
+                (after, offset) = (through, offset + length);
+            }
+        }
+        let index = FileIndex { checkpoint: fingerprint(meta), previous, restarted, blocks };
+        let encoded = postcard::to_stdvec(&index).map_err(io::Error::other)?;
+        file.write_all(&encoded)?;
+        file.write_all(&u32::try_from(encoded.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        file.write_all(&xxh3_64_with_seed(&encoded, meta.log_from).to_le_bytes())?;
+        file.into_inner()?.sync_data()?;
+        persist::sync_directory(&self.directory)?;
+        Ok((offset + encoded.len() as u64 + TRAILER_BYTES, index))
+    }
+
+    /// The size and the index of a file, unless it is missing or damaged.
+    fn read_index(&self, number: u64) -> Option<(u64, FileIndex)> {
+        let file = File::open(self.path(number)).ok()?;
+        let bytes = file.metadata().ok()?.len();
+        let end = bytes.checked_sub(TRAILER_BYTES)?;
+        let trailer = read_at(&file, end, TRAILER_BYTES)?;
+        let length = u64::from(u32::from_le_bytes(*trailer.first_chunk()?));
+        let encoded = read_at(&file, end.checked_sub(length)?, length)?;
+        let checksum = u64::from_le_bytes(*trailer.last_chunk()?);
+        (xxh3_64_with_seed(&encoded, number) == checksum).then_some(())?;
+        Some((bytes, postcard::from_bytes(&encoded).ok()?))
+    }
+
+    fn read_block(&self, place: BlockPlace) -> Option<ChangeBlock> {
+        let file = File::open(self.path(place.file)).ok()?;
+        let bytes = read_at(&file, place.offset, place.length)?;
+        (xxh3_64(&bytes) == place.checksum).then_some(ChangeBlock { through: place.through, bytes })
+    }
+}
+
+/// The space that the change files of a store of this size may take.
+pub fn budget(store_bytes: u64, disk: DiskSpaceUsage) -> u64 {
+    let free = disk.capacity.saturating_sub(disk.used);
+    let share = disk.capacity.min(free.saturating_mul(4)) / DISK_DIVISOR;
+    (store_bytes / STORE_DIVISOR).max(BUDGET_MIN).min(share)
+}
+
+/// The blocks that cover `log`, with the last change of each key.
+fn encode_blocks(log: &ChangeLog) -> Vec<ChangeBlock> {
+    let changes = || log.changed(log.known_from(), log.newest()).into_iter().flatten();
+    let latest: HashMap<&[u8], Op> = changes().map(|it| (it.key, it.op)).collect();
+    let (mut blocks, mut bytes, mut through) = (Vec::new(), Vec::new(), log.known_from());
+    for LoggedChange { op, key, is_delete } in changes().filter(|it| latest[it.key] == it.op) {
+        if bytes.len() >= BLOCK_BYTES && op > through {
+            blocks.push(ChangeBlock { through, bytes: std::mem::take(&mut bytes) });
+        }
+        bytes = postcard::to_extend(&(op, is_delete, key), bytes)
+            .expect("encoding into memory cannot fail");
+        through = op;
+    }
+    blocks.push(ChangeBlock { through: log.newest(), bytes });
+    blocks
+}
+
+/// Identifies a checkpoint. Its number does not, because a failed checkpoint's number is reused.
+fn fingerprint(meta: &CheckpointMeta) -> u64 {
+    let mut hasher = Xxh3::new();
+    meta.sets.iter().for_each(|(_, state)| hasher.update(state));
+    hasher.digest()
+}
+
+fn read_at(file: &File, offset: u64, length: u64) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(length).ok()?];
+    file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+}
+
+/// A file that stays is removed by the next start.
+fn remove(path: &Path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!("cannot remove {}: {error}", path.display());
+    }
+}
