@@ -40,6 +40,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// together.
 const LOG_SHARE: u64 = 32;
 
+/// A log grows by whole files. Before a checkpoint can free any, it may start one for further
+/// entries, and starts one for the checkpoint itself.
+const LOG_FILES_AHEAD: u64 = 2;
+
 /// The smallest size of a log file.
 const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
 
@@ -54,7 +58,7 @@ const LARGE_COMPACTION_BYTES: u64 = 1 << 30;
 struct WriteProgress {
     /// As in `SpaceClaims`.
     written: u64,
-    /// The bytes that checkpoints will still add to the store.
+    /// The bytes that checkpoints will still add to the store and to the log.
     backlog: u64,
     /// The part of `backlog` that may stay until further writes make a checkpoint due.
     idle_backlog: u64,
@@ -237,11 +241,12 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             context.gauge.hold(worker, runtime.memory_bytes());
             let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
             *context.gauge.store(worker.0.into()) = store;
+            let files = LOG_FILES_AHEAD * context.log_file_bytes;
             let (backlog, idle_backlog) = match runtime.engine.durable() {
                 Some(engine) if engine.frozen().is_some() => {
-                    (engine.backlog() + CHECKPOINT_FILES * context.log_file_bytes, 0)
+                    (engine.backlog() + files + CHECKPOINT_FILES * context.log_file_bytes, 0)
                 }
-                Some(engine) => (engine.backlog(), engine.backlog()),
+                Some(engine) => (engine.backlog() + files, engine.backlog() + files),
                 None => (0, 0),
             };
             let written = machine.space_claims().written;
