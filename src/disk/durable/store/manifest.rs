@@ -65,11 +65,11 @@ impl Manifest {
         Ok(Some(Manifest { directory: directory.to_path_buf(), number, bytes, tables }))
     }
 
-    /// The path and the content of the manifest's file, and of the file that names it.
-    pub fn files(&self) -> [(PathBuf, Vec<u8>); 2] {
+    /// The name and the content of the manifest's file, and of the file that names it.
+    pub fn files(&self) -> [(String, Vec<u8>); 2] {
         [
-            (self.directory.join(format!("v{}", self.number)), self.bytes.clone()),
-            (self.directory.join("current"), pointer(self.number, &self.bytes)),
+            (format!("v{}", self.number), self.bytes.clone()),
+            ("current".to_owned(), pointer(self.number, &self.bytes)),
         ]
     }
 

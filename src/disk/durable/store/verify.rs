@@ -131,8 +131,12 @@ impl SmallFiles {
         Ok(SmallFiles::below(store, files))
     }
 
+    /// The files of the rows' `manifest`.
     pub fn of_manifest(store: &Path, manifest: &Manifest) -> SmallFiles {
-        SmallFiles::below(store, manifest.files().into())
+        // `fjall` makes its paths absolute, while `store` may be relative.
+        let rows = rows_directory(store);
+        let files = manifest.files().map(|(name, content)| (rows.join(name), content));
+        SmallFiles::below(store, files.into())
     }
 
     fn below(store: &Path, mut files: Vec<(PathBuf, Vec<u8>)>) -> SmallFiles {

@@ -111,6 +111,15 @@ fn an_incompletely_created_store_is_created_again() {
 }
 
 #[test]
+fn a_store_can_have_a_relative_path() {
+    let scratch = tempdir().expect("a temporary directory");
+    let current = std::env::current_dir().expect("the test has a working directory");
+    let root: PathBuf = current.ancestors().skip(1).map(|_| "..").collect();
+    let below_root = scratch.path().strip_prefix("/").expect("the path is absolute");
+    check_use(&root.join(below_root), "a relative path");
+}
+
+#[test]
 fn a_store_without_its_version_file_and_its_copy_is_corrupt() {
     let scratch = tempdir().expect("a temporary directory");
     let directory = scratch.path();
