@@ -52,6 +52,14 @@ struct IndexEntry {
     offset: usize,
     end: usize,
     last_key: Vec<u8>,
+    last_seqno: SeqNo,
+}
+
+impl IndexEntry {
+    fn describes(&self, block: Range<usize>, last: &InternalValue) -> bool {
+        block == (self.offset..self.end)
+            && (&self.last_key[..], self.last_seqno) == (&last.key.user_key[..], last.key.seqno)
+    }
 }
 
 impl TableFile {
@@ -98,12 +106,11 @@ impl TableFile {
                 Some(_) if data_end.is_none() && at > 0 => break,
                 Some(_) | None => (Vec::new(), at),
             };
-            // A misdirected write may have left an intact block of another table.
-            let expected =
-                entry.filter(|entry| entry.offset == at).map(|entry| &entry.last_key[..]);
+            // A misdirected write may have left an intact block of another table, even with older
+            // rows of the same keys. A block's checksum does not cover its place.
             let is_intact = rows.first().zip(rows.last()).is_some_and(|(first, last)| {
                 last_key.as_deref() <= Some(&first.key.user_key[..])
-                    && expected.is_none_or(|key| *key == *last.key.user_key)
+                    && entry.is_none_or(|entry| entry.describes(at..end, last))
             });
             if is_intact {
                 last_key = rows.last().map(|row| row.key.user_key.to_vec());
@@ -135,7 +142,8 @@ impl TableFile {
             entries.extend(block.iter().map(|item| {
                 let offset = item.offset.0 as usize;
                 let last_key = join(block.as_slice(), item.prefix.as_ref(), &item.end_key);
-                IndexEntry { offset, end: offset + item.size as usize, last_key }
+                let end = offset + item.size as usize;
+                IndexEntry { offset, end, last_key, last_seqno: item.seqno }
             }));
             at = end;
         }
@@ -208,4 +216,46 @@ fn rows_of(block: &DataBlock) -> Vec<InternalValue> {
 /// A key, which a block stores as a shared prefix and the rest.
 fn join(block: &[u8], prefix: Option<&SliceIndexes>, rest: &SliceIndexes) -> Vec<u8> {
     prefix.into_iter().chain([rest]).flat_map(|part| &block[part.0..part.1]).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a salvage keeps no intact block of another table that differs from the index entry.
+    //! Method: the start of an older table with the same keys overwrites that of a newer one.
+
+    use lsm_tree::ValueType;
+    use lsm_tree::table::Writer;
+
+    use super::*;
+
+    /// The rows are large, so that each block has one.
+    fn table(value: &[u8], seqno: SeqNo) -> Vec<u8> {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("1");
+        let writer = Writer::new(path.clone(), 1, 0).expect("the directory is writable");
+        let mut writer = writer.use_partitioned_index();
+        for key in ["a", "b", "c", "d"] {
+            let row = InternalValue::from_components(key, value, seqno, ValueType::Value);
+            writer.write(row).expect("the disk has space");
+        }
+        writer.finish().expect("the disk has space");
+        std::fs::read(path).expect("the table exists")
+    }
+
+    #[test]
+    fn older_rows_from_a_misdirected_write_are_a_gap() {
+        for (length, seqno) in [(4_990, 2), (5_010, 2), (5_000, 1)] {
+            let (mut bytes, older) = (table(&[2; 5_000], 2), table(&vec![1; length], seqno));
+            bytes[..8_192].copy_from_slice(&older[..8_192]);
+            let mut kept = Vec::new();
+            let read = TableFile { id: 1, bytes }.read_rows(|part| {
+                if let TablePart::Row(row) = part {
+                    kept.push(row.key.user_key.to_vec());
+                }
+                io::Result::Ok(())
+            });
+            read.expect("the visitor does not fail");
+            assert_eq!(kept, [b"c", b"d"], "{length} {seqno}");
+        }
+    }
 }
