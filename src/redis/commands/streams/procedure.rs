@@ -11,7 +11,7 @@ use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::procedure::{Interrupted, StepExecutor};
 use crate::commands::reply_format::ReplyFormat;
-use crate::resp::reply::RespReply;
+use crate::resp::reply::{RespReply, memory_bytes};
 
 /// An operation on one stream.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,7 +69,12 @@ impl StreamProcedure {
             Ok(reads) => reads,
             Err(error) => return Ok(error.clone()),
         };
-        let replies = reads.iter().map(|it| Ok(it.run(keys)?.unwrap_or_else(|error| error)));
+        let replies = reads.iter().map(|read| {
+            let reply = read.run(keys)?.unwrap_or_else(|error| error);
+            // A command can name one stream many times.
+            keys.reserve(memory_bytes(&reply))?;
+            Ok(reply)
+        });
         Ok(merge_reads(replies.collect::<Result<_, _>>()?))
     }
 }

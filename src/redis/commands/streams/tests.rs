@@ -121,3 +121,29 @@ fn a_blocked_consumer_runs_again_only_for_an_entry_or_an_error() {
     streams.expect(&[("XGROUP DESTROY s g", ":1")]);
     assert!(streams.wake(&mut *read).is_some_and(|it| it.starts_with("-NOGROUP")));
 }
+
+#[test]
+fn a_read_of_several_streams_reserves_each_reply() {
+    struct LimitedStreams(MemoryStreams, usize);
+    impl StepExecutor for LimitedStreams {
+        fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {
+            self.0.step(step)
+        }
+
+        fn reserve(&mut self, bytes: usize) -> Result<(), Interrupted> {
+            self.1 = self.1.checked_sub(bytes).ok_or(Interrupted)?;
+            Ok(())
+        }
+    }
+    let mut streams = MemoryStreams::default();
+    let add = format!("XADD s 1 f {}", "x".repeat(10_000));
+    for line in [&add[..], "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"] {
+        streams.run(&split(line));
+    }
+    let args = split("XREADGROUP GROUP g c STREAMS s s s 0 0 0");
+    let parsed = crate::commands::find(&args[0]).expect("a command").parse(&args);
+    let Ok(ParsedCommand::Atomic(read)) = parsed else { panic!("not a procedure") };
+    let mut limited = LimitedStreams(streams, 50_000);
+    assert!(read.run(&mut limited).is_ok());
+    assert!(read.run(&mut limited).is_err());
+}
