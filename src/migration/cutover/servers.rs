@@ -81,6 +81,17 @@ impl SourceNode {
         self.pause(Duration::ZERO)
     }
 
+    /// Behind NAT, the addresses of several replicas may lead to one of them.
+    fn check_distinct(&self, others: &[SourceNode]) -> io::Result<()> {
+        let Some(id) = self.report.field("run_id") else { return Ok(()) };
+        if others.iter().all(|other| other.report.field("run_id") != Some(id)) {
+            return Ok(());
+        }
+        let cause = "the addresses of two replicas lead to this server; set replica-announce-ip \
+                     and replica-announce-port of each to an address that this machine reaches";
+        Err(at(&self.url, &io::Error::other(cause)))
+    }
+
     pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.connection.set_read_timeout(timeout.max(Duration::from_millis(1)))
     }
@@ -179,7 +190,11 @@ pub fn connect(
     let mut nodes = Vec::new();
     for replica in &replicas(source, shards)? {
         let opened = SourceNode::open(source, replica.url(), false);
-        match opened.and_then(|mut node| replica.confirm(&mut node).map(|()| node)) {
+        let confirmed = opened.and_then(|mut node| {
+            replica.confirm(&mut node)?;
+            node.check_distinct(&nodes).map(|()| node)
+        });
+        match confirmed {
             Ok(node) => nodes.push(node),
             Err(error) if has_failover => return Err(error),
             Err(error) => frontend.warn(&format!("a replica is left unchanged: {error}")),
