@@ -209,8 +209,7 @@ impl BatchPlanner<'_> {
         }
     }
 
-    /// The stored keys in a command that may be invalid. An unknown command usually starts with its
-    /// key.
+    /// The stored keys in a command that may be invalid or unknown.
     fn named_keys(&self, command: &ReplicatedCommand) -> Vec<Bytes> {
         let Some(database) = Database::new(command.database) else { return Vec::new() };
         let mut keys = Vec::new();
@@ -220,10 +219,9 @@ impl BatchPlanner<'_> {
                 Some((from, to)) => keys.extend([from.clone(), to.clone()]),
                 None => keys.extend(self.cluster.stored_keys(&call)),
             }
-        } else if let Some(name) = command.args.get(1)
-            && self.cluster.check_key(database, name).is_ok()
-        {
-            keys.push(database.key(name));
+        } else {
+            let is_valid = |name: &&Bytes| self.cluster.check_key(database, name).is_ok();
+            keys.extend(command.assumed_keys().filter(is_valid).map(|name| database.key(name)));
         }
         keys.retain(|key| self.scope.has_key(key));
         keys

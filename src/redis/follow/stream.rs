@@ -66,10 +66,18 @@ impl ReplicatedCommand {
         text::escaped(&name[..name.len().min(SHOWN_BYTES_MAX)]).to_string().to_uppercase()
     }
 
+    /// The keys of a command that Tandem does not have. Most commands start with their only key.
+    pub(super) fn assumed_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let pairs = self.args.get(1).filter(|_| self.is("msetex")).and_then(|arg| integer(arg));
+        let (first, count) = pairs.map_or((1, 1), |pairs| (2, pairs.try_into().unwrap_or(0)));
+        self.args.iter().skip(first).step_by(2).take(count)
+    }
+
     /// The name and the first key. Without known keys, the first argument is shown.
     pub(super) fn describe(&self) -> String {
         let spec = crate::commands::find(&self.args[0]);
-        let key = spec.and_then(|spec| spec.keys_of(&self.args).next()).or(self.args.get(1));
+        let key =
+            spec.and_then(|spec| spec.keys_of(&self.args).next()).or(self.assumed_keys().next());
         let key = key.map(|key| text::in_quotes(&key[..key.len().min(SHOWN_BYTES_MAX)]));
         let key = key.map_or(String::new(), |key| format!(" {key}"));
         format!("{}{key} in database {}", self.name(), self.database)
@@ -247,6 +255,18 @@ mod tests {
         let names = Vec::from_iter(units_of(&stream).into_iter().map(|(_, names)| names));
         assert_eq!(names, ["0:NOW", "0:DEL", "0:NEXT", "0:DEL"]);
         assert!(stream.has_repairs());
+    }
+
+    #[test]
+    fn an_unknown_command_names_its_keys() {
+        for (line, keys) in [("MSETEX 2 a 1 b 2 PXAT 9", "a b"), ("JSON.SET a $ 1", "a")] {
+            let args = line.split(' ').map(Bytes::from).collect();
+            let command = ReplicatedCommand { database: 0, args };
+            assert_eq!(
+                Vec::from_iter(command.assumed_keys().cloned()),
+                Vec::from_iter(keys.split(' '))
+            );
+        }
     }
 
     #[test]
