@@ -118,6 +118,11 @@ impl Snapshot {
         &self.point.manifest.omitted
     }
 
+    /// Fails if the snapshot lacks keys. `reason` says why, and what to do instead.
+    pub fn forbid_omissions(&self, reason: &str) -> Result<(), BackupError> {
+        crate::omissions::forbid(self.omitted(), reason, self.frontend)
+    }
+
     /// Warns about a key that only some servers can read in this version.
     pub(super) fn warn_if_version_matters(&self, key: &SnapshotKey<'_>, version: RdbVersion) {
         if key.value.needs_matching_version() {

@@ -64,6 +64,9 @@ impl CollectionRestore<'_> {
         let over_ttl = self.shared.policy.over_ttl;
         let may_overwrite = over_ttl || ttl_ms.is_none() && lease.is_none();
         Ok(match lease {
+            _ if self.shared.policy.keeps_existing => {
+                Inspection::Keep(RestoreOutcome::Skipped(SkipReason::Exists))
+            }
             Some(lease) if over_ttl && self.is_lock(lease).await? => {
                 Inspection::Keep(RestoreOutcome::Skipped(SkipReason::Locked))
             }

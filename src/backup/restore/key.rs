@@ -31,6 +31,8 @@ pub(super) const ATTEMPTS_MAX: u32 = 10;
 pub(super) struct ConflictPolicy {
     /// Keys probably exist, so each is inspected before its value is sent.
     pub(super) expects_keys: bool,
+    /// Every existing key is skipped.
+    pub(super) keeps_existing: bool,
     pub(super) over: bool,
     pub(super) over_ttl: bool,
     pub(super) dry_run: bool,
@@ -50,6 +52,8 @@ pub(super) enum RestoreOutcome {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum SkipReason {
     HasTtl,
+    /// The key exists, and the restore only creates keys.
+    Exists,
     /// Another client wrote the key during the restore.
     Modified,
     /// The key is a held lock.
@@ -245,6 +249,9 @@ impl KeyRestore {
             Reply::Absent { .. } => return Ok(self.write(Expect::Absent)),
             _ => return Err(self.unexpected_answer()),
         };
+        if self.policy.keeps_existing {
+            return Ok(RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Exists)));
+        }
         if let Some(lease) = lease.filter(|_| self.policy.over_ttl) {
             return Ok(RestoreStep::FindLease(revision, lease));
         }
@@ -304,8 +311,13 @@ mod tests {
 
     use super::*;
 
-    const OVER: ConflictPolicy =
-        ConflictPolicy { expects_keys: true, over: true, over_ttl: false, dry_run: false };
+    const OVER: ConflictPolicy = ConflictPolicy {
+        expects_keys: true,
+        keeps_existing: false,
+        over: true,
+        over_ttl: false,
+        dry_run: false,
+    };
 
     fn revision(op: u64) -> Revision {
         Revision { op: Op(op), ..Revision::default() }

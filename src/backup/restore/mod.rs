@@ -32,6 +32,7 @@ use self::leases::RestoredLeases;
 use self::rate_limit::RateLimit;
 use self::selection::{RestoreSelection, describe_prefix};
 use self::writer::{RestoreWriter, SharedRestoreState};
+use crate::omissions::OmittedKeys;
 use crate::recovery_point::RecoveryPoint;
 use crate::verify::verify_backup;
 use crate::{BackupContext, BackupError, Stage, in_parallel, threads, threads_under_load};
@@ -48,6 +49,8 @@ pub struct RestoreOptions {
     pub directory: PathBuf,
     /// Only keys with one of these prefixes are restored; all keys if there is none.
     pub prefixes: Vec<Key>,
+    /// Only keys that this other backup omits are restored, and existing keys are kept.
+    pub omitted_by: Option<PathBuf>,
     /// Existing keys without a TTL are overwritten.
     pub over: bool,
     /// Existing keys with a TTL are overwritten too.
@@ -63,6 +66,7 @@ pub struct Restore<'a> {
     context: &'a BackupContext,
     options: &'a RestoreOptions,
     point: RecoveryPoint,
+    omitted: Option<OmittedKeys>,
     target: TargetClusterState,
     /// The number of keys to restore.
     pub keys: u64,
@@ -74,12 +78,13 @@ impl<'a> Restore<'a> {
         options: &'a RestoreOptions,
     ) -> Result<Restore<'a>, BackupError> {
         let frontend = context.frontend;
+        let omitted = options.omitted_by.as_deref().map(OmittedKeys::of_backup).transpose()?;
         let point =
             RecoveryPoint::open(&options.directory, options.time, &mut |it| frontend.warn(&it))?;
         verify_backup(&point.directory, &point.manifest, frontend)?;
         let session = context.session();
         let target = TargetClusterState::inspect(&session, &options.prefixes)?;
-        let mut restore = Restore { context, options, point, target, keys: 0 };
+        let mut restore = Restore { context, options, point, omitted, target, keys: 0 };
         if let Some(refusal) = restore.refusal().filter(|_| !options.dry_run) {
             return Err(refusal);
         }
@@ -90,7 +95,8 @@ impl<'a> Restore<'a> {
     /// Why the cluster's keys forbid this restore. A dry run continues, to show what overwriting
     /// them would do.
     pub fn refusal(&self) -> Option<BackupError> {
-        self.target.occupied.as_ref().filter(|_| !self.options.over).map(occupied)
+        let expects_empty = !self.options.over && self.omitted.is_none();
+        self.target.occupied.as_ref().filter(|_| expects_empty).map(occupied)
     }
 
     /// Fails if the backup omits keys, and names them. All other keys can be restored.
@@ -113,8 +119,9 @@ impl<'a> Restore<'a> {
         let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
         let RestoreOptions { over, over_ttl, dry_run, .. } = **options;
         let expects_keys = target.occupied.is_some();
+        let keeps_existing = self.omitted.is_some();
         let shared = SharedRestoreState {
-            policy: ConflictPolicy { expects_keys, over, over_ttl, dry_run },
+            policy: ConflictPolicy { expects_keys, keeps_existing, over, over_ttl, dry_run },
             rate_limit: RateLimit::new(rate),
             frontend: context.frontend,
             signals,
@@ -136,7 +143,8 @@ impl<'a> Restore<'a> {
     }
 
     fn selection(&self) -> RestoreSelection<'_> {
-        RestoreSelection { point: &self.point, prefixes: &self.options.prefixes }
+        let (prefixes, omitted) = (&self.options.prefixes, self.omitted.as_ref());
+        RestoreSelection { point: &self.point, prefixes, omitted }
     }
 }
 

@@ -12,6 +12,7 @@ use crate::BackupError;
 use crate::collections::{paged_id, spool_pages};
 use crate::file::BackupBlock;
 use crate::manifest::ManifestKeySet;
+use crate::omissions::OmittedKeys;
 use crate::recovery_point::RecoveryPoint;
 use crate::row::{SavedExpiration, SavedRow};
 use crate::transfer::local::CollectionView;
@@ -22,6 +23,8 @@ pub(super) struct RestoreSelection<'a> {
     pub(super) point: &'a RecoveryPoint,
     /// None selects all keys.
     pub(super) prefixes: &'a [Key],
+    /// If set, a key must also be one of these.
+    pub(super) omitted: Option<&'a OmittedKeys>,
 }
 
 /// The last version of a key.
@@ -42,7 +45,7 @@ pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 
 impl RestoreSelection<'_> {
     pub(super) fn contains(&self, key: &Key) -> bool {
-        is_selected(self.prefixes, key)
+        is_selected(self.prefixes, key) && self.omitted.is_none_or(|it| it.contains(key))
     }
 
     /// The prefixes, and those that name no database in every numbered database.
@@ -61,7 +64,7 @@ impl RestoreSelection<'_> {
         for number in 0.. {
             match source.next()?.0 {
                 BackupBlock::End { .. } => break,
-                block => apply(&mut index, self.prefixes, block, number),
+                block => apply(&mut index, |key| self.contains(key), block, number),
             }
         }
         Ok(index)
@@ -84,15 +87,19 @@ fn is_selected(prefixes: &[Key], key: &Key) -> bool {
     prefixes.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
-fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, number: u32) {
+fn apply(
+    index: &mut SelectedKeyIndex,
+    selects: impl Fn(&Key) -> bool,
+    block: BackupBlock,
+    number: u32,
+) {
     if let BackupBlock::Ttls(ttls) = block {
         for (key, ttl_ms) in ttls {
             index.entry(key).and_modify(|it| it.expiration = SavedExpiration::After(ttl_ms));
         }
         return;
     }
-    let is_key =
-        |it: &SavedRow| is_selected(prefixes, &it.key) && PageKey::decode(&it.key).is_none();
+    let is_key = |it: &SavedRow| selects(&it.key) && PageKey::decode(&it.key).is_none();
     for SavedRow { key, value, expiration, kind } in block.into_rows().filter(is_key) {
         let Some(value) = value else {
             index.remove(&key);
@@ -155,7 +162,8 @@ mod tests {
             BackupBlock::Records(records(&["d"])),
         ];
         let mut index = SelectedKeyIndex::new();
-        (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, prefixes, block, number));
+        let selects = |key: &Key| is_selected(prefixes, key);
+        (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, selects, block, number));
         index.into_iter().map(|(key, it)| (key, it.block, it.expiration)).collect()
     }
 

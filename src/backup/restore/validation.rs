@@ -68,7 +68,7 @@ pub(super) fn check(
     });
     let threads = threads_under_load(&context.limits);
     let prefixes = selection.prefixes_in_all_databases();
-    let in_all_databases = RestoreSelection { point: selection.point, prefixes: &prefixes };
+    let in_all_databases = RestoreSelection { prefixes: &prefixes, ..*selection };
     in_parallel(threads, &selection.point.manifest.sets, |file| {
         let mut index = in_all_databases.index(file)?;
         for (key, _) in index.extract_if(.., |key, _| !selection.contains(key)) {

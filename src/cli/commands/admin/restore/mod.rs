@@ -37,6 +37,11 @@ pub struct Args {
     /// it [default: all databases, or database 0 with --prefix]
     #[arg(long, value_name = "N", value_parser = database)]
     database: Option<Database>,
+    /// Restore only the damaged keys that the incomplete backup in DIR omits, and keep all
+    /// existing keys.
+    #[arg(long, value_name = "DIR")]
+    #[arg(conflicts_with_all = ["over", "over_ttl", "prefixes", "database"])]
+    omitted_by: Option<PathBuf>,
     /// Overwrite existing keys, except keys with a TTL or a lease, which may be held locks.
     /// Without this option, the cluster or each --prefix must be empty.
     #[arg(long)]
@@ -70,7 +75,12 @@ Examples:
   tandem admin restore ./monday --over
 
 Recovering a deleted prefix from an archive:
-  tandem admin restore ./archive --prefix user/ --at 15m";
+  tandem admin restore ./archive --prefix user/ --at 15m
+
+Recovering keys that were damaged on every replica:
+  tandem admin backup ./damaged
+  tandem admin scrub --discard-damaged --accept-loss
+  tandem admin restore ./monday --omitted-by ./damaged";
 
 /// Parses a rate in bytes per second.
 fn rate(text: &str) -> Result<u64, String> {
@@ -87,7 +97,9 @@ fn database(text: &str) -> Result<Database, &'static str> {
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let time = RestoreTime { at: self.at, by_timestamp: self.by_timestamp };
-        let Args { directory, prefixes, database, over, over_ttl, dry_run, rate, .. } = self;
+        let Args {
+            directory, prefixes, database, omitted_by, over, over_ttl, dry_run, rate, ..
+        } = self;
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
         let mut prefixes: Vec<Key> = prefixes.collect::<Result<_, _>>()?;
         if let Some(database) = database {
@@ -97,7 +109,8 @@ impl CliCommand for Args {
             prefixes = prefixes.iter().map(|prefix| database.key_prefix(prefix)).collect();
         }
         let over = over || over_ttl;
-        let options = RestoreOptions { directory, prefixes, over, over_ttl, dry_run, time, rate };
+        let options =
+            RestoreOptions { directory, prefixes, omitted_by, over, over_ttl, dry_run, time, rate };
         Ok(ValidatedTask::client(options))
     }
 }

@@ -66,6 +66,7 @@ fn list_skipped(skipped: &[(Key, SkipReason)]) {
     for (key, reason) in skipped.iter().take(LISTED_MAX) {
         let reason = match reason {
             SkipReason::HasTtl => "it has a TTL and may be a held lock or lease (see --over-ttl)",
+            SkipReason::Exists => "it exists; if its value is damaged, delete it and restore again",
             SkipReason::Modified => "another client wrote it during the restore",
             SkipReason::Locked => "it is a held lock",
             SkipReason::NameTaken => "it is the name of a lease, and is already in use",
@@ -99,10 +100,14 @@ pub(super) fn incomplete(
     // A relative time, or "latest", would select a different point in time in the next run.
     let at = restore.at().map(|at| format!(", and with --at {at} instead of any other time"));
     let at = at.unwrap_or_default();
-    let over = if options.over_ttl { "-ttl" } else { "" };
+    let over = match options {
+        RestoreOptions { omitted_by: Some(_), .. } => "",
+        RestoreOptions { over_ttl: true, .. } => " with --over-ttl",
+        RestoreOptions { .. } => " with --over",
+    };
     let message = format!(
         "{cause}\ntandem: the restore is incomplete: {keys} of {total} keys ({bytes} bytes) \
-         were written{unknown}; to finish it, run the command again with --over{over}{at}"
+         were written{unknown}; to finish it, run the command again{over}{at}"
     );
     CommandError { exit, message }
 }
@@ -115,6 +120,7 @@ fn skipped_json((key, reason): &(Key, SkipReason)) -> Value {
     let mut object = output::bytes_field("key", key);
     let reason = match reason {
         SkipReason::HasTtl => "has_ttl",
+        SkipReason::Exists => "exists",
         SkipReason::Modified => "modified",
         SkipReason::Locked => "locked",
         SkipReason::NameTaken => "name_taken",
