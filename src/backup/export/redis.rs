@@ -28,6 +28,7 @@ const PIPELINE_BYTES_MAX: usize = 1 << 20;
 struct TargetPrimary {
     connection: RedisConnection,
     slots: Option<HashSlots>,
+    may_have_keys: bool,
     database: Database,
     unsent: Vec<u8>,
     /// The database and the name of the key of each command that has no reply yet.
@@ -72,6 +73,11 @@ impl RedisTarget<'_> {
     /// Writes the keys with `prefix`, and returns their number.
     pub fn write(&self, snapshot: &Snapshot, prefix: &[u8]) -> Result<u64, BackupError> {
         let mut primaries = self.connect().map_err(|error| self.failure(&error))?;
+        if primaries.iter().any(|primary| primary.may_have_keys) {
+            snapshot.forbid_omissions(
+                "--replace could delete their last copy; export to an empty server",
+            )?;
+        }
         // A first pass finds what would stop the export, while the target is still unchanged.
         let is_cluster = primaries.iter().any(|primary| primary.slots.is_some());
         let checked = snapshot.for_each(prefix, &mut |key| {
@@ -138,7 +144,8 @@ impl RedisTarget<'_> {
             if info.replication != RedisRole::Primary {
                 return Err(io::Error::other("it is a replica; export to its primary"));
             }
-            if !self.replaces && info.databases.is_none_or(|databases| !databases.is_empty()) {
+            let may_have_keys = info.databases.is_none_or(|databases| !databases.is_empty());
+            if may_have_keys && !self.replaces {
                 return Err(io::Error::other(
                     "it has keys, or does not list them in INFO; --replace deletes them all first",
                 ));
@@ -155,7 +162,7 @@ impl RedisTarget<'_> {
                 ));
             }
             let (database, unsent, unanswered) = Default::default();
-            Ok(TargetPrimary { connection, slots, database, unsent, unanswered })
+            Ok(TargetPrimary { connection, slots, may_have_keys, database, unsent, unanswered })
         };
         primaries.into_iter().map(connect).collect()
     }

@@ -47,7 +47,11 @@ pub fn source(builder: ClientBuilder, timeout: Duration) -> SnapshotSource {
 
 fn write(context: &BackupContext) -> Result<File, CommandError> {
     let mut file = tempfile::tempfile()?;
-    Snapshot::of_cluster(context)?.write_rdb(b"", RdbVersion::default(), &file)?;
+    let snapshot = Snapshot::of_cluster(context)?;
+    snapshot.forbid_omissions(
+        "an RDB file cannot report that; `tandem export --rdb` exports the other keys",
+    )?;
+    snapshot.write_rdb(b"", RdbVersion::default(), &file)?;
     file.rewind()?;
     Ok(file)
 }

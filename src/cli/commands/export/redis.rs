@@ -157,9 +157,16 @@ impl RedisExportTask {
                 require_complete("export", &omitted, &Terminal)?;
                 return Ok(Exit::Success);
             }
-            Destination::File(path) => {
-                write_file(path, |file| snapshot()?.write_rdb(prefix, *version, file))?
-            }
+            Destination::File(path) => write_file(path, |file| {
+                let snapshot = snapshot()?;
+                if path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+                    snapshot.forbid_omissions(&format!(
+                        "{} may have their last copy; export to a new file",
+                        path.display()
+                    ))?;
+                }
+                snapshot.write_rdb(prefix, *version, file)
+            })?,
             Destination::Server { server, replaces } => {
                 let target =
                     RedisTarget { server, timeout, replaces: *replaces, version: *version };
