@@ -7,7 +7,7 @@ mod ttls;
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_client::{Error, Piece, Session, block_on};
+use tandem_client::{Error, ErrorKind, Piece, Session, block_on};
 use tandem_protocol::message::KeyTtls;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::KeySet;
@@ -68,7 +68,7 @@ fn write_key_set(job: &BackupJob<'_>, set: KeySet) -> Result<ManifestKeySet, Bac
     let mut ttls: Option<KeyTtls> = None;
     loop {
         job.check_cancelled()?;
-        let written = match block_on(snapshot.next()).map_err(|error| read_failure(set, error))? {
+        let written = match block_on(snapshot.next()).map_err(|error| scan_failure(set, error))? {
             Piece::Records(records) => writer.write(&BackupBlock::Records(records)),
             Piece::Changes { records, deleted } => {
                 writer.write(&BackupBlock::Changes { records, deleted })
@@ -90,4 +90,17 @@ fn write_key_set(job: &BackupJob<'_>, set: KeySet) -> Result<ManifestKeySet, Bac
         };
         written.map_err(failed)?;
     }
+}
+
+/// A snapshot cannot continue after a damaged range, as the scans of format 2 do.
+fn scan_failure(set: KeySet, error: Error) -> BackupError {
+    if error.kind() != ErrorKind::DataLost {
+        return read_failure(set, error);
+    }
+    read_failure(set, error).reworded(|cause| {
+        format!(
+            "{cause}. At format 1, a backup cannot omit damaged keys. To save the other keys, run \
+             `tandem export -o json`, or `tandem admin finalize-format` and then another backup"
+        )
+    })
 }
