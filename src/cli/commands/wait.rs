@@ -72,10 +72,11 @@ impl ClientTask for Args {
             match metaserver::status(context, left.into()) {
                 Ok(status) if status::is_ready(&status) => {
                     warn_about_losses(context);
+                    let health = warn_about_damage(context);
                     if context.format == OutputFormat::Json {
                         output::json(&json!({ "ready": true }))?;
                     }
-                    return Ok(Exit::Success);
+                    return if self.health.exit_code { health } else { Ok(Exit::Success) };
                 }
                 Ok(status) => {
                     (last, has_responded) = (Some(status::summary(&status)), true);
@@ -150,6 +151,16 @@ fn lagging_processes(overview: &Overview, own: CertificateValidity) -> Vec<Strin
     let sidecars = overview.sidecars.iter().filter(|it| it.report.certificate.is_none());
     names.extend(sidecars.map(|sidecar| format!("{}@{}", sidecar.identity, sidecar.report.host)));
     names
+}
+
+/// A ready cluster may still have damaged keys. Returns their exit code.
+fn warn_about_damage(context: &CommandContext) -> Result<Exit, CommandError> {
+    let overview = block_on(status::fetch(context, context.timeout))?;
+    let damage = status::integrity::damage_table(&overview);
+    if !damage.is_empty() {
+        print_stderr(format_args!("tandem: {}", damage.trim()));
+    }
+    Ok(status::damage_health(&overview))
 }
 
 /// A ready cluster may still have lost acknowledged writes, which deserves a warning.

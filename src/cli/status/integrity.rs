@@ -73,10 +73,10 @@ pub fn damage_table(overview: &Overview) -> String {
     }
     let is_partial = |it: &DamagedReplica| it.ranges.len() < it.range_count as usize;
     if replicas.iter().any(|(_, replica)| is_partial(replica)) {
-        text += "only an administrator (--as) sees the keys, of the first ranges of each server\n";
+        text += "only an administrator (--as) sees the keys, and `tandem admin backup` lists all\n";
     }
     if !failing.is_empty() {
-        text += &format!("to give up the damaged keys, {DAMAGE_REMEDY}\n");
+        text += &format!("to replace the damaged keys, {DAMAGE_REMEDY}\n");
     }
     if text.is_empty() { text } else { format!("\n{text}") }
 }

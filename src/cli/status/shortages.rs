@@ -7,6 +7,7 @@ use tandem_client::block_on;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicaShortage, ShortageAction,
 };
+use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_server::Exit;
 
 use crate::context::CommandContext;
@@ -38,8 +39,14 @@ pub fn explain(context: &CommandContext, within: Duration) -> String {
 
 /// A line for each server whose replicas are missing, with the next step of the repair.
 pub fn table(shortages: &[ReplicaShortage]) -> String {
+    table_with_servers(shortages, &[])
+}
+
+/// Like `table`, but does not ask for the return of one of `servers` that is running.
+pub fn table_with_servers(shortages: &[ReplicaShortage], servers: &[ServerStatus]) -> String {
     let mut text = String::new();
     for ReplicaShortage { server, sets, next } in shortages {
+        let is_up = servers.iter().any(|it| it.id == *server && it.state == ServerState::Up);
         let (server, count) = (server.0, sets.len());
         // Writing to a string does not fail.
         let _ = match next {
@@ -65,6 +72,12 @@ pub fn table(shortages: &[ReplicaShortage]) -> String {
                  (each is full or already a replica); start server {server}, add a server, or \
                  free space",
                 replicas = counted(count, "replica")
+            ),
+            ShortageAction::Waited if is_up => writeln!(
+                text,
+                "server {server}: {key_sets} unavailable until another replica returns; this \
+                 server is running, but its disk may lack acknowledged writes",
+                key_sets = counted(count, "key set")
             ),
             ShortageAction::Waited => writeln!(
                 text,

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tandem_protocol::message::Overview;
 use tandem_protocol::records::Recovery;
 use tandem_protocol::status::SetStatus;
+use tandem_protocol::types::KeySet;
 use tandem_protocol::view::SetState;
 
 use super::events::EventLog;
@@ -31,7 +32,8 @@ const STATUS_FIELDS: [&str; 14] = [
 /// The response of the active metaserver of the cluster `name`, at the Unix time `now`.
 pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> Value {
     let problems = problems::find(overview, now);
-    let sets = overview.status.sets.iter().map(|it| key_set(overview, it));
+    let damaged = status::integrity::failing_sets(overview);
+    let sets = overview.status.sets.iter().map(|it| key_set(overview, it, &damaged));
     let recoveries = overview.status.recoveries.iter().rev().map(|it| recovery(it, events));
     let mut shown = json!({
         "name": name,
@@ -69,10 +71,11 @@ fn problem(it: &Problem) -> Value {
 
 /// `[state, servers with the primary first, keys, bytes]`. Field names would make up most of a
 /// response with thousands of key sets.
-fn key_set(overview: &Overview, it: &SetStatus) -> Value {
+fn key_set(overview: &Overview, it: &SetStatus, damaged: &[KeySet]) -> Value {
     let state = match it.state {
         SetState::Lost => "lost",
         _ if !status::is_available(overview, it) => "unavailable",
+        _ if damaged.binary_search(&it.set).is_ok() => "damaged",
         _ if !it.redundant => "under-replicated",
         _ => "healthy",
     };

@@ -10,8 +10,9 @@ use time::OffsetDateTime;
 use super::timestamp;
 
 /// What to do about keys that no member has.
-pub const DAMAGE_REMEDY: &str = "run `tandem admin scrub --discard-damaged --accept-loss`, and \
-    then restore the keys from a backup";
+pub const DAMAGE_REMEDY: &str = "run `tandem admin backup DIR`, which records them, then `tandem \
+    admin scrub --discard-damaged --accept-loss`, and then `tandem admin restore EARLIER_BACKUP \
+    --omitted-by DIR`";
 
 /// Every member that has damaged ranges.
 pub fn damaged_replicas(overview: &Overview) -> impl Iterator<Item = (ServerId, &DamagedReplica)> {

@@ -1,6 +1,6 @@
 //! `tandem admin scrub`: verifies and repairs all servers now, or discards irreparable keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
@@ -35,11 +35,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// Each server reads its files and compares its replicas with their primaries, at the pace of a
 /// periodic scrub. Exits with 7 if keys are damaged on every replica, with 6 if a repair is
-/// unfinished, and with 3 if some data could not be verified.
+/// unfinished, and with 3 if some data could not be verified. The default timeout is 24h.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Instead of scrubbing, delete the keys that are damaged on every replica.
+    /// Instead of scrubbing, delete the keys that are damaged on every replica. First run `tandem
+    /// admin backup`, which records these keys for `tandem admin restore --omitted-by`.
     #[arg(long, requires = "accept_loss")]
     discard_damaged: bool,
     /// Confirm that the damaged keys are permanently lost.
@@ -80,7 +81,9 @@ fn scrub(poller: &Poller<'_>) -> Result<Exit, CommandError> {
             || clock::now() >= repairs_end
     })?;
     let members = overview.status.servers.iter().filter(|it| it.primary_of + it.secondary_of > 0);
-    let absent = Vec::from_iter(members.map(|it| it.id).filter(|id| !results.contains_key(id)));
+    // A server that is down is no member, but returns with the data on its disk.
+    let servers = members.map(|it| it.id).chain(overview.shortages.iter().map(|it| it.server));
+    let absent = BTreeSet::from_iter(servers.filter(|id| !results.contains_key(id)));
     let is_complete =
         absent.is_empty() && !results.is_empty() && results.values().all(|it| it.is_complete);
 

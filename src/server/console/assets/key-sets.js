@@ -3,7 +3,7 @@
 import { byId, h, orNote, render } from "./dom.js";
 import { bytes, counted, number } from "./format.js";
 
-const STATES = ["healthy", "under-replicated", "unavailable", "lost"];
+const STATES = ["healthy", "under-replicated", "unavailable", "lost", "damaged"];
 
 // Larger maps have small cells without numbers.
 const NUMBERED_MAX = 256;

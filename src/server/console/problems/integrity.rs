@@ -10,7 +10,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     let (mut found, failing) = (Vec::new(), failing_sets(overview));
     if !failing.is_empty() {
         let summary = format!("Keys of {} are damaged on every replica.", listed(&failing));
-        let remedy = format!("`tandem status` lists the keys. To give them up, {DAMAGE_REMEDY}.");
+        let remedy = format!("`tandem status` lists the keys. To replace them, {DAMAGE_REMEDY}.");
         found.push(Problem::critical("damaged-keys", summary, remedy));
     }
     for (server, report) in &overview.integrity {
