@@ -5,13 +5,15 @@
 //! Method: two servers with one key set. A bit is flipped in the table blocks with chosen values.
 
 use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 use tandem::client::{ErrorKind, Operation, Session, block_on};
-use tandem_local::{ADMIN, CLIENT, ClusterSpec};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
+use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::background::Background;
 use crate::cluster::harness::metrics::{self, metric};
@@ -38,6 +40,13 @@ fn noise(seed: usize) -> String {
 
 /// Stores the keys and a list of many pages, and waits until only the tables have them.
 fn fill(cluster: &TestCluster, session: &Session) {
+    put_keys(session);
+    let elements = (0..400).map(|it| noise(it) + if it == 200 { IN_LIST } else { "" });
+    block_on(session.list("list").push_back(elements.collect::<Vec<_>>())).expect("it is stored");
+    until_in_tables(cluster, session);
+}
+
+fn put_keys(session: &Session) {
     let put = |number| {
         let key = format!("key-{number:03}");
         let value = noise(number) + if key == VICTIM { IN_VICTIM } else { "" };
@@ -45,8 +54,9 @@ fn fill(cluster: &TestCluster, session: &Session) {
     };
     let puts = block_on(session.batch((0..KEYS).map(put).collect::<Vec<_>>()));
     assert!(puts.iter().all(Result::is_ok), "{puts:?}");
-    let elements = (0..400).map(|it| noise(it) + if it == 200 { IN_LIST } else { "" });
-    block_on(session.list("list").push_back(elements.collect::<Vec<_>>())).expect("it is stored");
+}
+
+fn until_in_tables(cluster: &TestCluster, session: &Session) {
     // A checkpoint starts only when the previous one is durable.
     for marker in ["MNBVCX", "POLKIJ"] {
         wait::until("a checkpoint", RECOVERY_TIMEOUT, || {
@@ -140,21 +150,104 @@ fn the_in_memory_engine_is_scrubbed_periodically() {
 }
 
 #[test]
-fn keys_that_are_damaged_on_every_replica_fail_until_they_are_discarded() {
+fn the_status_does_not_wait_for_a_running_server_that_has_lost_writes() {
     let mut cluster = TestCluster::start(&plan(""));
+    until_healthy(&client(&cluster));
+    run(&cluster, CLIENT, "put key value", 0);
+    cluster.kill_all().expect("all are killed");
+    std::fs::remove_dir_all(cluster.directory().join("state/server-1/worker-0"))
+        .expect("it exists");
+    cluster.start_meta().expect("it starts");
+    cluster.start_server(ServerId(1)).expect("it starts");
+    wait::until("the cause of the outage", RECOVERY_TIMEOUT, || {
+        let output = cluster.client(ADMIN).arg("status").output().expect("the binary runs");
+        let status = String::from_utf8_lossy(&output.stdout).into_owned();
+        let line = "server 1: 1 key set unavailable until another replica returns";
+        status.contains(line).then_some(()).ok_or(status)
+    });
+}
+
+#[test]
+fn a_scrub_without_a_server_is_incomplete() {
+    let mut cluster = TestCluster::start(&plan(""));
+    until_healthy(&client(&cluster));
+    cluster.kill(Role::Server(ServerId(2))).expect("it is killed");
+    until_status(&cluster, "the removal of the server", |status| {
+        ["primary_of", "secondary_of"].iter().all(|field| status["servers"][1][field] == 0)
+    });
+    assert!(run(&cluster, ADMIN, "admin scrub", 3).contains("server 2: NOT SCRUBBED"));
+}
+
+/// Damages `VICTIM` and the list on both servers, and lets a scrub find that.
+fn damage_every_replica(cluster: &mut TestCluster) {
+    cluster.kill_all().expect("all are killed");
+    for server in [1, 2] {
+        flip_bit(cluster, server, IN_VICTIM);
+        flip_bit(cluster, server, IN_LIST);
+    }
+    cluster.start_all().expect("all start");
+    until_healthy(&client(cluster));
+    assert!(run(cluster, ADMIN, "admin scrub", 7).contains("DAMAGED on every replica"));
+}
+
+#[test]
+fn the_recovery_steps_restore_only_the_damaged_keys() {
+    let mut cluster = TestCluster::start(&plan(""));
+    let client = client(&cluster);
+    until_healthy(&client);
+    fill(&cluster, &client.session());
+    run(&cluster, ADMIN, "admin backup earlier", 0);
+    run(&cluster, CLIENT, "put key-000 newer", 0);
+    run(&cluster, CLIENT, "delete key-199", 0);
+    damage_every_replica(&mut cluster);
+
+    let restore = "admin restore earlier --omitted-by damaged";
+    run(&cluster, ADMIN, "admin backup damaged", 5);
+    run(&cluster, ADMIN, "admin scrub --discard-damaged --accept-loss", 0);
+    run(&cluster, ADMIN, "admin restore earlier --omitted-by earlier", 2);
+    assert!(run(&cluster, ADMIN, restore, 0).contains("skipped list: it exists"));
+    assert!(run(&cluster, CLIENT, &format!("get {VICTIM}"), 0).contains(IN_VICTIM));
+    run(&cluster, CLIENT, "delete list", 0);
+    run(&cluster, CLIENT, &format!("put {VICTIM} rewritten"), 0);
+    assert!(run(&cluster, ADMIN, restore, 0).starts_with("1 key restored"));
+
+    assert!(run(&cluster, CLIENT, "lists get list", 0).contains(IN_LIST));
+    assert_eq!(run(&cluster, CLIENT, &format!("get {VICTIM}"), 0), "rewritten");
+    assert_eq!(run(&cluster, CLIENT, "get key-000", 0), "newer");
+    assert_eq!(run(&cluster, CLIENT, "count key-", 0), format!("{}\n", KEYS - 1));
+}
+
+#[test]
+fn a_failed_backup_at_format_1_names_what_works() {
+    let mut cluster = TestCluster::start(&plan("").at_format_1());
+    let client = client(&cluster);
+    until_healthy(&client);
+    put_keys(&client.session());
+    until_in_tables(&cluster, &client.session());
+    damage_every_replica(&mut cluster);
+
+    let failure = run(&cluster, ADMIN, "admin backup first", 5);
+    assert!(failure.contains("export -o json") && failure.contains("finalize-format"), "{failure}");
+    assert!(run(&cluster, CLIENT, "export -o json", 5).contains("\"key-199\""));
+    run(&cluster, ADMIN, "admin finalize-format", 0);
+    assert!(run(&cluster, ADMIN, "admin backup second", 5).contains("omits 1 key range, which"));
+}
+
+#[test]
+fn keys_that_are_damaged_on_every_replica_fail_until_they_are_discarded() {
+    let (mut cluster, port) = metrics::start(plan(""));
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
     fill(&cluster, &session);
-    cluster.kill_all().expect("all are killed");
-    for server in [1, 2] {
-        flip_bit(&cluster, server, IN_VICTIM);
-        flip_bit(&cluster, server, IN_LIST);
-    }
-    cluster.start_all().expect("all start");
-    until_healthy(&client);
+    damage_every_replica(&mut cluster);
 
-    assert!(run(&cluster, ADMIN, "admin scrub", 7).contains("DAMAGED on every replica"));
+    assert!(run(&cluster, CLIENT, "wait --ready", 0).contains("DAMAGED"));
+    run(&cluster, CLIENT, "wait --ready --exit-code", 7);
+    wait::until("a damaged key set in the console", RECOVERY_TIMEOUT, || {
+        let (_, console) = metrics::http(port, "GET", "/console.json")?;
+        console.contains("\"sets\":[[\"damaged\",").then_some(()).ok_or(console)
+    });
     let status = run(&cluster, ADMIN, "status --exit-code", 7);
     assert!(status.contains("the keys after \"key-0") && !status.contains("revive"), "{status}");
     let status = run(&cluster, CLIENT, "status --exit-code", 7);
@@ -170,6 +263,7 @@ fn keys_that_are_damaged_on_every_replica_fail_until_they_are_discarded() {
     check_omissions(&run(&cluster, ADMIN, "admin backup saved", 5), "backup");
     check_omissions(&run(&cluster, ADMIN, "admin verify-backup saved", 5), "backup");
     check_omissions(&run(&cluster, ADMIN, "export --rdb dump.rdb --backup saved", 5), "export");
+    check_last_copies(&cluster);
     check_archiver(&cluster);
 
     run(&cluster, ADMIN, "admin scrub --discard-damaged --accept-loss", 0);
@@ -205,6 +299,18 @@ fn check_sidecar(cluster: &TestCluster) {
         assert!(failed.starts_with("Error(\"ERR ") && failed.contains("damaged"), "{failed}");
     }
     assert_eq!(replies[6], "Integer(3)");
+    redis.send(&["SYNC"]);
+    let mut lines = BufReader::new(redis.stream()).lines().map_while(Result::ok);
+    let reply = lines.find(|line| !line.is_empty()).expect("the sidecar replies");
+    assert!(reply.starts_with("-ERR") && reply.contains("export --rdb"), "{reply}");
+}
+
+/// An incomplete export does not replace a file.
+fn check_last_copies(cluster: &TestCluster) {
+    let path = cluster.directory().join("earlier.rdb");
+    std::fs::write(&path, "earlier").expect("it is writable");
+    assert!(run(cluster, ADMIN, "export --rdb earlier.rdb", 5).contains("nothing was exported"));
+    assert_eq!(std::fs::read(&path).expect("it exists"), b"earlier");
 }
 
 fn check_archiver(cluster: &TestCluster) {
