@@ -5,7 +5,8 @@
 //! Method: two servers with one key set. A bit is flipped in the table blocks with chosen values.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -305,12 +306,33 @@ fn check_sidecar(cluster: &TestCluster) {
     assert!(reply.starts_with("-ERR") && reply.contains("export --rdb"), "{reply}");
 }
 
-/// An incomplete export does not replace a file.
+/// An incomplete export replaces neither a file nor the keys of a server.
 fn check_last_copies(cluster: &TestCluster) {
     let path = cluster.directory().join("earlier.rdb");
     std::fs::write(&path, "earlier").expect("it is writable");
     assert!(run(cluster, ADMIN, "export --rdb earlier.rdb", 5).contains("nothing was exported"));
     assert_eq!(std::fs::read(&path).expect("it exists"), b"earlier");
+
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+    let address = listener.local_addr().expect("it is bound");
+    // A Redis with a key, which disconnects at `FLUSHALL`.
+    std::thread::spawn(move || {
+        const INFO: &str = "role:master\r\n# Keyspace\r\ndb0:keys=1\r\n";
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                for line in lines.take_while(|line| line != "FLUSHALL") {
+                    let _ = match line.as_str() {
+                        "PING" => write!(&stream, "+PONG\r\n"),
+                        "INFO" => write!(&stream, "${}\r\n{INFO}\r\n", INFO.len()),
+                        _ => Ok(()),
+                    };
+                }
+            });
+        }
+    });
+    let failure = run(cluster, ADMIN, &format!("export --to redis://{address} --replace"), 5);
+    assert!(failure.contains("--replace could delete their last copy"), "{failure}");
 }
 
 fn check_archiver(cluster: &TestCluster) {
