@@ -38,7 +38,8 @@ pub fn catch_up(
                 }
                 FollowPhase::Streaming(positions) => match missing_bytes(&heads, positions) {
                     None => format!(
-                        "the import follows another server ({}), or has not noticed a failover",
+                        "the import follows another server ({}), or the source has restarted or \
+                         failed over: see the importer's output",
                         checkpoint.scope.source
                     ),
                     Some(0) if checkpoint.stale_keys == 0 => {

@@ -19,7 +19,7 @@ use tandem_backup::remote::RedisServer;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::text::counted;
 use tandem_backup::{BackupContext, BackupError, SignalCheck};
-use tandem_client::{Lock, Session, block_on};
+use tandem_client::{ErrorKind, Lock, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::database::IMPORT_LOCK_KEY;
 use tandem_redis::follow::{CutoverRecord, FollowCheckpoint, FollowPhase, FollowScope};
@@ -73,6 +73,7 @@ pub fn run(
 ) -> Result<CutoverOutcome, BackupError> {
     let cut_over = || {
         let session = context.session();
+        check_intact(context, &session, options)?;
         let lock = block_on(session.try_lock(IMPORT_LOCK_KEY, "cutover", LOCK_TTL))?;
         let busy = "another cutover is running, or was killed in the last 5 s";
         let mut lock = lock.ok_or_else(|| BackupError::unavailable(busy))?;
@@ -86,6 +87,25 @@ pub fn run(
         message: format!("cannot cut over from {}: {}", server.url, error.message),
         ..error
     })
+}
+
+/// The source may have the last copy of keys that Tandem has lost. Any such key fails a count.
+fn check_intact(
+    context: &BackupContext,
+    session: &Session,
+    options: CutoverOptions,
+) -> Result<(), BackupError> {
+    match block_on(session.count_keys_without_scan(None)) {
+        Err(error) if error.kind() == ErrorKind::DataLost => {}
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error.into()),
+        Ok(_) | Err(_) => return Ok(()),
+    }
+    let cause = differs(&["keys are damaged or lost, as `tandem status` shows".to_owned()]);
+    if !options.accepts_differences {
+        return Err(BackupError::refused(format!("{cause}; the source is unchanged")));
+    }
+    context.frontend.warn("Tandem has damaged or lost keys, of which the source may have a copy");
+    Ok(())
 }
 
 fn unchanged(error: io::Error) -> BackupError {
