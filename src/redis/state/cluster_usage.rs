@@ -130,6 +130,7 @@ async fn measure(server: &RespServer) {
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
     let (mut is_exact, mut needs_estimate) = (true, false);
+    let is_damaged = results[0].as_ref().is_err_and(|it| it.kind() == ErrorKind::DataLost);
     for (count, result) in counts.iter_mut().zip(results) {
         match result {
             Ok(DatabaseCount::Exact(keys)) => *count = keys,
@@ -142,6 +143,10 @@ async fn measure(server: &RespServer) {
                 is_exact = false;
             }
         }
+    }
+    // Damage may last, and hides the database of its keys. Those that no count has are in 0.
+    if is_damaged {
+        counts[0] = totals.keys.saturating_sub(counts[1..].iter().sum());
     }
     let keys = if needs_estimate { estimate(counts, &totals) } else { counts };
     cache.usage.set(ClusterUsage { keys, totals });
