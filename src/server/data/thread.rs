@@ -163,6 +163,7 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     if has_lost_writes {
         stored_data.mark_write_loss(&context, worker)?;
     }
+    let damaged_files = stored_data.damaged_files();
     let (engine, recovered_replica, disk_events) = stored_data.start(&context, worker)?;
     let settings = WorkerSettings {
         worker,
@@ -178,8 +179,9 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     let machine = Worker::new(settings, clock::now());
     let (done, mut finished) = queue::unbounded_channel();
     let (endpoint_here, reports_here) = (endpoint.clone(), reports.clone());
-    let runtime =
+    let mut runtime =
         WorkerRuntime::new(context.clone(), worker, endpoint_here, reports_here, done, engine);
+    runtime.scrub.count_replaced_files(damaged_files);
     let driver = DriverHandle::new(machine, runtime);
     driver.with(|machine, runtime| runtime.begin(&driver, machine, executors));
     if let Some(clock) = ttl_clock {

@@ -166,6 +166,8 @@ fn the_status_does_not_wait_for_a_running_server_that_has_lost_writes() {
         let line = "server 1: 1 key set unavailable until another replica returns";
         status.contains(line).then_some(()).ok_or(status)
     });
+    cluster.start_server(ServerId(2)).expect("it starts");
+    until_status(&cluster, "the damage to be counted", |it| it["repairs"]["files"] == 1);
 }
 
 #[test]
@@ -300,13 +302,17 @@ fn check_sidecar(cluster: &TestCluster) {
         assert!(failed.starts_with("Error(\"ERR ") && failed.contains("damaged"), "{failed}");
     }
     assert_eq!(replies[6], "Integer(3)");
+    wait::until("an estimate of the keys", RECOVERY_TIMEOUT, || {
+        let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "keyspace"])).into_owned();
+        info.contains("db0:keys=").then_some(()).ok_or(info)
+    });
     redis.send(&["SYNC"]);
     let mut lines = BufReader::new(redis.stream()).lines().map_while(Result::ok);
     let reply = lines.find(|line| !line.is_empty()).expect("the sidecar replies");
     assert!(reply.starts_with("-ERR") && reply.contains("export --rdb"), "{reply}");
 }
 
-/// An incomplete export replaces neither a file nor the keys of a server.
+/// An incomplete export replaces neither a file nor the keys of a server, and no cutover stops one.
 fn check_last_copies(cluster: &TestCluster) {
     let path = cluster.directory().join("earlier.rdb");
     std::fs::write(&path, "earlier").expect("it is writable");
@@ -333,6 +339,10 @@ fn check_last_copies(cluster: &TestCluster) {
     });
     let failure = run(cluster, ADMIN, &format!("export --to redis://{address} --replace"), 5);
     assert!(failure.contains("--replace could delete their last copy"), "{failure}");
+    let cutover = cluster.client(ADMIN).args(["cutover", &format!("redis://{address}")]).output();
+    let cutover = cutover.expect("the binary runs");
+    let failure = String::from_utf8_lossy(&cutover.stderr);
+    assert!(!cutover.status.success() && failure.contains("keys are damaged"), "{failure}");
 }
 
 fn check_archiver(cluster: &TestCluster) {

@@ -173,6 +173,7 @@ pub struct WriteAheadLog {
     synced_marker: Option<Box<dyn LogFile>>,
     progress: Arc<SyncProgress>,
     write_loss: Option<WriteLoss>,
+    repaired_files: usize,
 }
 
 impl Drop for WriteAheadLog {
@@ -233,6 +234,7 @@ impl WriteAheadLog {
             synced_marker,
             progress,
             write_loss,
+            repaired_files: opened.segments.iter().filter(|it| it.is_repaired()).count(),
         };
         log.record_synced();
         log.preallocate()?;
@@ -243,6 +245,12 @@ impl WriteAheadLog {
     #[must_use]
     pub fn protector(&self) -> LogProtector {
         LogProtector::new(self.directory.clone(), self.progress.clone())
+    }
+
+    /// The number of damaged files that `open` has found. An unreported loss counts as one.
+    #[must_use]
+    pub fn damaged_files(&self) -> usize {
+        self.repaired_files.max(usize::from(self.write_loss == Some(WriteLoss::Unreported)))
     }
 
     /// Whether this log has lost synced writes.

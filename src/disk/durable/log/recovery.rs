@@ -210,6 +210,10 @@ impl LogSegment {
         }
     }
 
+    pub fn is_repaired(&self) -> bool {
+        self.repaired.is_some()
+    }
+
     /// Rewrites the file, with `predecessor` in its header, and syncs it.
     fn rewrite(
         &self,

@@ -337,13 +337,18 @@ fn the_only_replica_states_are_taken_from_their_copy() {
 
 #[test]
 fn a_damaged_range_survives_the_loss_of_the_states_that_record_it() {
-    let (directory, model) = Fixture::prepare();
-    flip_value_of(&tables(&directory)[1], 3);
-    let mut fixture = Fixture::open(directory, model).expect("the store opens");
-    let unreadable = fixture.unreadable_keys();
-    fixture.checkpoint();
-    flip_replica_states(&fixture.directory);
-    assert_eq!(fixture.restart().unreadable_keys(), unreadable);
+    for has_copy in [true, false] {
+        let (directory, model) = Fixture::prepare();
+        flip_value_of(&tables(&directory)[1], 3);
+        let mut fixture = Fixture::open(directory, model).expect("the store opens");
+        let unreadable = fixture.unreadable_keys();
+        fixture.checkpoint();
+        flip_replica_states(&fixture.directory);
+        if !has_copy {
+            fs::remove_file(fixture.directory.path().join("store/states.copy")).expect("a copy");
+        }
+        assert_eq!(fixture.restart().unreadable_keys(), unreadable);
+    }
 }
 
 /// The files of a store other than the tables of its rows.

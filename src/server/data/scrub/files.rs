@@ -98,8 +98,8 @@ async fn verify_state_files(driver: &WorkerDriver) -> Result<()> {
     if driver.with(|_, runtime| runtime.worker()) == WorkerId(0) {
         let (repaired, result) = oneshot::channel();
         driver.with(|_, runtime| runtime.report(WorkerReport::CheckStateFiles { repaired }));
-        let files = result.await??.len() as u64;
-        with_state(driver, |state| state.replaced_files += files);
+        let files = result.await??.len();
+        with_state(driver, |state| state.count_replaced_files(files));
     }
     Ok(())
 }

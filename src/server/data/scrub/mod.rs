@@ -80,6 +80,10 @@ impl ScrubState {
         }
     }
 
+    pub fn count_replaced_files(&mut self, files: usize) {
+        self.replaced_files += files as u64;
+    }
+
     fn request(&mut self, id: ScrubId) {
         let is_known = self.requested.contains(&id) || self.finished.iter().any(|it| it.id == id);
         if !is_known && self.requested.len() < REQUESTS_MAX {

@@ -58,6 +58,12 @@ impl StartupData {
         }
     }
 
+    /// The number of damaged files that were found, and repaired or set aside.
+    pub fn damaged_files(&self) -> usize {
+        let StartupData::Found(found) = self else { return 0 };
+        found.log.damaged_files()
+    }
+
     /// The key sets that this worker of `server` has stored.
     pub fn stored(&self, server: ServerId) -> Vec<StoredKeySetReport> {
         let StartupData::Found(found) = self else { return Vec::new() };
