@@ -16,6 +16,7 @@ use super::loader::{ImportCounts, ImportWriter, TtlStart};
 use super::rdb::RdbFile;
 use super::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, rdb_passes, signature};
 use crate::context::Metered;
+use crate::remote::clock::ServerClock;
 use crate::{BackupContext, BackupError, Progress, Stage, now_ms};
 
 /// The most characters that one byte can take in a text: `\u0000` in JSON.
@@ -148,7 +149,11 @@ pub(super) fn open<'a>(
             None => rdb_passes::to_temporary_file(text.all),
         };
         let file = file.map_err(|error| error.to_string())?;
-        return Ok(ImportInput::Rdb(vec![RdbFile { file, slots: None }]));
+        return Ok(ImportInput::Rdb(vec![RdbFile {
+            file,
+            slots: None,
+            clock: ServerClock::default(),
+        }]));
     }
     signature::refuse_database(&text.head)?;
     let options =

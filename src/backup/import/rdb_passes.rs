@@ -16,6 +16,7 @@ use crate::context::Metered;
 use crate::import::item::{ImportItem, ImportItems};
 use crate::import::rdb::RdbFile;
 use crate::import::rdb::plan::{self, RdbImportOptions};
+use crate::remote::clock::ServerClock;
 use crate::text::counted;
 use crate::transfer::local::LocalCollection;
 use crate::transfer::spool::temporary_file_error;
@@ -102,7 +103,7 @@ pub enum ReplicatedItem {
 pub struct RdbEntry {
     pub key: Bytes,
     pub content: RdbContent,
-    /// A Unix time in milliseconds, which may have passed.
+    /// A Unix time of this machine in milliseconds, which may have passed.
     pub deadline_ms: Option<i64>,
 }
 
@@ -164,6 +165,7 @@ pub fn options_of(
         // An unreachable cluster is reported by the first write.
         allows_empty_key: tandem_client::block_on(context.session().supports_format_3(b""))
             .unwrap_or(true),
+        clock: ServerClock::default(),
         now_ms,
     }
 }
@@ -175,8 +177,8 @@ pub fn read_all(
     progress: Progress,
 ) -> ImportItems<'static> {
     Box::new((0..files.len()).flat_map(move |index| {
-        let RdbFile { file, slots } = &files[index];
-        let options = RdbImportOptions { slots: slots.clone(), ..options.clone() };
+        let RdbFile { file, slots, clock } = &files[index];
+        let options = RdbImportOptions { slots: slots.clone(), clock: *clock, ..options.clone() };
         let rewound = file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
         let items = rewound
             .map_err(|error| error.to_string())

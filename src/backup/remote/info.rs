@@ -2,6 +2,9 @@
 
 use std::io;
 
+use tandem_os::clock;
+
+use super::clock::ServerClock;
 use super::connection::RedisConnection;
 
 /// A server whose data can be copied, or any node of a Redis Cluster.
@@ -12,6 +15,8 @@ pub struct RedisInfo {
     pub databases: Option<Vec<u64>>,
     /// False if the server does not report its function libraries.
     pub has_functions: bool,
+    /// Only `read` knows the latency of the report, and sets this.
+    pub clock: ServerClock,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -52,8 +57,12 @@ impl InfoReport {
 
 impl RedisInfo {
     pub fn read(server: &mut RedisConnection) -> io::Result<RedisInfo> {
-        let refusal = match server.request(&[b"INFO"])? {
-            Ok(report) => return RedisInfo::from_report(&InfoReport(report.concat())),
+        let asked = clock::now();
+        let refusal = match server.request(&[b"INFO"])?.map(|it| InfoReport(it.concat())) {
+            Ok(report) => {
+                let clock = ServerClock::of(&report, asked);
+                return Ok(RedisInfo { clock, ..RedisInfo::from_report(&report)? });
+            }
             Err(refusal) => refusal,
         };
         // `INFO` is in the ACL category `@dangerous`, whereas every user may send `HELLO`.
@@ -71,7 +80,8 @@ impl RedisInfo {
             }
         };
         let is_cluster = field("mode") == Some("cluster");
-        Ok(RedisInfo { is_cluster, replication, databases: None, has_functions: false })
+        let clock = ServerClock::default();
+        Ok(RedisInfo { is_cluster, replication, databases: None, has_functions: false, clock })
     }
 
     pub fn from_report(report: &InfoReport) -> io::Result<RedisInfo> {
@@ -99,6 +109,7 @@ impl RedisInfo {
             replication,
             databases: report.0.contains("# Keyspace").then(|| report.databases()),
             has_functions: report.number("number_of_libraries").is_some_and(|count| count > 0),
+            clock: ServerClock::default(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! A client of a running Redis or Valkey server, for imports, exports and migrations.
 
+pub mod clock;
 pub mod cluster;
 pub mod connection;
 pub mod info;

@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tandem_backup::remote::clock::ServerClock;
 use tandem_backup::remote::connection::{RedisConnection, closed};
 use tandem_backup::remote::info::InfoReport;
 use tandem_os::clock;
@@ -52,7 +53,9 @@ pub struct ShardLink {
     pub spool: StreamSpool,
     /// The end of the spool.
     pub received: StreamHead,
-    /// The latest offset that the source has reported, and its clock at that time.
+    /// The clock of the stream's expiry times.
+    pub clock: ServerClock,
+    /// The latest offset that the source has reported, and this machine's clock before that.
     pub sample: Option<SourceSample>,
 }
 
@@ -76,9 +79,10 @@ impl Links {
         primary: SourcePrimary,
         connection: RedisConnection,
         received: StreamHead,
+        clock: ServerClock,
     ) -> Arc<Mutex<ShardLink>> {
         let spool = StreamSpool::default();
-        let link = ShardLink { primary, is_connected: true, spool, received, sample: None };
+        let link = ShardLink { primary, is_connected: true, spool, received, clock, sample: None };
         let link = Arc::new(Mutex::new(link));
         self.shared.state.lock().shards.push(link.clone());
         let (shared, own) = (self.shared.clone(), link.clone());
@@ -154,6 +158,7 @@ impl SharedLinks {
     ) -> io::Result<RedisConnection> {
         let mut connection = self.source.server.open(&primary.url, self.source.timeout)?;
         let from = link.lock().received.clone();
+        let clock = ServerClock::read(&mut connection)?;
         let id = psync::resume(&mut connection, &from)?.map_err(|discontinuity| {
             self.interrupt(discontinuity.into());
             io::Error::other(discontinuity.cause())
@@ -162,7 +167,7 @@ impl SharedLinks {
         self.warnings
             .warn(&format!("continuing from {}:{} at offset {offset}", url.host, url.port));
         let mut link = link.lock();
-        (link.received.replication_id, link.is_connected) = (id, true);
+        (link.received.replication_id, link.clock, link.is_connected) = (id, clock, true);
         Ok(connection)
     }
 
@@ -219,20 +224,22 @@ impl SharedLinks {
         }
         for (link, primary) in links.iter().zip(&primaries) {
             let mut connection = source.open(&primary.url)?;
-            let asked_ms = wall_ms();
+            let (asked, time_ms) = (clock::now(), wall_ms());
             let report = InfoReport::read(&mut connection, "default")?;
             let head = StreamHead::of(&report)?;
-            let Some(micros) = report.number("server_time_usec") else { continue };
-            let time_ms = (micros / 1_000).cast_signed();
-            if !(asked_ms - SKEW_WARNING_MS..wall_ms() + SKEW_WARNING_MS).contains(&time_ms) {
+            let clock = ServerClock::of(&report, asked);
+            if clock.ahead_ms().abs() > SKEW_WARNING_MS {
                 self.warnings.warn(
-                    "the clocks of the source and of this machine differ by more than 2 s, and so \
-                     will the TTLs",
+                    "the clocks of the source and of this machine differ by more than 2 s; keys \
+                     keep their remaining TTLs, but get other expiry times",
                 );
             }
             let mut link = link.lock();
             let is_current = head.replication_id == link.received.replication_id;
             link.sample = is_current.then_some(SourceSample { offset: head.offset, time_ms });
+            if is_current {
+                link.clock = clock;
+            }
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use tandem_backup::import::{ImportOptions, RdbFile};
 use tandem_backup::remote::RedisServer;
+use tandem_backup::remote::clock::ServerClock;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::text::counted;
 use tandem_backup::{BackupContext, BackupError, Stage};
@@ -253,10 +254,11 @@ impl Follower<'_> {
         let mut shards = Vec::new();
         for (primary, position) in primaries.into_iter().zip(positions) {
             let (mut connection, from) = (self.source.open(&primary.url)?, head_of(position));
+            let clock = ServerClock::read(&mut connection).map_err(|it| at(&primary.url, &it))?;
             let resumed =
                 psync::resume(&mut connection, &from).map_err(|it| at(&primary.url, &it))?;
             let replication_id = resumed?;
-            let link = links.add(primary, connection, StreamHead { replication_id, ..from });
+            let link = links.add(primary, connection, StreamHead { replication_id, ..from }, clock);
             shards.push(ShardFollower::new(shards.len(), link, position));
         }
         self.warnings.warn("continuing the import from its checkpoint");
@@ -288,6 +290,7 @@ impl Follower<'_> {
         let progress = context.frontend.start(Stage::CopyRedis, None);
         for primary in primaries {
             let mut connection = self.source.open(&primary.url)?;
+            let clock = ServerClock::read(&mut connection).map_err(|it| at(&primary.url, &it))?;
             let history = psync::read_history(&mut connection);
             histories.push(history.map_err(|error| at(&primary.url, &error))?);
             let started = psync::start(&mut connection, progress.clone());
@@ -297,10 +300,10 @@ impl Follower<'_> {
                 replication_id: head.replication_id.clone(),
                 applied: StreamPosition { offset: head.offset, database: 0 },
             };
-            files.push(RdbFile { file, slots: primary.slots.clone() });
+            files.push(RdbFile { file, slots: primary.slots.clone(), clock });
             shards.push(ShardFollower::new(
                 shards.len(),
-                links.add(primary, connection, head),
+                links.add(primary, connection, head, clock),
                 &position,
             ));
             positions.push(position);

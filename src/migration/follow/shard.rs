@@ -145,6 +145,7 @@ impl ShardFollower {
             else {
                 break;
             };
+            self.stream.source_ahead_ms = link.clock.ahead_ms();
             drop(link);
             self.stream.feed(&frame.bytes, frame.received_ms)?;
         }

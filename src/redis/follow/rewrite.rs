@@ -9,8 +9,8 @@ use crate::resp::number::integer;
 use crate::resp::parser::Args;
 
 /// Returns none for a command that changes no data. Redis 6.2 replicates relative TTLs, which count
-/// from `received_ms`, as on its own replicas.
-pub fn rewrite(args: Args, received_ms: i64) -> Option<Args> {
+/// from `received_ms`, as on its own replicas. Expiry times are converted to this machine's clock.
+pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Args> {
     let mut name = [0; 9];
     let Some(name) = name.get_mut(..args[0].len()) else { return Some(args) };
     name.copy_from_slice(&args[0]);
@@ -19,22 +19,34 @@ pub fn rewrite(args: Args, received_ms: i64) -> Option<Args> {
         let at = integer(ttl)?.checked_mul(unit)?.checked_add(received_ms)?;
         Some(Bytes::from(at.to_string()))
     };
+    let local = |time: &Bytes, unit: i64| {
+        let at = integer(time)?.checked_mul(unit)?.saturating_sub(source_ahead_ms);
+        // `SET` refuses the time 0, and for `RESTORE` it means that the key does not expire.
+        Some(Bytes::from(at.max(1).to_string()))
+    };
     let unit = if name.starts_with(b"p") { 1 } else { 1_000 };
     let rewritten = match (&*name, &args[1..]) {
         // `PFCOUNT` changes only the cached count.
         (b"pfcount", _) => return None,
         (b"ping" | b"publish" | b"replconf" | b"script" | b"spublish", _) => return None,
-        (b"set", [_, _, _, ..]) => set(&args, deadline),
+        (b"set", [_, _, _, ..]) => set(&args, deadline, local),
         (b"setex" | b"psetex", [key, ttl, value]) => deadline(ttl, unit)
             .map(|at| vec![word("SET"), key.clone(), value.clone(), word("PXAT"), at]),
         (b"expire" | b"pexpire", [key, ttl, ..]) => {
             deadline(ttl, unit).map(|at| vec![word("PEXPIREAT"), key.clone(), at])
         }
         // `GT` and `LT` would compare with an expiry time that includes the latency of its write.
-        (b"expireat" | b"pexpireat", [_, _, _, ..]) => Some(args[..3].to_vec()),
+        (b"expireat" | b"pexpireat", [key, time, ..]) => {
+            local(time, unit).map(|at| vec![word("PEXPIREAT"), key.clone(), at])
+        }
         (b"restore", [key, ttl, payload, options @ ..]) => {
-            let is_absolute = ttl == "0" || options.iter().any(|arg| is_keyword(arg, "absttl"));
-            let at = if is_absolute { Some(ttl.clone()) } else { deadline(ttl, 1) };
+            let at = if ttl == "0" {
+                Some(ttl.clone())
+            } else if options.iter().any(|arg| is_keyword(arg, "absttl")) {
+                local(ttl, 1)
+            } else {
+                deadline(ttl, 1)
+            };
             at.map(|at| {
                 vec![
                     word("RESTORE"),
@@ -66,14 +78,19 @@ fn word(text: &'static str) -> Bytes {
 }
 
 /// Keeps only the option that concerns the TTL. Returns none for an unknown option.
-fn set(args: &[Bytes], deadline: impl Fn(&Bytes, i64) -> Option<Bytes>) -> Option<Vec<Bytes>> {
+fn set(
+    args: &[Bytes],
+    deadline: impl Fn(&Bytes, i64) -> Option<Bytes>,
+    local: impl Fn(&Bytes, i64) -> Option<Bytes>,
+) -> Option<Vec<Bytes>> {
     let (mut rewritten, mut options) = (args[..3].to_vec(), args[3..].iter());
     while let Some(option) = options.next() {
         match &option.to_ascii_lowercase()[..] {
             b"nx" | b"xx" | b"get" => {}
             b"ifeq" | b"ifne" | b"ifdeq" | b"ifdne" => drop(options.next()?),
             b"keepttl" => rewritten.push(option.clone()),
-            b"exat" | b"pxat" => rewritten.extend([option.clone(), options.next()?.clone()]),
+            b"exat" => rewritten.extend([word("PXAT"), local(options.next()?, 1_000)?]),
+            b"pxat" => rewritten.extend([word("PXAT"), local(options.next()?, 1)?]),
             b"ex" => rewritten.extend([word("PXAT"), deadline(options.next()?, 1_000)?]),
             b"px" => rewritten.extend([word("PXAT"), deadline(options.next()?, 1)?]),
             _ => return None,
@@ -107,7 +124,7 @@ fn exact_trim(args: &[Bytes]) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     //! Goal: each form that a server replicates becomes a command with the same effect.
-    //! Method: a table of commands, received at time 5,000.
+    //! Method: a table of commands, received at time 5,000 from a source that is 3 ms ahead.
 
     use super::*;
 
@@ -117,12 +134,15 @@ mod tests {
             ("PING", ""),
             ("publish channel message", ""),
             ("SET k NX", "SET k NX"),
-            ("SET k v IFEQ ex GET PXAT 7", "SET k v PXAT 7"),
+            ("SET k v IFEQ ex GET PXAT 7", "SET k v PXAT 4"),
+            ("SET k v EXAT 7", "SET k v PXAT 6997"),
             ("SET k v NX px 7", "SET k v PXAT 5007"),
             ("SET k v NEW", "SET k v NEW"),
             ("SETEX k 2 v", "SET k v PXAT 7000"),
             ("pexpire k 2", "PEXPIREAT k 5002"),
-            ("PEXPIREAT k 9 GT", "PEXPIREAT k 9"),
+            ("PEXPIREAT k 9 GT", "PEXPIREAT k 6"),
+            ("EXPIREAT k 9", "PEXPIREAT k 8997"),
+            ("RESTORE k 3 data ABSTTL", "RESTORE k 1 data REPLACE ABSTTL"),
             ("RESTORE k 2 data", "RESTORE k 5002 data REPLACE ABSTTL"),
             ("RESTORE k 0 data", "RESTORE k 0 data REPLACE ABSTTL"),
             ("HSETEX k KEEPTTL FIELDS 1 f 1.5", "HSET k f 1.5"),
@@ -131,7 +151,7 @@ mod tests {
             ("XTRIM k KEEPREF MINID 3", "XTRIM k MINID 3"),
             ("XTRIM k MAXLEN", "XTRIM k MAXLEN"),
         ] {
-            let args = rewrite(replicated.split(' ').map(word).collect(), 5_000);
+            let args = rewrite(replicated.split(' ').map(word).collect(), 5_000, 3);
             let words = args.iter().flat_map(|args| args.iter());
             let words = Vec::from_iter(words.map(|word| String::from_utf8_lossy(word)));
             assert_eq!(words.join(" "), expected);

@@ -50,6 +50,8 @@ pub struct ReplicationStream {
     repairs: VecDeque<(u64, Vec<ReplicatedCommand>)>,
     pub(super) units: VecDeque<StreamUnit>,
     received_ms: i64,
+    /// How far the source's wall clock is ahead of this machine's. `feed` converts expiry times.
+    pub source_ahead_ms: i64,
 }
 
 impl ReplicatedCommand {
@@ -99,6 +101,7 @@ impl ReplicationStream {
             repairs: VecDeque::new(),
             units: VecDeque::new(),
             received_ms: 0,
+            source_ahead_ms: 0,
         }
     }
 
@@ -164,7 +167,7 @@ impl ReplicationStream {
         } else if is("exec") {
             // A restart within a block that a flush has divided finds no `MULTI`.
             commands = self.block.take().unwrap_or_default().0;
-        } else if let Some(args) = rewrite(args, self.received_ms) {
+        } else if let Some(args) = rewrite(args, self.received_ms, self.source_ahead_ms) {
             let command = ReplicatedCommand { database: self.position.database, args };
             match &mut self.block {
                 // A flush takes many transactions, so it is a unit of its own.

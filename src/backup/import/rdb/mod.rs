@@ -11,10 +11,13 @@ pub use tandem_rdb::reader::{
     RdbRecord, RdbValuePart, describe_key, is_known_type,
 };
 
+use crate::remote::clock::ServerClock;
 use crate::remote::slots::HashSlots;
 
 pub struct RdbFile {
     pub file: File,
     /// For a shard of a cluster that is copied completely, the slots that it serves.
     pub slots: Option<HashSlots>,
+    /// The clock of the expiry times.
+    pub clock: ServerClock,
 }

@@ -14,6 +14,7 @@ use crate::import::item::{
     self, ImportCollection, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems,
     ImportRecord, limit_advice,
 };
+use crate::remote::clock::ServerClock;
 use crate::remote::slots::HashSlots;
 use crate::transfer::builder::CollectionBuilder;
 use crate::transfer::local::LocalCollectionError;
@@ -31,6 +32,8 @@ pub struct RdbImportOptions {
     pub slots: Option<HashSlots>,
     pub limits: SizeLimits,
     pub allows_empty_key: bool,
+    /// The clock of the file's expiry times.
+    pub clock: ServerClock,
     /// The current Unix time in milliseconds.
     pub now_ms: fn() -> u64,
 }
@@ -124,7 +127,10 @@ impl<R: Read> RdbItemReader<R> {
             RdbValuePart::Unsupported(cause) => key = Err(cause),
         })?;
         let content = builder.and_then(CollectionBuilder::finish);
-        let left_ms = source.deadline_ms.map(|it| it.saturating_sub((self.options.now_ms)()));
+        let RdbImportOptions { clock, now_ms, .. } = self.options;
+        let local_deadline =
+            source.deadline_ms.map(|it| it.saturating_add_signed(-clock.ahead_ms()));
+        let left_ms = local_deadline.map(|it| it.saturating_sub(now_ms()));
         if left_ms == Some(0) {
             out.note_once("expired", || "keys that have expired are omitted".to_owned());
             return Ok(());

@@ -22,6 +22,7 @@ fn read(file: &[u8]) -> Vec<String> {
         slots: None,
         allows_empty_key: false,
         limits,
+        clock: Default::default(),
         now_ms: || NOW_MS,
     };
     let items = items(file, options).unwrap_or_else(|it| Box::new(std::iter::once(Err(it))));
@@ -48,6 +49,7 @@ fn the_encodings_of_valkey_are_read() {
         slots: None,
         allows_empty_key: false,
         limits,
+        clock: Default::default(),
         now_ms: || 0,
     };
     let selected: Vec<String> =

@@ -138,6 +138,7 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
             database: None,
             slots: part.slots,
             limits: SizeLimits { key_bytes_max: 32, value_bytes_max: 32 },
+            clock: part.clock,
             now_ms: || 0,
         };
         items.extend(plan::items(part.file, options)?.map(shown));
