@@ -63,6 +63,11 @@ fn a_short_command_cannot_exceed_the_limits() {
     assert_eq!(redis.ask(&["HSET", "hash1", "f", &row]), Integer(1));
     assert_eq!(redis.ask(&["SADD", "set", "m"]), Integer(1));
     assert!(matches!(redis.ask(&["XADD", "stream", "*", "f", &row]), BulkString(_)));
+    assert_eq!(redis.ask(&["XGROUP", "CREATE", "stream", "g", "0"]), ok());
+    assert!(matches!(
+        redis.ask(&command("XREADGROUP GROUP g c STREAMS stream >", "", 0)),
+        Array(_)
+    ));
     for length in 1..=50 {
         assert_eq!(redis.ask(&["RPUSH", "long", &row]), Integer(length));
     }
@@ -77,6 +82,7 @@ fn a_short_command_cannot_exceed_the_limits() {
         command("SRANDMEMBER set -1000000", "", 0),
         command("LRANGE long 0 -1", "", 0),
         [command("XREAD STREAMS", "stream", 500), vec!["0"; 500]].concat(),
+        [command("XREADGROUP GROUP g c STREAMS", "stream", 500), vec!["0"; 500]].concat(),
     ] {
         let reply = format!("{:?}", redis.ask(&command));
         assert!(reply.contains(MEMORY), "{}: {reply:.200}", command[..3].join(" "));

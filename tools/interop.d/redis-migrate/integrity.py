@@ -1,9 +1,11 @@
 """A migration must not lose the only copy, succeed with other data, or change an unrelated server."""
 
+import subprocess
 from contextlib import closing
+from pathlib import Path
 
 from faults import until_copied
-from launcher import until
+from launcher import ENVIRONMENT, background, until
 from resp import Connection, Reply
 from stores import PORT
 
@@ -25,6 +27,7 @@ LIBRARY = b"#!lua name=shop\nredis.register_function('buy', function() return 1 
 # No key of Tandem can have this name, and no value this size.
 LONG_NAME = "k" * 70_000
 LONG_VALUE_END = 65 << 20
+CLOCK_SOURCE = Path(__file__).resolve().parents[3] / "tests/cluster/harness/preload/clock.c"
 
 
 def send(port: int, *commands: list[bytes]) -> Reply:
@@ -160,6 +163,36 @@ def evicted_keys_return_whole(migration: Migration) -> None:
     migration.cut_over(importer)
 
 
+def a_wrong_clock_changes_no_ttl(migration: Migration) -> None:
+    """The importer's clock is an hour ahead, and then steps to ten minutes behind."""
+    library, offsets = migration.folder / "clock.so", migration.folder / "offsets"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, CLOCK_SOURCE, "-ldl"], check=True)
+    environment = {**ENVIRONMENT, "LD_PRELOAD": str(library), "CLOCK_FILE": str(offsets)}
+
+    def spawn(*arguments: str) -> Process:
+        command = [migration.binary, "import", SOURCE_URL, *arguments]
+        return migration.enter_context(background(command, migration.log, migration.cluster_folder, environment))
+
+    migration.server()
+    offsets.write_text("3600 3600")
+    ask(SOURCE_PORT, "SET session 1 EX 1800", "HSET user name alice", "EXPIRE user 7200")
+    for method in ([], ["--scan"]):
+        expect(spawn(*method).wait(60), 0, "the exit code of the import")
+        migration.tandem("verify", SOURCE_URL)
+        ask(PORT, "FLUSHALL")
+
+    importer = spawn("--follow")
+    migration.until_logged("in sync")
+    _, payload = ask(SOURCE_PORT, "SET early 1 EX 1800", "EXPIRE user 900", "DUMP user")
+    assert isinstance(payload, bytes)
+    send(SOURCE_PORT, [b"RESTORE", b"copy", b"900000", payload])
+    migration.tandem("verify", SOURCE_URL)
+    (stepped := migration.folder / "stepped").write_text("-600 -600")
+    stepped.replace(offsets)
+    ask(SOURCE_PORT, "SET late 1 EX 1800", "HSET user visits 1")
+    migration.cut_over(importer)
+
+
 def skipped_data_refuses_a_cutover(migration: Migration) -> None:
     migration.server()
     ask(SOURCE_PORT, f"SETRANGE long {LONG_VALUE_END} x", f"SETRANGE flushed {LONG_VALUE_END} x", "MOVE flushed 1")
@@ -180,6 +213,15 @@ def skipped_data_refuses_a_cutover(migration: Migration) -> None:
         expect(text_of(PORT, "EXISTS hash"), "0", "the fragments")
     expect_text(migration.tandem("cutover", SOURCE_URL, "--accept-differences", "--max-pause", "20s"), "has skipped")
     expect((importer.wait(60), text_of(PORT, "GET long")), (0, "short"), "the exit code and the replaced key")
+
+
+def a_skipped_command_leaves_no_old_value(migration: Migration) -> None:
+    """MSETEX does not start with its key. A source without that command keeps the old values."""
+    migration.server()
+    ask(SOURCE_PORT, "MSET first 1 second 2")
+    follow(migration, SOURCE_URL, "--skip-unsupported")
+    ask(SOURCE_PORT, "MSETEX 2 first 10 second 20 EX 600", "INCR second")
+    migration.tandem("verify", SOURCE_URL)
 
 
 def a_cutover_waits_for_the_errors_of_a_batch(migration: Migration) -> None:
@@ -239,6 +281,15 @@ def a_replicas_address_is_checked(migration: Migration) -> None:
     expect(text_of(OTHER_PORT, "SET key 1"), "OK", "a write to the other server")
 
 
+def replicas_with_one_address_are_reported(migration: Migration) -> None:
+    migration.server()
+    start_replica(migration)
+    migration.server(OTHER_PORT, f"replicaof 127.0.0.1 {SOURCE_PORT}", f"replica-announce-port {REPLICA_PORT}")
+    until("the other replica", 60, lambda: info(OTHER_PORT, "master_link_status") == "up")
+    follow(migration)
+    expect_text(migration.tandem("cutover", SOURCE_URL, "--max-pause", "20s"), "addresses of two replicas")
+
+
 def a_cluster_nodes_address_is_checked(migration: Migration) -> None:
     migration.server(SOURCE_PORT, "cluster-enabled yes")
     announced = [f"cluster-announce-port {OTHER_PORT}", f"cluster-announce-bus-port {REPLICA_PORT + 10_000}"]
@@ -288,11 +339,14 @@ SCENARIOS = [
     a_snapshot_outlives_its_source,
     only_lost_writes_stop_a_failover,
     evicted_keys_return_whole,
+    a_wrong_clock_changes_no_ttl,
     skipped_data_refuses_a_cutover,
+    a_skipped_command_leaves_no_old_value,
     a_cutover_waits_for_the_errors_of_a_batch,
     functions_are_compared,
     stored_geo_searches_keep_their_members,
     a_replicas_address_is_checked,
+    replicas_with_one_address_are_reported,
     a_cluster_nodes_address_is_checked,
     a_primarys_address_is_checked,
     undo_reports_a_saved_fence,
