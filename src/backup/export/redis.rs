@@ -12,6 +12,7 @@ use super::ExportError;
 use super::snapshot::{Snapshot, SnapshotKey};
 use crate::BackupError;
 use crate::remote::RedisServer;
+use crate::remote::clock::ServerClock;
 use crate::remote::cluster::shards;
 use crate::remote::connection::{RedisConnection, encode_arguments};
 use crate::remote::info::{RedisInfo, RedisRole};
@@ -29,6 +30,7 @@ struct TargetPrimary {
     connection: RedisConnection,
     slots: Option<HashSlots>,
     may_have_keys: bool,
+    clock: ServerClock,
     database: Database,
     unsent: Vec<u8>,
     /// The database and the name of the key of each command that has no reply yet.
@@ -162,7 +164,16 @@ impl RedisTarget<'_> {
                 ));
             }
             let (database, unsent, unanswered) = Default::default();
-            Ok(TargetPrimary { connection, slots, may_have_keys, database, unsent, unanswered })
+            let clock = info.clock;
+            Ok(TargetPrimary {
+                connection,
+                slots,
+                may_have_keys,
+                clock,
+                database,
+                unsent,
+                unanswered,
+            })
         };
         primaries.into_iter().map(connect).collect()
     }
@@ -171,6 +182,8 @@ impl RedisTarget<'_> {
 impl TargetPrimary {
     fn restore(&mut self, key: &SnapshotKey<'_>, version: RdbVersion) -> Result<(), ExportError> {
         let SnapshotKey { database, name, deadline_ms, value } = *key;
+        // Zero would mean that the key has no TTL.
+        let deadline_ms = deadline_ms.map(|it| it.saturating_add(self.clock.ahead_ms()).max(1));
         if std::mem::replace(&mut self.database, database) != database {
             self.unsent.extend(b"*2\r\n");
             encode_arguments(&mut self.unsent, &[b"SELECT", database.to_string().as_bytes()]);

@@ -179,6 +179,10 @@ def a_wrong_clock_changes_no_ttl(migration: Migration) -> None:
     for method in ([], ["--scan"]):
         expect(spawn(*method).wait(60), 0, "the exit code of the import")
         migration.tandem("verify", SOURCE_URL)
+        export = [migration.binary, "export", "--to", SOURCE_URL, "--replace"]
+        with background(export, migration.log, migration.cluster_folder, environment) as process:
+            expect(process.wait(60), 0, "the exit code of the export")
+        migration.tandem("verify", SOURCE_URL)
         ask(PORT, "FLUSHALL")
 
     importer = spawn("--follow")
