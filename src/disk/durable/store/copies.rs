@@ -23,10 +23,15 @@ use super::tables::{self, FjallDatabase, rows_directory};
 use super::verify::SmallFiles;
 use crate::copy_file;
 use crate::durable::base::{BaseStoreError, CheckpointMeta};
+use crate::durable::files;
 use crate::durable::overlay::Overlay;
 
 const FILES_NAME: &str = "files.copy";
 const STATES_NAME: &str = "states.copy";
+
+/// The states include the uncommitted entries, which can be large. Their copy is left out if it
+/// would take more than this fraction of the free space, because no write has claimed that space.
+const FREE_SPACE_DIVISOR: u64 = 16;
 
 #[derive(Eq, PartialEq, Serialize, Deserialize)]
 struct FilesCopy {
@@ -105,7 +110,12 @@ impl FjallStore {
         let CheckpointMeta { log_from, identity, sets, counts: _ } = meta.clone();
         let copy = StatesCopy { log_from, identity, sets, oversized };
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
-        copy_file::write(&self.path.join(STATES_NAME), &copy).map_err(io)
+        let (path, usage) = (self.path.join(STATES_NAME), files::usage(&self.path).map_err(io)?);
+        let bytes: u64 = copy.sets.iter().map(|(_, state)| state.len() as u64).sum();
+        match bytes <= usage.capacity.saturating_sub(usage.used) / FREE_SPACE_DIVISOR {
+            true => copy_file::write(&path, &copy).map_err(io),
+            false => copy_file::remove(&path).map_err(io),
+        }
     }
 
     /// The metadata and the oversized records of the latest checkpoint that the tables or the copy
