@@ -16,6 +16,7 @@ use tandem_protocol::message::{
     ClockOwner, ClockSkew, MetaserverState, Overview, SetLoss, ShortageAction,
 };
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::status::ServerState;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::SetState;
 
@@ -148,6 +149,10 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
     let closed = unavailable_sets(overview).filter(|it| it.state != SetState::Lost);
     let closed: Vec<KeySet> = closed.map(|it| it.set).collect();
     let awaited = overview.shortages.iter().filter(|it| it.next == ShortageAction::Waited);
+    // A server that is running can still be awaited, if its disk has lost writes.
+    let is_up =
+        |id| overview.status.servers.iter().any(|it| it.id == id && it.state == ServerState::Up);
+    let awaited = awaited.filter(|it| !is_up(it.server));
     let awaited: Vec<String> = awaited.map(|it| it.server.0.to_string()).collect();
     let remedy = if awaited.is_empty() {
         "Wait for the failover. If it does not complete, check that the servers can reach each \

@@ -7,7 +7,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::space::{Resource, SpaceUsage};
-use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
+use tandem_protocol::status::{ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, Op, ServerId};
 use tandem_replication::worker::harness::configuration;
@@ -198,4 +198,13 @@ fn a_paused_key_set_is_no_problem() {
     overview.paused_sets = vec![KeySet(0)];
     assert_eq!(headline(&overview), headline(&healthy()));
     assert!(find(&overview, NOW).is_empty());
+}
+
+#[test]
+fn a_running_server_need_not_be_started() {
+    let mut overview = healthy();
+    kill(&mut overview, ShortageAction::Waited);
+    overview.status.servers[0].state = ServerState::Up;
+    let problem = unavailable(&overview).expect("the key set is closed");
+    assert!(!problem.remedy.contains("Start server 2"), "{problem:?}");
 }
