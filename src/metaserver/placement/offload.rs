@@ -42,9 +42,14 @@ impl Placement {
         let (mut staying, mut leaving): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|&set| ledger.target(set).contains(&from));
         leaving.extend(self.usage.unfreed_releases(state.now, from));
-        let remaining =
-            space.used.saturating_sub(saturating_sum(leaving.iter().copied().map(footprint)));
-        let level = state.options.thresholds.level(remaining, space.capacity, SpaceLevel::High);
+        // A server is also full at a lower usage, if its next checkpoint needs the rest.
+        let thresholds = state.options.thresholds;
+        let is_early = space.level > thresholds.level(space.used, space.capacity, space.level);
+        let hard_bytes = space.capacity / 100 * u64::from(thresholds.hard);
+        let used =
+            if is_early && space.level == SpaceLevel::Hard { hard_bytes } else { space.used };
+        let remaining = used.saturating_sub(saturating_sum(leaving.iter().copied().map(footprint)));
+        let level = thresholds.level(remaining, space.capacity, SpaceLevel::High);
         if leaving.len() >= MOVES_MAX || level < SpaceLevel::High {
             return None;
         }
