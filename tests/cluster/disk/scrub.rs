@@ -166,8 +166,25 @@ fn the_status_does_not_wait_for_a_running_server_that_has_lost_writes() {
         let line = "server 1: 1 key set unavailable until another replica returns";
         status.contains(line).then_some(()).ok_or(status)
     });
-    cluster.start_server(ServerId(2)).expect("it starts");
-    until_status(&cluster, "the damage to be counted", |it| it["repairs"]["files"] == 1);
+}
+
+#[test]
+fn damage_that_a_start_finds_in_the_log_counts_as_a_repair() {
+    let mut cluster = TestCluster::start(&plan(""));
+    until_healthy(&client(&cluster));
+    run(&cluster, CLIENT, "put key value", 0);
+    cluster.kill_all().expect("all are killed");
+    let logs = std::fs::read_dir(cluster.directory().join("state/server-1/worker-0/log"));
+    for path in logs.expect("it exists").flatten().map(|entry| entry.path()) {
+        let mut bytes = std::fs::read(&path).expect("a file");
+        let last = bytes.iter().rposition(|&it| it != 0);
+        if let Some(last) = last.filter(|_| path.extension().is_some_and(|it| it == "log")) {
+            bytes[last / 2] ^= 1;
+            std::fs::write(&path, bytes).expect("it is writable");
+        }
+    }
+    cluster.start_all().expect("all start");
+    until_status(&cluster, "the count", |it| it["repairs"]["files"].as_u64() >= Some(1));
 }
 
 #[test]
