@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = database)]
     database: Option<Database>,
     /// Restore only the damaged keys that the incomplete backup in DIR omits, and keep all
-    /// existing keys.
+    /// existing keys [default: restore all keys].
     #[arg(long, value_name = "DIR")]
     #[arg(conflicts_with_all = ["over", "over_ttl", "prefixes", "database"])]
     omitted_by: Option<PathBuf>,
