@@ -11,13 +11,14 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::system::is_system;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{KeySet, LinkId, ServerId};
+use tandem_protocol::types::{Key, KeySet, LinkId, ServerId};
 use tandem_protocol::view::View;
 use tandem_replication::effect::{
-    PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
+    PageLimits, PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::replica::Replica;
 use tandem_session::session::{SessionEffect, SessionInput};
+use tandem_store::MemoryEngine;
 
 use super::executors::RunId;
 use super::node::{Input, Target};
@@ -228,8 +229,8 @@ impl World {
         let engine = &self.running(server)?.engine;
         let done = engine.read(read.clone());
         if let StoreRead::Range { set, ref prefix, .. } = read
-            && let WorkerInput::RangeDone { records, through: through @ Some(_), .. } = &done
-            && engine.damage(set).iter().any(|range| range.keys.after == *through)
+            && let WorkerInput::RangeDone { records, through: Some(through), .. } = &done
+            && is_followed_by_damage(engine, set, through)
             && let Some(last) = records.iter().rfind(|row| !is_system(&row.key))
         {
             self.record(Fact::PageCutByDamage { set, prefix, last });
@@ -641,4 +642,14 @@ impl World {
             }
         }
     }
+}
+
+/// Whether a damaged range starts right after the key `through`, or has the next row. A deleted row
+/// may show through that range, and so end a full page.
+fn is_followed_by_damage(engine: &MemoryEngine, set: KeySet, through: &Key) -> bool {
+    let next_row = || engine.range(set, b"", Some(through), PageLimits::new(1, 1)).records.pop();
+    engine.damage(set).iter().any(|range| {
+        range.keys.after.as_ref() == Some(through)
+            || next_row().is_some_and(|row| range.keys.contains(&row.key))
+    })
 }
