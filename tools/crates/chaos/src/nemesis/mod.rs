@@ -153,17 +153,30 @@ impl Nemesis {
             for fault in &mut active {
                 self.flap(fault, now);
             }
-            for over in active.extract_if(.., |it| it.end <= now) {
+            let planned = active.iter().map(|it| it.planned).chain(waiting.iter().copied());
+            let may_lack_metaserver = self.may_lack_metaserver(planned);
+            let is_over = |fault: &mut ActiveFault<'_>| {
+                let needs_metaserver = matches!(fault.planned.action, FaultAction::Move { .. });
+                fault.end <= now && !(needs_metaserver && may_lack_metaserver)
+            };
+            for over in active.extract_if(.., is_over) {
                 self.heal(&over)?;
             }
             let stopped = self.stop.load(Ordering::Relaxed);
             if stopped || (waiting.is_empty() && active.is_empty()) {
-                return active.iter().try_for_each(|it| self.heal(it));
+                return active.iter().rev().try_for_each(|it| self.heal(it));
             }
             let next = active.iter().flat_map(|it| [Some(it.end), it.next_flap]).flatten();
-            let next = next.chain(waiting.last().map(|it| begin + it.at)).min().unwrap_or(now);
-            self.sleep_until(next.min(now + POLL));
+            let next = next.chain(waiting.last().map(|it| begin + it.at)).filter(|at| *at > now);
+            self.sleep_until(next.fold(now + POLL, Time::min));
         }
+    }
+
+    /// Whether `faults` kill hosts of metaservers. An admin request must then wait, because it
+    /// would block this thread, which has to restart those hosts.
+    fn may_lack_metaserver<'a>(&self, mut faults: impl Iterator<Item = &'a PlannedFault>) -> bool {
+        self.cluster.has_shared_hosts()
+            && faults.any(|fault| matches!(fault.action, FaultAction::Kill { .. }))
     }
 
     /// Waits until the budget allows killing `victims`.
