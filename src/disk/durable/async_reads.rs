@@ -230,6 +230,6 @@ impl RowSource for InlineReader<'_> {
     }
 
     fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
-        Ok(self.measure(|| self.base.saved_changes(set, after)))
+        self.measure(|| self.base.saved_changes(set, after))
     }
 }

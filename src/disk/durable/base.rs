@@ -112,7 +112,7 @@ impl RowSource for Arc<dyn BaseStore> {
     }
 
     fn changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
-        Ok(self.saved_changes(set, after))
+        self.saved_changes(set, after)
     }
 }
 
@@ -163,12 +163,18 @@ pub trait BaseStore: Send + Sync {
     }
 
     /// The changes of `set` right after the op `after`, if a checkpoint has saved them.
-    fn saved_changes(&self, _set: KeySet, _after: Op) -> Option<ChangeBlock> {
-        None
+    fn saved_changes(
+        &self,
+        _set: KeySet,
+        _after: Op,
+    ) -> Result<Option<ChangeBlock>, BaseStoreError> {
+        Ok(None)
     }
 
     /// Finds the changes that were saved up to the last checkpoint, `meta`, after a restart.
-    fn load_changes(&self, _meta: &CheckpointMeta) {}
+    fn load_changes(&self, _meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        Ok(())
+    }
 
     /// The metadata of the last checkpoint.
     fn meta(&self) -> Result<CheckpointMeta, BaseStoreError>;
@@ -212,6 +218,11 @@ pub trait BaseStore: Send + Sync {
 
     /// The number of tables that were salvaged since the store was opened, by any reader.
     fn salvaged_tables(&self) -> u64 {
+        0
+    }
+
+    /// The number of damaged files that were repaired in order to open the store.
+    fn repaired_at_open(&self) -> usize {
         0
     }
 }

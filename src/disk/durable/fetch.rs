@@ -54,7 +54,7 @@ impl FetchedRows {
                 }
             }
             StoreQuery::Changes(set, after) => {
-                self.changes.insert(after, base.saved_changes(set, after));
+                self.changes.insert(after, base.saved_changes(set, after)?);
             }
             StoreQuery::Range(set, mut from, limit) => {
                 for _ in 0..self.pages.len().max(1) {

@@ -199,7 +199,7 @@ impl DurableEngine {
         file_bytes: u64,
     ) -> Result<RecoveredEngine, EngineOpenError> {
         let meta = base.meta()?;
-        base.load_changes(&meta);
+        base.load_changes(&meta)?;
         let counter = KeyCounter::new(base.clone(), key_sets, meta.counts, IoProbe::SYSTEM);
         let mut replay = LogReplay {
             layers: LayeredStore::new(key_sets, base),

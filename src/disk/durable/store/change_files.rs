@@ -10,23 +10,23 @@
 //! file has only the last change of each key, because readers need only the current rows.
 //!
 //! The files hold no data of their own. If one is missing or damaged, its changes and all older
-//! ones are unknown, which costs a full resync.
+//! ones are unknown, which costs a full resync. That overwrites a replica which may have the last
+//! copy of a key, so any other failed read, as with `EMFILE`, is an error and removes nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
-use tandem_os::persist;
+use tandem_os::persist::{self, is_unreadable};
 use tandem_protocol::types::{KeySet, Op};
 use tandem_store::change_log::{ChangeLog, LoggedChange};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
-use crate::durable::base::CheckpointMeta;
+use crate::durable::base::{BaseStoreError, CheckpointMeta};
 use crate::durable::files::DiskSpaceUsage;
 use crate::durable::overlay::Overlay;
 
@@ -121,10 +121,10 @@ impl ChangeFiles {
     }
 
     /// Uses the files that lead up to the checkpoint `meta`, and removes all others.
-    pub fn load(&self, meta: &CheckpointMeta) {
+    pub fn load(&self, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
         let (mut chain, mut next) = (Vec::new(), Some(meta.log_from));
         while let Some(number) = next
-            && let Some((bytes, index)) = self.read_index(number)
+            && let Some((bytes, index)) = self.read_index(number)?
             && (!chain.is_empty() || index.checkpoint == fingerprint(meta))
         {
             next = index.previous.filter(|&previous| previous < number);
@@ -138,6 +138,7 @@ impl ChangeFiles {
             catalog.add(number, bytes, index);
         }
         *self.catalog() = catalog;
+        Ok(())
     }
 
     /// Saves the change logs of a checkpoint that is about to be written, and removes the files
@@ -168,36 +169,42 @@ impl ChangeFiles {
     }
 
     /// The block that has the changes of `set` right after the op `after`.
-    pub fn block(&self, set: KeySet, after: Op) -> Option<ChangeBlock> {
+    pub fn block(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
         let place = self.catalog().blocks.get(&set).and_then(|places| {
             places.get(places.partition_point(|it| it.through <= after)).copied()
         });
-        let place = place.filter(|it| it.after <= after)?;
-        let block = self.read_block(place);
+        let Some(place) = place.filter(|it| it.after <= after) else { return Ok(None) };
+        let block = self.read_block(place)?;
         if block.is_none() {
             self.remove_through(place.file);
         }
-        block
+        Ok(block)
     }
 
     /// Reads all files, and removes the newest damaged one with all that are older. Returns its
     /// path. `pace` is called with the size of each file.
-    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Option<PathBuf> {
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<Option<PathBuf>, BaseStoreError> {
         let files = self.catalog().files.clone();
-        let (damaged, _) = files.into_iter().rev().find(|&(number, bytes)| {
+        for (number, bytes) in files.into_iter().rev() {
             pace(bytes);
-            if let Ok(file) = File::open(self.path(number)) {
-                // If the pages stay cached, the next scrub tries again.
-                let _ = fadvise(file, 0, None, Advice::DontNeed);
-            }
-            let is_intact = self.read_index(number).is_some_and(|(_, index)| {
-                index.blocks.into_iter().all(|(_, place)| self.read_block(place).is_some())
-            });
+            persist::evict(&self.path(number));
             // A checkpoint may have removed the file meanwhile.
-            !is_intact && self.catalog().files.contains(&(number, bytes))
-        })?;
-        self.remove_through(damaged);
-        Some(self.path(damaged))
+            if !self.is_intact(number)? && self.catalog().files.contains(&(number, bytes)) {
+                self.remove_through(number);
+                return Ok(Some(self.path(number)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn is_intact(&self, number: u64) -> Result<bool, BaseStoreError> {
+        let Some((_, index)) = self.read_index(number)? else { return Ok(false) };
+        for (_, place) in index.blocks {
+            if self.read_block(place)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
@@ -252,22 +259,49 @@ impl ChangeFiles {
     }
 
     /// The size and the index of a file, unless it is missing or damaged.
-    fn read_index(&self, number: u64) -> Option<(u64, FileIndex)> {
-        let file = File::open(self.path(number)).ok()?;
-        let bytes = file.metadata().ok()?.len();
-        let end = bytes.checked_sub(TRAILER_BYTES)?;
-        let trailer = read_at(&file, end, TRAILER_BYTES)?;
-        let length = u64::from(u32::from_le_bytes(*trailer.first_chunk()?));
-        let encoded = read_at(&file, end.checked_sub(length)?, length)?;
-        let checksum = u64::from_le_bytes(*trailer.last_chunk()?);
-        (xxh3_64_with_seed(&encoded, number) == checksum).then_some(())?;
-        Some((bytes, postcard::from_bytes(&encoded).ok()?))
+    fn read_index(&self, number: u64) -> Result<Option<(u64, FileIndex)>, BaseStoreError> {
+        self.read(number, |file| {
+            let bytes = file.metadata()?.len();
+            let end = bytes.checked_sub(TRAILER_BYTES).ok_or_else(damaged)?;
+            let trailer = read_at(file, end, TRAILER_BYTES)?;
+            let length = u64::from(u32::from_le_bytes(*trailer.first_chunk().ok_or_else(damaged)?));
+            let encoded = read_at(file, end.checked_sub(length).ok_or_else(damaged)?, length)?;
+            if !trailer.ends_with(&xxh3_64_with_seed(&encoded, number).to_le_bytes()) {
+                return Err(damaged());
+            }
+            Ok((bytes, postcard::from_bytes(&encoded).map_err(|_| damaged())?))
+        })
     }
 
-    fn read_block(&self, place: BlockPlace) -> Option<ChangeBlock> {
-        let file = File::open(self.path(place.file)).ok()?;
-        let bytes = read_at(&file, place.offset, place.length)?;
-        (xxh3_64(&bytes) == place.checksum).then_some(ChangeBlock { through: place.through, bytes })
+    fn read_block(&self, place: BlockPlace) -> Result<Option<ChangeBlock>, BaseStoreError> {
+        self.read(place.file, |file| {
+            let bytes = read_at(file, place.offset, place.length)?;
+            if xxh3_64(&bytes) != place.checksum {
+                return Err(damaged());
+            }
+            Ok(ChangeBlock { through: place.through, bytes })
+        })
+    }
+
+    /// Runs `parse` on the file `number`. `None` if the file is missing or damaged.
+    fn read<T>(
+        &self,
+        number: u64,
+        parse: impl FnOnce(&File) -> io::Result<T>,
+    ) -> Result<Option<T>, BaseStoreError> {
+        let path = self.path(number);
+        let error = match File::open(&path).and_then(|file| parse(&file)) {
+            Ok(parsed) => return Ok(Some(parsed)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => error,
+        };
+        if !is_unreadable(&error)
+            && !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+        {
+            return Err(BaseStoreError::Io(format!("{}: {error}", path.display())));
+        }
+        tracing::warn!("{} is damaged: {error}; resyncs may take longer", path.display());
+        Ok(None)
     }
 }
 
@@ -302,15 +336,19 @@ fn fingerprint(meta: &CheckpointMeta) -> u64 {
     hasher.digest()
 }
 
-fn read_at(file: &File, offset: u64, length: u64) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(length).ok()?];
-    file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+fn read_at(file: &File, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged())?];
+    file.read_exact_at(&mut bytes, offset).map(|()| bytes)
+}
+
+fn damaged() -> io::Error {
+    ErrorKind::InvalidData.into()
 }
 
 /// A file that stays is removed by the next start.
 fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
+        && error.kind() != ErrorKind::NotFound
     {
         tracing::warn!("cannot remove {}: {error}", path.display());
     }

@@ -71,6 +71,7 @@ pub struct FjallStore {
     compactions: CompactionLock,
     salvages: SalvageState,
     change_files: ChangeFiles,
+    repaired_at_open: usize,
 }
 
 impl FjallStore {
@@ -80,6 +81,7 @@ impl FjallStore {
     /// The store is corrupt or unreadable.
     pub fn open(path: &Path, resources: StoreResourceLimits) -> Result<FjallStore, BaseStoreError> {
         let (tables, view) = FjallDatabase::open(path, resources)?;
+        let repaired_at_open = tables.repaired_files;
         salvage::remove_unfinished(path)?;
         let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
         let salvages = SalvageState::default();
@@ -93,6 +95,7 @@ impl FjallStore {
             compactions: CompactionLock::default(),
             salvages,
             change_files: ChangeFiles::new(path),
+            repaired_at_open,
         })
     }
 
@@ -298,12 +301,12 @@ impl BaseStore for FjallStore {
         self.despite_damage(None, || self.write_checkpoint(changes, meta))
     }
 
-    fn saved_changes(&self, set: KeySet, after: Op) -> Option<ChangeBlock> {
+    fn saved_changes(&self, set: KeySet, after: Op) -> Result<Option<ChangeBlock>, BaseStoreError> {
         self.change_files.block(set, after)
     }
 
-    fn load_changes(&self, meta: &CheckpointMeta) {
-        self.change_files.load(meta);
+    fn load_changes(&self, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        self.change_files.load(meta)
     }
 
     fn count(&self) -> u64 {
@@ -336,12 +339,16 @@ impl BaseStore for FjallStore {
 
     fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
         let mut check = self.verify_files(pace)?;
-        check.damaged.extend(self.change_files.scrub(pace));
+        check.damaged.extend(self.change_files.scrub(pace)?);
         Ok(check)
     }
 
     fn salvaged_tables(&self) -> u64 {
         self.salvages.completed()
+    }
+
+    fn repaired_at_open(&self) -> usize {
+        self.repaired_at_open
     }
 }
 

@@ -18,7 +18,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tandem_os::persist;
@@ -43,17 +43,52 @@ const LOCK: &str = "lock";
 const LOCK_TRIES: u32 = 500;
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 
-/// Creates the store's directory if necessary, and makes its content durable.
+/// Creates the store's directory if necessary, and makes its content durable. Returns the number
+/// of files that it has repaired.
 ///
 /// # Errors
 /// An I/O error, damage that the copies cannot repair, or another process has the store open.
-pub fn prepare(path: &Path) -> Result<(), BaseStoreError> {
+pub fn prepare(path: &Path) -> Result<usize, BaseStoreError> {
     persist::create_directory(path).map_err(failed)?;
     let lock = lock(path)?;
-    let renewed = repair(path).and_then(|()| renew(path).map_err(failed));
+    let renewed = repair(path).and_then(|repaired| renew(path).map(|()| repaired).map_err(failed));
     // Closing the file is not enough: between `fork` and `exec`, a child shares all descriptors.
     lock.map_or(Ok(()), |file| file.unlock()).map_err(failed)?;
     renewed
+}
+
+/// Fails if another program has left a file among the keyspaces or the tables. `fjall` would panic,
+/// or report corruption, for which the worker's intact replicas would be quarantined.
+///
+/// # Errors
+/// An I/O error, or an error that names the file.
+pub fn refuse_stray_files(path: &Path) -> Result<(), BaseStoreError> {
+    for keyspace in numbered_entries(&path.join(KEYSPACES), Path::is_dir)? {
+        numbered_entries(&keyspace.join(TABLES), |table| !table.is_dir())?;
+    }
+    Ok(())
+}
+
+/// The entries of `directory`, whose names must be numbers, and which must have the right type.
+fn numbered_entries(
+    directory: &Path,
+    has_right_type: fn(&Path) -> bool,
+) -> Result<Vec<PathBuf>, BaseStoreError> {
+    let mut paths = Vec::new();
+    for entry in optional(fs::read_dir(directory)).map_err(failed)?.into_iter().flatten() {
+        let entry = entry.map_err(failed)?;
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        // `lsm-tree` skips the files that a copy through macOS leaves among the tables.
+        if directory.ends_with(TABLES) && (name == ".DS_Store" || name.starts_with("._")) {
+            continue;
+        }
+        if name.parse::<u64>().is_err() || !has_right_type(&path) {
+            let detail = format!("{} does not belong there: move or delete it", path.display());
+            return Err(BaseStoreError::Io(detail));
+        }
+        paths.push(path);
+    }
+    Ok(paths)
 }
 
 /// Removes a store that failed to open, unless it has a data table. Returns whether it was removed.
@@ -93,11 +128,12 @@ fn lock(path: &Path) -> Result<Option<File>, BaseStoreError> {
     Err(BaseStoreError::InUse)
 }
 
-fn repair(path: &Path) -> Result<(), BaseStoreError> {
-    copies::restore_files(path)?;
+fn repair(path: &Path) -> Result<usize, BaseStoreError> {
+    let restored = copies::restore_files(path)?;
     // These reads tell a bad sector from a failed write, which `renew` cannot.
     SmallFiles::fixed(path)?;
-    Manifest::read(&rows_directory(path)).map(drop)
+    Manifest::read(&rows_directory(path))?;
+    Ok(restored.len())
 }
 
 fn renew(path: &Path) -> io::Result<()> {

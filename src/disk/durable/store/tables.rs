@@ -70,6 +70,8 @@ pub struct FjallDatabase {
     /// run could shadow newer changes.
     pub writing: Mutex<()>,
     pub fixed_files: SmallFiles,
+    /// The number of damaged files that `open` has repaired.
+    pub repaired_files: usize,
 }
 
 impl FjallDatabase {
@@ -78,13 +80,13 @@ impl FjallDatabase {
         path: &Path,
         resources: StoreResourceLimits,
     ) -> Result<(FjallDatabase, KeyspaceSnapshot), BaseStoreError> {
+        recovery::refuse_stray_files(path)?;
         let open = || {
-            recovery::prepare(path)?;
-            check_closed_store(path, false)?;
-            FjallDatabase::open_in(path, resources).or_else(|error| match error {
+            let repaired = recovery::prepare(path)? + check_closed_store(path, false)?;
+            FjallDatabase::open_in(path, resources, repaired).or_else(|error| match error {
                 BaseStoreError::Corrupt(_) | BaseStoreError::Io(_) => {
-                    check_closed_store(path, true)?;
-                    FjallDatabase::open_in(path, resources)
+                    let repaired = repaired + check_closed_store(path, true)?;
+                    FjallDatabase::open_in(path, resources, repaired)
                 }
                 error => Err(error),
             })
@@ -110,6 +112,7 @@ impl FjallDatabase {
     fn open_in(
         path: &Path,
         resources: StoreResourceLimits,
+        repaired_files: usize,
     ) -> Result<FjallDatabase, BaseStoreError> {
         manifest::repair(&path.join("keyspaces"))?;
         // No background threads, because `compaction` schedules all compactions.
@@ -128,7 +131,8 @@ impl FjallDatabase {
         })?;
         let rows = database.keyspace("rows", table_options).map_err(from_fjall)?;
         let fixed_files = SmallFiles::fixed(path)?;
-        Ok(FjallDatabase { database, rows, directory, writing: Mutex::default(), fixed_files })
+        let writing = Mutex::default();
+        Ok(FjallDatabase { database, rows, directory, writing, fixed_files, repaired_files })
     }
 
     /// Reads the manifest from the disk.

@@ -71,11 +71,11 @@ pub fn has_checksum(
 }
 
 /// Fails if `lsm-tree` could misread the closed store in `path`, and salvages the tables that it
-/// could not open. With `is_thorough`, all tables are read in full.
+/// could not open. With `is_thorough`, all tables are read in full. Returns the number of salvages.
 ///
 /// # Errors
 /// An I/O error, or damage outside the tables of the rows.
-pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStoreError> {
+pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<usize, BaseStoreError> {
     let tables = |directory| -> Result<Vec<ManifestTable>, BaseStoreError> {
         Ok(Manifest::read(directory)?.map(|it| it.runs().concat()).unwrap_or_default())
     };
@@ -94,6 +94,7 @@ pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStor
             return Err(BaseStoreError::Corrupt("the list of keyspaces is damaged".to_owned()));
         }
     }
+    let mut salvages = 0;
     for table in tables(&rows)? {
         let file = table_path(path, table.id);
         if (!has_intact_contents(&file) || is_thorough && !is_intact(&file, table)?)
@@ -101,9 +102,10 @@ pub fn check_closed_store(path: &Path, is_thorough: bool) -> Result<(), BaseStor
             && let Some(salvaged) = SalvagedTable::write(path, &manifest, table.id)?
         {
             salvaged.install()?;
+            salvages += 1;
         }
     }
-    Ok(())
+    Ok(salvages)
 }
 
 /// The content of some small files of a store, to restore them from. The paths are relative.

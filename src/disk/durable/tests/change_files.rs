@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -130,6 +131,21 @@ fn a_damaged_file_loses_its_changes_and_the_older_ones() {
         assert!(knows_changes(&mut fixture, 2 * OPS_PER_CHECKPOINT, LAST));
         assert_eq!(files(&fixture).len(), 2);
     }
+}
+
+#[test]
+fn a_failure_that_is_no_damage_removes_no_file() {
+    let mut fixture = prepare();
+    let (base, file) = (fixture.engine.base(), files(&fixture).remove(1));
+    let (meta, aside) =
+        (base.meta().expect("a checkpoint"), fixture.directory.path().join("aside"));
+    // Opening a link to itself fails with `ELOOP`.
+    fs::rename(&file, &aside).and_then(|()| symlink(&file, &file)).expect("the file exists");
+    assert!(base.saved_changes(SET, Op(OPS_PER_CHECKPOINT)).is_err());
+    assert!(base.scrub(&mut |_| {}).is_err());
+    assert!(base.load_changes(&meta).is_err());
+    fs::rename(&aside, &file).expect("the file exists");
+    assert!(knows_changes(&mut fixture, 0, LAST));
 }
 
 #[test]

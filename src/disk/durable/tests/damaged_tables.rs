@@ -307,6 +307,16 @@ fn a_lost_table_or_tail_falls_back_to_the_previous_checkpoint() {
     }
 }
 
+#[test]
+fn repairs_at_a_start_are_counted() {
+    let (directory, model) = Fixture::prepare();
+    edit(&directory.path().join("store/keyspaces/1/current"), |bytes| bytes[9] ^= 1);
+    edit(&tables(&directory)[0], |bytes| bytes.truncate(5_000));
+    let fixture = Fixture::open(directory, model).expect("the store opens");
+    assert_eq!(fixture.engine.base().repaired_at_open(), 2);
+    assert_eq!(fixture.restart().engine.base().repaired_at_open(), 0);
+}
+
 /// Damages the replica states in the newest table.
 fn flip_replica_states(directory: &TempDir) {
     let entries = fs::read_dir(directory.path().join("store/keyspaces/1/tables")).expect("tables");

@@ -130,3 +130,20 @@ fn a_store_without_its_version_file_and_its_copy_is_corrupt() {
     assert!(matches!(error, BaseStoreError::Corrupt(_)), "{error}");
     assert!(directory.join("keyspaces/1").exists(), "nothing was removed");
 }
+
+#[test]
+fn a_stray_file_is_named_and_is_no_damage() {
+    let scratch = tempdir().expect("a temporary directory");
+    let directory = scratch.path();
+    check_use(directory, "a new store opens");
+    for name in ["keyspaces/notes.txt", "keyspaces/7", "keyspaces/1/tables/0.bak"] {
+        let stray = directory.join(name);
+        fs::write(&stray, "").expect("the directory exists");
+        let error = FjallStore::open(directory, RESOURCES).err().expect("the store is refused");
+        assert!(matches!(&error, BaseStoreError::Io(detail) if detail.contains(name)), "{error}");
+        fs::remove_file(stray).expect("the file exists");
+    }
+    fs::write(directory.join("keyspaces/1/tables/.DS_Store"), "").expect("the directory exists");
+    let store = FjallStore::open(directory, RESOURCES).expect("the store opens");
+    assert!(store.get(KeySet(0), b"key").is_ok_and(|it| it.is_some()));
+}

@@ -61,7 +61,7 @@ impl StartupData {
     /// The number of damaged files that were found, and repaired or set aside.
     pub fn damaged_files(&self) -> usize {
         let StartupData::Found(found) = self else { return 0 };
-        found.log.damaged_files()
+        found.log.damaged_files() + found.engine.base().repaired_at_open()
     }
 
     /// The key sets that this worker of `server` has stored.
