@@ -339,7 +339,14 @@ impl BaseStore for FjallStore {
 
     fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<StoreCheck, BaseStoreError> {
         let mut check = self.verify_files(pace)?;
-        check.damaged.extend(self.change_files.scrub(pace)?);
+        match self.change_files.scrub(pace) {
+            Ok(damaged) => check.damaged.extend(damaged),
+            // The damage in the other files still has to be repaired.
+            Err(error) => {
+                tracing::error!("the scrub is incomplete: {error}");
+                check.is_complete = false;
+            }
+        }
         Ok(check)
     }
 

@@ -63,16 +63,16 @@ pub fn prepare(path: &Path) -> Result<usize, BaseStoreError> {
 /// # Errors
 /// An I/O error, or an error that names the file.
 pub fn refuse_stray_files(path: &Path) -> Result<(), BaseStoreError> {
-    for keyspace in numbered_entries(&path.join(KEYSPACES), Path::is_dir)? {
-        numbered_entries(&keyspace.join(TABLES), |table| !table.is_dir())?;
+    for keyspace in numbered_entries(&path.join(KEYSPACES), true)? {
+        numbered_entries(&keyspace.join(TABLES), false)?;
     }
     Ok(())
 }
 
-/// The entries of `directory`, whose names must be numbers, and which must have the right type.
+/// The entries of `directory`, whose names must be numbers. Either all are directories, or none.
 fn numbered_entries(
     directory: &Path,
-    has_right_type: fn(&Path) -> bool,
+    are_directories: bool,
 ) -> Result<Vec<PathBuf>, BaseStoreError> {
     let mut paths = Vec::new();
     for entry in optional(fs::read_dir(directory)).map_err(failed)?.into_iter().flatten() {
@@ -82,7 +82,9 @@ fn numbered_entries(
         if directory.ends_with(TABLES) && (name == ".DS_Store" || name.starts_with("._")) {
             continue;
         }
-        if name.parse::<u64>().is_err() || !has_right_type(&path) {
+        // A table that cannot be examined is damage, which is dealt with later.
+        let has_wrong_type = fs::metadata(&path).is_ok_and(|it| it.is_dir() != are_directories);
+        if name.parse::<u64>().is_err() || has_wrong_type {
             let detail = format!("{} does not belong there: move or delete it", path.display());
             return Err(BaseStoreError::Io(detail));
         }

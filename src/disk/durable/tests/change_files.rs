@@ -142,7 +142,7 @@ fn a_failure_that_is_no_damage_removes_no_file() {
     // Opening a link to itself fails with `ELOOP`.
     fs::rename(&file, &aside).and_then(|()| symlink(&file, &file)).expect("the file exists");
     assert!(base.saved_changes(SET, Op(OPS_PER_CHECKPOINT)).is_err());
-    assert!(base.scrub(&mut |_| {}).is_err());
+    assert!(base.scrub(&mut |_| {}).is_ok_and(|it| !it.is_complete && it.damaged.is_empty()));
     assert!(base.load_changes(&meta).is_err());
     fs::rename(&aside, &file).expect("the file exists");
     assert!(knows_changes(&mut fixture, 0, LAST));
