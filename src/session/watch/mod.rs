@@ -236,6 +236,12 @@ impl Watcher {
             WatchStart::State => self.read_positions(Some(WatchScanCursor::default()), None),
             WatchStart::Resume(position) => {
                 let mut position = position.clone();
+                // The rest of a transaction may have no key of a narrower scope.
+                if position.source == Some(self.source())
+                    && let Some(&set) = position.partial.keys().next()
+                {
+                    self.steps.resume_transaction(set);
+                }
                 match position.adopt(self.source(), &self.scope.key_sets(partitioner)) {
                     Ok(()) => self.start_from(position, None),
                     Err(reason) => self.restart(reason),
@@ -436,7 +442,9 @@ impl Watcher {
         self.take_silent_steps();
         let event = match self.steps.pop()? {
             PendingWatchStep::Change { set, change, served_at, served_within, .. } => {
-                if matches!(self.steps.front(), Some(PendingWatchStep::Change { .. })) {
+                if self.steps.has_unfinished_transaction()
+                    || matches!(self.steps.front(), Some(PendingWatchStep::Change { .. }))
+                {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
@@ -462,6 +470,12 @@ impl Watcher {
         loop {
             self.steps.bring_transaction_forward();
             match self.steps.front() {
+                // The position keeps saying that the transaction is partly delivered.
+                Some(&PendingWatchStep::Advance(set, position))
+                    if self.steps.is_unfinished(set) =>
+                {
+                    self.position.sets.insert(set, position);
+                }
                 Some(&PendingWatchStep::Advance(set, position)) => {
                     self.position.advance(set, position)
                 }

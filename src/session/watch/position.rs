@@ -61,7 +61,8 @@ pub struct WatchScanCursor {
     pub after: Option<Key>,
 }
 
-/// A transaction of which only the changes up to `key` were delivered.
+/// A transaction of which only the changes up to `key` of the entry `op` were delivered. A large
+/// transaction may continue in a later entry.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct PartlyDeliveredTransaction {
     pub(super) op: Op,

@@ -48,6 +48,15 @@ impl PendingWatchSteps {
         self.unfinished.is_some()
     }
 
+    pub fn is_unfinished(&self, set: KeySet) -> bool {
+        self.unfinished == Some(set)
+    }
+
+    /// An earlier watch has delivered a part of a transaction of `set`.
+    pub fn resume_transaction(&mut self, set: KeySet) {
+        self.unfinished = Some(set);
+    }
+
     pub fn accepts_page(&self, set: KeySet) -> bool {
         self.bytes < BYTES_MAX || self.unfinished.is_none_or(|unfinished| unfinished == set)
     }

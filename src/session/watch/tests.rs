@@ -198,6 +198,22 @@ fn the_parts_of_a_large_transaction_are_delivered_together() {
 }
 
 #[test]
+fn a_resumed_watch_finishes_its_large_transaction_first() {
+    let mut cluster = Cluster::default();
+    let start = WatchStart::Resume(within_large_transaction(&mut cluster).position().clone());
+    let mut narrower = Watcher::new(prefix("other"), start.clone());
+    assert_eq!(cluster.all(&mut narrower).len(), 1, "the transaction has none of its keys");
+
+    let mut watcher = Watcher::new(prefix(""), start);
+    assert_eq!(cluster.next(&mut watcher), None, "the other key set must wait");
+    assert!(watcher.is_in_transaction());
+    cluster.commit(&together("t")[..2]);
+    let events = cluster.all(&mut watcher);
+    assert!(events.len() == 3 && events[2].contains("other"), "{events:?}");
+    assert!(!watcher.is_in_transaction() && watcher.position().partial.is_empty());
+}
+
+#[test]
 fn a_restart_ends_a_large_transaction() {
     let mut cluster = Cluster::default();
     let mut watcher = within_large_transaction(&mut cluster);

@@ -52,3 +52,19 @@ fn only_the_last_part_with_watched_keys_ends_the_transaction() {
     assert_eq!(read_transaction(&mut node, &keys[2], start), [false]);
     assert!(node.call(watch(&all, None)).position().is_some());
 }
+
+#[test]
+fn no_write_is_continued_by_a_transaction_that_aborts() {
+    let (mut node, all) = (node(), Key::new());
+    let start = node.call(watch(&all, None)).position().expect("it has started");
+    let keys = Vec::from_iter(keys(0).take(9));
+    let id = node.begin();
+    node.call(stage(id, 0, 0, batch(keys[1..].iter().map(|key| put(key, "x")))));
+    node.call(standalone(batch([put(&keys[0], "x")])));
+
+    node.are_timers_paused = true;
+    node.send(resolve(id.nonce, Decision::Abort));
+    node.input(WorkerInput::Tick);
+    assert!(held_bytes(&node) > 0, "some parts are left");
+    assert_eq!(read_transaction(&mut node, &all, start), [false]);
+}

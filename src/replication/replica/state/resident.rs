@@ -100,9 +100,13 @@ impl ResidentRows {
         firsts.filter_map(|(nonce, number)| (number > 0).then_some(nonce))
     }
 
-    /// Whether a remaining part of a transaction changes a user's key with this prefix.
+    /// Whether a partly applied transaction has yet to change a user's key with this prefix.
     pub fn will_change(&self, nonce: TransactionNonce, prefix: &[u8]) -> bool {
         let part = |number| ResidentKey::IntentPart(nonce, number);
+        // A commit removes the first part first, and an abort removes it last.
+        if self.rows.contains_key(&part(0)) {
+            return false;
+        }
         let parts = self.rows.range(part(0)..=part(u32::MAX));
         let ops = BTreeSet::from_iter(parts.map(|(_, (_, revision))| revision.op));
         let locks = self.locked.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));

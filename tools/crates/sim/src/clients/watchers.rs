@@ -249,7 +249,6 @@ impl World {
             }
         };
         self.trace.log(self.events.now(), || format!("    c{} resumes {position:?}", client.0));
-        self.record(Fact::Watched { client, step: WatchStep::Resumed });
         self.counts.add(Count::WatchResumes, 1);
         watch.watcher = Watcher::new(watch.watcher.scope().clone(), WatchStart::Resume(position));
         watch.watcher.attach(self.cluster, self.settings.key_sets.into());

@@ -7,7 +7,7 @@
 //! changed since: those come as changes. Each transaction of a merged batch is a change of its own.
 //!
 //! A watch neither starts within a transaction's changes in one key set, nor reports their end too
-//! early. Until that end it delivers no change of another key set.
+//! early or too late. Until then it delivers no change of another key set, even if it is resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,10 +81,6 @@ impl Invariant for Watches {
             (WatchStep::Listed(record), Some(it)) => it.on_listed(record, truth),
             (WatchStep::Changed(change), Some(it)) => it.on_changed(change, truth),
             (WatchStep::Continues(is_continued), Some(it)) => it.on_continues(is_continued, truth),
-            (WatchStep::Resumed, Some(it)) => {
-                it.is_continued = false;
-                Ok(())
-            }
             (WatchStep::Saved, Some(it)) => {
                 self.saved.insert(client, it.clone());
                 Ok(())
@@ -179,7 +175,20 @@ impl Delivered {
         if has_more && !is_continued {
             return Err(format!("ended a transaction at {revision:?} of {set}, before its end"));
         }
+        if is_continued && !has_more && !self.awaits_part(set, revision, truth) {
+            return Err(format!("waits after {revision:?} of {set}, outside of any transaction"));
+        }
         Ok(())
+    }
+
+    /// Whether a partly applied transaction has yet to change a key of the scope.
+    fn awaits_part(&self, set: KeySet, revision: Revision, truth: &GroundTruth) -> bool {
+        let intents = truth.state_at(set, revision).intents;
+        intents.iter().any(|(key, part)| {
+            let &ResidentKey::IntentPart(nonce, _) = key else { return false };
+            !intents.contains_key(&ResidentKey::IntentPart(nonce, 0))
+                && part.exclusive().any(|key| self.scope.contains(key))
+        })
     }
 
     fn is_lost(&self, set: KeySet, truth: &GroundTruth) -> bool {

@@ -67,8 +67,6 @@ pub enum WatchStep<'a> {
     Changed(&'a ChangeEvent),
     /// Follows each change: whether the watcher says that its transaction continues.
     Continues(bool),
-    /// The application resumes from the current position.
-    Resumed,
     /// The application saves the position.
     Saved,
     /// The application resumes from the saved position.
