@@ -18,7 +18,7 @@ const REPORTED_BITS: u32 = 5;
 const PLAIN_UNIT_BYTES: u64 = 64 << 10;
 
 /// A worker's primaries may log this much in each interval without free space.
-const BURST_BYTES_MIN: usize = 64 << 10;
+pub(crate) const BURST_BYTES_MIN: usize = 64 << 10;
 const BURST_INTERVAL: Span = Span::from_millis(200);
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

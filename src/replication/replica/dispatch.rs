@@ -108,7 +108,7 @@ impl Replica {
                 primary.on_follower_exhausted(sender, is_exhausted);
             }
             (ReplicaRole::Primary(primary), PeerMessage::FreeSpace { free, .. }) => {
-                primary.on_follower_free_space(sender, free);
+                primary.on_follower_free_space(state, ctx, sender, free);
             }
             (ReplicaRole::Primary(primary), PeerMessage::Evict { bytes, .. }) => {
                 if primary.followers().any(|member| member == sender.member) {

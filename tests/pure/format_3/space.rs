@@ -1,16 +1,17 @@
 //! Goal: an intent is admitted only if it fits twice in the space that other intents have left, and
-//! removals are always admitted (rule 79). A burst of plain writes stops when it has used up the
-//! measured space of any replica (rule 16).
+//! small removals are always admitted (rule 79). A burst of plain writes stops when it has used up
+//! the measured space of any replica (rule 16).
 //! Method: the test plays the coordinators, and the driver that sets the worker's budget.
 
-use tandem_protocol::message::{Action, PeerMessage};
-use tandem_protocol::space::FreeSpace;
+use tandem_protocol::message::{Action, PeerMessage, Ttl, When};
+use tandem_protocol::placement::key_set;
+use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::types::ServerId;
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::harness::open_primary;
 
 use super::*;
-use crate::format_2::update;
+use crate::format_2::{SETS, update};
 
 const VALUE_BYTES: u64 = 100_000;
 const FULL: Reply = Reply::Refused(Refusal::Full { server: ServerId(1) });
@@ -75,12 +76,68 @@ fn a_large_prepare_needs_the_space_too() {
 }
 
 #[test]
-fn deletes_need_no_space() {
+fn a_few_deletes_need_no_space() {
     let mut node = node();
     node.call(standalone(values(0, 4)));
     measure(&mut node, 0);
     let deletes = batch((0..4).map(|index| update(&key(0, index), Action::Delete, "")));
     assert_eq!(outcome(stage_in(&mut node, 0, deletes).1), Outcome::Staged { parts: 2 });
+}
+
+#[test]
+fn the_keys_of_a_large_delete_need_the_space_too() {
+    let mut node = node();
+    let long_keys = (0..).map(|number| Key::from(format!("{number:01000}")));
+    let long_keys = long_keys.filter(|key| key_set(key, SETS) == SET).take(100);
+    let deletes = batch(long_keys.map(|key| update(&key, Action::Delete, "")));
+    measure(&mut node, 1);
+    let (id, reply) = stage_in(&mut node, 0, deletes.clone());
+    assert_eq!(reply, FULL);
+    node.abort(id, SET);
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+    assert_eq!(node.call(in_role(deletes.clone(), role)), FULL);
+    assert!(node.call(standalone(deletes)).position().is_some(), "it needs no intent");
+}
+
+/// Sets the TTLs of the first `count` keys, which stores their values again.
+fn ttl_changes(count: usize) -> Batch {
+    let action = Action::Expire(Ttl::Milliseconds(60_000), When::Always);
+    batch((0..count).map(|index| update(&key(0, index), action.clone(), "")))
+}
+
+#[test]
+fn an_intent_that_only_rewrites_values_needs_the_space_too() {
+    let mut node = node();
+    node.call(standalone(values(0, 4)));
+    node.run_for(200);
+    measure(&mut node, 3);
+    let (id, reply) = stage_in(&mut node, 0, ttl_changes(4));
+    assert_eq!(reply, FULL);
+    node.abort(id, SET);
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+    assert_eq!(node.call(in_role(ttl_changes(4), role)), FULL);
+    measure(&mut node, 40);
+    assert!(matches!(outcome(stage_in(&mut node, 0, ttl_changes(4)).1), Outcome::Staged { .. }));
+}
+
+#[test]
+fn rewrites_of_values_stop_when_the_space_is_used_up() {
+    let mut node = node();
+    node.call(standalone(batch([put(&key(0, 9), "small")])));
+    node.call(standalone(values(0, 1)));
+    measure(&mut node, 0);
+    assert_eq!(node.call(standalone(ttl_changes(1))), BUSY);
+
+    let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
+    node.input(WorkerInput::Space { space });
+    let small = || standalone(batch([put(&key(0, 9), "small")]));
+    assert_eq!(node.call(small()), FULL, "it is part of a burst");
+    node.run_for(200);
+    assert_eq!(node.call(standalone(ttl_changes(1))), FULL);
+    assert_eq!(node.call(plain_put(0, 0)), FULL);
+    assert!(node.call(small()).position().is_some());
+    measure(&mut node, 3);
+    assert!(node.call(standalone(ttl_changes(1))).position().is_some());
 }
 
 fn plain_put(set: u16, index: usize) -> Command {

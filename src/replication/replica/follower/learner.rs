@@ -238,6 +238,7 @@ impl Learner {
             let keys = KeyRange { after: after.clone(), through: through.clone() };
             mark_damaged(state, ctx, DamagedRange { keys, newest });
         }
+        count_written(ctx, &records);
         state.on_chunk(read_at, &records);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
         let (set, read_at) = (state.set, state.revision_at(read_at));
@@ -265,6 +266,7 @@ impl Learner {
             let newest = state.revision_at(Op(op.0.saturating_sub(1)));
             mark_damaged(state, ctx, DamagedRange { keys: KeyRange::ending_with(key), newest });
         }
+        count_written(ctx, &changes.records);
         state.on_chunk(read_at, &changes.records);
         let (set, read_at) = (state.set, state.revision_at(read_at));
         let ChangedKeys { records, deleted, .. } = changes;
@@ -320,6 +322,12 @@ impl Learner {
             state.drop_tombstones_if_due(ctx);
         }
     }
+}
+
+/// Chunks count against the server's free space like writes, until it is measured again (rule 16).
+fn count_written(ctx: &mut ReplicaContext<'_>, rows: &[Row]) {
+    let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
+    ctx.counters.written_plain_bytes += bytes as u64;
 }
 
 fn mark_damaged(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, range: DamagedRange) {

@@ -137,9 +137,23 @@ impl Primary {
         }
     }
 
-    pub fn on_follower_free_space(&mut self, sender: PeerMessageSource, free: FreeSpace) {
-        if let Some(follower) = self.followers.sender_mut(sender) {
-            follower.free_space = Some(free);
+    /// Records a follower's free space (rule 79), and resumes a resync that has waited for it.
+    pub fn on_follower_free_space(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        sender: PeerMessageSource,
+        free: FreeSpace,
+    ) {
+        let Some(follower) = self.followers.sender_mut(sender) else { return };
+        let has_waited = follower.awaits_measurement();
+        follower.free_space = Some(free);
+        if has_waited
+            && !follower.awaits_measurement()
+            && let Some(chunks) =
+                ChunkSender::new(state, sender.member, follower, &mut self.requests.reads)
+        {
+            chunks.resume_after_pause(ctx);
         }
     }
 

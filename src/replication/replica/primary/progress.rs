@@ -15,6 +15,7 @@ use crate::links::PeerMessageSource;
 use crate::members::MemberMap;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
+use crate::replica::state::CLAIMING_INTENT_BYTES_MIN;
 use crate::replica::state::ReplicaState;
 
 /// The secondaries and learners of a primary.
@@ -215,6 +216,17 @@ impl FollowerProgress {
 
     pub fn is_full(&self) -> bool {
         self.level >= SpaceLevel::Hard
+    }
+
+    /// Whether this follower's server has used up the space of its last measurement (rule 16).
+    pub fn awaits_measurement(&self) -> bool {
+        self.free_space.is_some_and(|free| free.for_writes == 0)
+    }
+
+    /// Whether this follower's server can apply intents of `bytes` that it has stored (rule 79).
+    pub fn can_apply(&self, bytes: usize) -> bool {
+        bytes < CLAIMING_INTENT_BYTES_MIN
+            || self.free_space.is_none_or(|free| free.with_reserve >= bytes as u64)
     }
 
     /// Whether entries have been unacknowledged for `timeout` without progress.

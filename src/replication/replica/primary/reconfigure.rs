@@ -185,7 +185,9 @@ impl Primary {
                 && follower.accepted == state.log.prepared()
                 || planted(Mutant::ProposedTooEarly);
             let is_alive = follower.link.is_some() && follower.is_leased(ctx.now, ctx.timing.lease);
-            (is_caught_up && is_alive).then_some((member, resync.recovery))
+            // The intents were admitted without this learner.
+            let has_space = follower.can_apply(state.resident.intent_bytes());
+            (is_caught_up && is_alive && has_space).then_some((member, resync.recovery))
         });
         if let Some((learner, recovery)) = ready {
             self.followers.proposed = Some(learner);

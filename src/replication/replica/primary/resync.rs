@@ -40,6 +40,7 @@ use crate::effect::{
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
+use crate::space_claims::BURST_BYTES_MIN;
 
 /// The size limit of `RepairMessage::DamagedKeys`. If more changes are lost, the resync is full.
 const LOST_KEYS_BYTES_MAX: usize = 128 << 10;
@@ -305,9 +306,12 @@ impl<'a> ChunkSender<'a> {
         follower: &'a mut FollowerProgress,
         reads: &'a mut PendingStoreReads,
     ) -> Option<Self> {
-        let is_full = follower.is_full();
+        let (is_full, awaits_measurement) = (follower.is_full(), follower.awaits_measurement());
         let FollowerProgress { link, resync, last_heard, .. } = follower;
         let resync = resync.as_mut()?;
+        // As with writes, the reserve covers what is less than a burst (rule 16).
+        let is_full =
+            is_full || awaits_measurement && resync.copied.bytes >= BURST_BYTES_MIN as u64;
         Some(ChunkSender { resync, state, learner, link: (*link)?, is_full, last_heard, reads })
     }
 
@@ -382,13 +386,18 @@ impl<'a> ChunkSender<'a> {
         if !planted(Mutant::ResyncPauseIgnored) {
             self.resync.flow = flow;
         }
+        if !planted(Mutant::ResyncNotResumed) {
+            self.resume_after_pause(ctx);
+        }
+    }
+
+    /// Reads the next chunk, unless the resync is still paused.
+    pub fn resume_after_pause(self, ctx: &mut ReplicaContext<'_>) {
         // A pause is not a stall, but frequent pauses must not hide the loss of a chunk.
         if self.resync.chunks().is_some_and(|it| it.in_flight == 0) {
             self.resync.last_progress = ctx.now;
         }
-        if !planted(Mutant::ResyncNotResumed) {
-            self.read_next_chunk(ctx);
-        }
+        self.read_next_chunk(ctx);
     }
 
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.

@@ -4,7 +4,9 @@
 //!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: only consumers can
 //! ```
 
-use tandem_protocol::message::{Batch, BatchRole, Command, Refusal};
+use tandem_protocol::message::{
+    Action, Batch, BatchRole, Command, Refusal, Step, StepAction, Update,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{FreeSpace, SpaceLevel};
@@ -13,7 +15,7 @@ use tandem_protocol::types::{Key, ServerId};
 
 use super::progress::Followers;
 use crate::replica::ReplicaContext;
-use crate::replica::state::INTENT_COPIES;
+use crate::replica::state::{CLAIMING_INTENT_BYTES_MIN, INTENT_COPIES};
 
 /// For this long after a server has filled up, clients retry while eviction frees space. It is
 /// shorter than their default timeout, so that they get the cause if there is nothing to evict.
@@ -84,6 +86,22 @@ pub fn check_intent_space(
     short.map_or(Ok(()), |(server, _)| Err(Refusal::Full { server }))
 }
 
+/// Checks a write on a full server that replaces a value by one of `bytes`, which is no longer. The
+/// old value takes space until it is compacted, and the log has the new one too (rule 16).
+///
+/// # Errors
+/// The value is large or part of a burst, and the reserve of a replica's server is used up.
+pub fn check_rewrite(
+    ctx: &ReplicaContext<'_>,
+    followers: &Followers,
+    bytes: usize,
+) -> Result<(), Refusal> {
+    if bytes < CLAIMING_INTENT_BYTES_MIN && !ctx.counters.recent_writes.is_burst(ctx.now) {
+        return Ok(());
+    }
+    check_intent_space(ctx, followers, bytes, |free| free.with_reserve)
+}
+
 /// Whether a write must wait for a measurement of space, because the writes since the last one may
 /// have used up the free space of a replica's server (rule 16).
 #[inline]
@@ -105,13 +123,29 @@ pub fn awaits_measurement(
 
 /// Whether a write may store data, other than in the parts that `check_intent_space` admits.
 fn may_store(write: &Command) -> bool {
-    let Command::Batch(command) = write else { return write.stores() };
+    let stores = || write.stores() || changes_ttl(write);
+    let Command::Batch(command) = write else { return stores() };
     match command.role {
         BatchRole::Upload { .. } | BatchRole::Stage { .. } => false,
         BatchRole::Script(_) => true,
-        BatchRole::Standalone | BatchRole::Prepare { .. } | BatchRole::Commit { .. } => {
-            write.stores()
+        BatchRole::Standalone | BatchRole::Prepare { .. } | BatchRole::Commit { .. } => stores(),
+    }
+}
+
+/// A TTL is a part of its row, so a change of it stores the value again.
+fn changes_ttl(write: &Command) -> bool {
+    let is_expire = |update: &Update| matches!(update.action, Action::Expire(..));
+    let is_expire_step = |step: &Step| match &step.action {
+        StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
+            is_expire(update)
         }
+        _ => false,
+    };
+    match write {
+        Command::Update(it) => is_expire(&it.update),
+        Command::Transaction { updates } => updates.iter().any(|it| is_expire(&it.update)),
+        Command::Batch(command) => command.batch.steps.iter().any(is_expire_step),
+        _ => false,
     }
 }
 

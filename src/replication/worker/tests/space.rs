@@ -4,10 +4,10 @@
 //! are in the window.
 
 use tandem_protocol::message::TransactionNonce;
-use tandem_protocol::row::RowChange;
+use tandem_protocol::row::{Row, RowChange};
 use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::system::ResidentKey;
-use tandem_protocol::types::{EntryChange, ReplicationLogEntry, RowsChange};
+use tandem_protocol::types::{EntryChange, Record, ReplicationLogEntry, Revision, RowsChange};
 
 use super::*;
 
@@ -244,4 +244,96 @@ fn a_secondary_reports_its_free_space_before_it_acknowledges_a_part() {
     let free = budget.less(512 << 10);
     assert_eq!(harness.sent().next(), Some(&PeerMessage::FreeSpace { set: SET, free }));
     assert_eq!(harness.acks().last(), Some(&(epoch, Op(1))));
+}
+
+fn large_row() -> Row {
+    let value = vec![0; 128 << 10].into();
+    Record { key: Bytes::from_static(b"k"), value, revision: Revision::default() }.into()
+}
+
+fn report_free(harness: &mut WorkerHarness, bytes: u64) {
+    let free = FreeSpace { for_writes: bytes, with_reserve: bytes };
+    harness.peer(30, PeerMessage::FreeSpace { set: SET, free });
+}
+
+/// Completes the read of a chunk that is in progress, if there is one.
+fn read_chunk(harness: &mut WorkerHarness, through: Option<&'static str>) -> bool {
+    let token = std::mem::take(&mut harness.effects).into_iter().find_map(|it| match it {
+        WorkerEffect::Read(StoreRead::Range { token, prefix, .. }) if prefix.is_empty() => {
+            Some(token)
+        }
+        _ => None,
+    });
+    let Some(token) = token else { return false };
+    let (records, through) = (vec![large_row()], through.map(Bytes::from));
+    harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
+    true
+}
+
+/// Starts the resync of server 3 by the primary of epoch 2.
+fn start_resync(harness: &mut WorkerHarness, committed: u64) -> CopyRunId {
+    harness.add_learner(2, 3);
+    harness.up(3, 30);
+    let run = harness.sent().find_map(|message| match message {
+        PeerMessage::RunStart { run, .. } => Some(*run),
+        _ => None,
+    });
+    harness.peer(30, harness.ack(2, committed));
+    run.expect("the resync starts")
+}
+
+#[test]
+fn a_learner_counts_chunks_against_its_free_space() {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    let budget = FreeSpace { for_writes: 1 << 20, with_reserve: 1 << 20 };
+    harness.input(WorkerInput::SpaceBudget(budget));
+    harness.accept(9, 20);
+    harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 0));
+    let (run, records) = (CopyRunId(1), vec![large_row()]);
+    let (after, through, read_at) = (None, Some(Bytes::from_static(b"k")), Op(0));
+    harness.peer(20, PeerMessage::CopyChunk { set: SET, run, after, through, read_at, records });
+    harness.settle();
+    let report = PeerMessage::FreeSpace { set: SET, free: budget.less(128 << 10) };
+    assert!(harness.sent().any(|message| *message == report));
+}
+
+#[test]
+fn a_resync_pauses_while_its_learner_has_no_measured_space_left() {
+    let mut harness = open_primary(ServerLimits::default());
+    harness.learn(configuration(2, 1, &[]), &[]);
+    let run = start_resync(&mut harness, 0);
+    assert!(read_chunk(&mut harness, Some("k")));
+    report_free(&mut harness, 0);
+    assert!(read_chunk(&mut harness, Some("l")), "this read had started");
+    let through = Some(Bytes::from_static(b"k"));
+    harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through });
+    assert!(!read_chunk(&mut harness, None));
+    report_free(&mut harness, 1 << 20);
+    assert!(read_chunk(&mut harness, None));
+}
+
+#[test]
+fn a_learner_is_proposed_only_if_it_can_apply_the_stored_parts() {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.input(WorkerInput::MetaUp);
+    harness.join(configuration(1, 2, &[1]));
+    let key = ResidentKey::IntentPart(TransactionNonce(1), 0).encode();
+    let rows = vec![RowChange::put(key, vec![0; 128 << 10].into())];
+    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
+    let part = ReplicationLogEntry { change, ..(*entry(1, 1)).clone() };
+    harness.peer(20, harness.prepare(1, vec![part.into()], 1));
+    harness.learn(configuration(2, 1, &[]), &[2]);
+    harness.settle();
+    assert!(harness.is_open());
+
+    let last = harness.worker.replica(SET).expect("its only key set").position().op.0;
+    let run = start_resync(&mut harness, last);
+    report_free(&mut harness, 100 << 10);
+    assert!(read_chunk(&mut harness, None));
+    harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: None });
+    let proposed = |harness: &WorkerHarness| harness.worker.replica(SET)?.proposed();
+    assert_eq!(proposed(&harness), None);
+    report_free(&mut harness, 200 << 10);
+    harness.peer(30, harness.ack(2, last));
+    assert_eq!(proposed(&harness), Some(member(3)));
 }

@@ -199,9 +199,9 @@ impl Evaluator<'_> {
         let shared_bytes: usize = intent.shared.iter().map(|key| key.len() + 4).sum();
         let other_bytes = shared_bytes + changes.iter().map(RowChange::bytes).sum::<usize>();
         self.check_size(&intent.rows, other_bytes + outcome.bytes())?;
-        let bytes = intent.rows.iter().map(RowChange::bytes).sum();
+        let bytes = intent.rows.iter().map(RowChange::bytes).sum::<usize>() + shared_bytes;
         // A full server accepts an intent that adds no data, so it may use the reserve (rule 79).
-        if bytes >= CLAIMING_INTENT_BYTES_MIN && batch.steps.iter().any(Step::stores) {
+        if bytes >= CLAIMING_INTENT_BYTES_MIN {
             check_intent_space(self.ctx, self.followers, bytes, |free| free.with_reserve)?;
         }
         changes.push(ResidentRow::Intent(intent).put());

@@ -32,7 +32,7 @@ use super::Primary;
 use super::progress::Followers;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest, UnansweredRequests};
-use super::space::SpaceShortage;
+use super::space::{SpaceShortage, check_rewrite};
 use super::tables::Tables;
 use super::task::{
     BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows, Ticket,
@@ -189,17 +189,23 @@ impl<'a> Evaluator<'a> {
         Refusal::ValueTooLarge { bytes_max: self.ctx.policy.sizes.value_bytes_max }
     }
 
-    /// Refuses to add a key or lengthen a value while a server is full (rule 16).
+    /// While a server is full, refuses to add a key or lengthen a value, and to rewrite a value
+    /// that the reserve has no space for (rule 16).
     fn check_space(
         &self,
         key: &Key,
         old_length: Option<usize>,
         new_length: Option<usize>,
     ) -> Result<(), Refusal> {
-        if new_length <= old_length {
-            return Ok(());
+        match new_length {
+            _ if new_length > old_length => {
+                self.shortage.check_growth(&self.ctx.policy.caches, key)
+            }
+            Some(bytes) if self.shortage.full.is_some() => {
+                check_rewrite(self.ctx, self.followers, bytes)
+            }
+            Some(_) | None => Ok(()),
         }
-        self.shortage.check_growth(&self.ctx.policy.caches, key)
     }
 }
 

@@ -39,6 +39,7 @@ impl Evaluator<'_> {
             staged.measure(&command.batch, rows);
         }
         let unlogged_bytes = staged.unlogged_bytes;
+        let may_use_reserve = !staged.adds_data || command.batch.is_draining();
         let timeout_ms = INTENT_TIMEOUT_MAX.as_millis() as u32;
         let mut part = Intent { id, timeout_ms, shared: Vec::new(), rows: Vec::new() };
         staged.fill(&mut part, rows, self.ctx);
@@ -48,7 +49,7 @@ impl Evaluator<'_> {
         // Other transactions may have claimed the space since the previous part (rule 79).
         if let Some(unlogged_bytes) = unlogged_bytes {
             check_intent_space(self.ctx, self.followers, unlogged_bytes.max(bytes), |free| {
-                if command.batch.is_draining() { free.with_reserve } else { free.for_writes }
+                if may_use_reserve { free.with_reserve } else { free.for_writes }
             })?;
         }
         staged.next_part += 1;

@@ -33,9 +33,11 @@ pub struct StagedProgress {
     pub next_part: u32,
     /// Whether all steps have run.
     pub is_evaluated: bool,
-    /// The size of the changes that are in no part yet. `None` if the steps only remove data, which
-    /// is never refused for lack of space (rule 79).
+    /// The size of the changes that are in no part yet. `None` if they are small and add no data,
+    /// so that they are never refused for lack of space (rule 79).
     pub unlogged_bytes: Option<usize>,
+    /// Whether the changes may be larger than what they replace.
+    pub adds_data: bool,
     /// The index in `SECTIONS`, and of the row, at which the next part starts.
     section: usize,
     row: usize,
@@ -68,6 +70,7 @@ impl StagedProgress {
             next_part: first_part,
             is_evaluated: false,
             unlogged_bytes: None,
+            adds_data: false,
             section: 0,
             row: 0,
             carried: None,
@@ -79,10 +82,12 @@ impl StagedProgress {
         let stores = self.upload.steps().iter().chain(&batch.steps).any(Step::stores);
         // A message is stored too, while it is in a part.
         let messages: usize = self.messages.iter().map(RowChange::bytes).sum();
-        if stores || messages >= CLAIMING_INTENT_BYTES_MIN {
-            let changes: usize = rows.as_slice().iter().map(TaskRow::changed_bytes).sum();
-            self.unlogged_bytes = Some(changes + messages);
-        }
+        self.adds_data = stores || messages >= CLAIMING_INTENT_BYTES_MIN;
+        // An unchanged key is stored as a shared lock.
+        let size = |row: &TaskRow| row.changed_bytes().max(row.key.len());
+        let bytes = rows.as_slice().iter().map(size).sum::<usize>() + messages;
+        self.unlogged_bytes =
+            (self.adds_data || bytes >= CLAIMING_INTENT_BYTES_MIN).then_some(bytes);
     }
 
     /// Whether `fill` has left changes for another part.
