@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem::client::NotDone;
 use tandem::client::Refusal;
-use tandem::client::{Client, Error, Session, block_on};
+use tandem::client::{Client, Error, Operation, Session, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Load, Role, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
@@ -131,7 +131,7 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
                 other => Err(format!("{other:?}")),
             }
         });
-        // Each attempt has new keys, because an overwrite of the same size is never refused.
+        // Each attempt has new keys, because an overwrite of the same size is accepted.
         let mut round = 0;
         wait::until("a refusal", RECOVERY_TIMEOUT, || {
             // Compactions free space too.
@@ -219,14 +219,15 @@ fn a_completely_full_disk_loses_no_write() {
         let mut load = Load::new();
         load.join(&client, "a", 2);
         until_progress(&load, 100);
-        disk.take(100);
-        // Values of the same length are accepted until the log's space is used up.
-        let impatient = client.session().with_timeout(Duration::from_secs(1));
-        let mut number = 0;
-        let mut overwrite = || {
-            number = (number + 1) % KEYS;
-            block_on(impatient.put(key(number), value(KEYS, VALUE_BYTES))).is_ok()
+        // Overwrites of small values are accepted until the log's space is used up.
+        let put_small_values = |session: &Session| {
+            let put = |seed| Operation::Put { key: value(seed, 1_000), value: value(seed, 1_000) };
+            block_on(session.batch(Vec::from_iter((0..128).map(put)))).iter().all(Result::is_ok)
         };
+        assert!(put_small_values(&session));
+        disk.take(100);
+        let impatient = client.session().with_timeout(Duration::from_secs(1));
+        let overwrite = || put_small_values(&impatient);
         wait::until("a log without space for its next file", RECOVERY_TIMEOUT, || {
             let _ = overwrite();
             disk.take(100);
@@ -281,8 +282,7 @@ fn a_completely_full_disk_loses_no_write() {
         for number in 0..KEYS {
             let read = block_on(session.get(key(number))).expect("a read");
             let found = read.item.map(|it| it.value).unwrap_or_default();
-            let known = [value(number, VALUE_BYTES), value(KEYS, VALUE_BYTES)];
-            assert!(known.contains(&found), "key {number} has {} bytes", found.len());
+            assert!(found == value(number, VALUE_BYTES), "key {number} has {} bytes", found.len());
         }
         load.finish(&client).expect("no guarantee is violated");
     });

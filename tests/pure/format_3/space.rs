@@ -123,21 +123,23 @@ fn an_intent_that_only_rewrites_values_needs_the_space_too() {
 #[test]
 fn rewrites_of_values_stop_when_the_space_is_used_up() {
     let mut node = node();
-    node.call(standalone(batch([put(&key(0, 9), "small")])));
+    let overwrite = |bytes| standalone(batch([put(&key(0, 9), vec![0; bytes])]));
+    node.call(overwrite(2_000));
     node.call(standalone(values(0, 1)));
     measure(&mut node, 0);
     assert_eq!(node.call(standalone(ttl_changes(1))), BUSY);
 
     let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
     node.input(WorkerInput::Space { space });
-    let small = || standalone(batch([put(&key(0, 9), "small")]));
-    assert_eq!(node.call(small()), FULL, "it is part of a burst");
+    assert_eq!(node.call(overwrite(2_000)), FULL, "it is part of a burst");
     node.run_for(200);
     assert_eq!(node.call(standalone(ttl_changes(1))), FULL);
     assert_eq!(node.call(plain_put(0, 0)), FULL);
-    assert!(node.call(small()).position().is_some());
+    assert!(node.call(overwrite(2_000)).position().is_some());
     measure(&mut node, 3);
     assert!(node.call(standalone(ttl_changes(1))).position().is_some());
+    measure(&mut node, 0);
+    assert!(node.call(overwrite(1_000)).position().is_some(), "it is small");
 }
 
 fn plain_put(set: u16, index: usize) -> Command {

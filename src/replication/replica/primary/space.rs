@@ -15,11 +15,16 @@ use tandem_protocol::types::{Key, ServerId};
 
 use super::progress::Followers;
 use crate::replica::ReplicaContext;
-use crate::replica::state::{CLAIMING_INTENT_BYTES_MIN, INTENT_COPIES};
+use crate::replica::state::INTENT_COPIES;
+use crate::space_claims::BURST_BYTES_MIN;
 
 /// For this long after a server has filled up, clients retry while eviction frees space. It is
 /// shorter than their default timeout, so that they get the cause if there is nothing to evict.
 const EVICTION_GRACE: Span = Span::from_millis(3_000);
+
+/// A pop rewrites a page of this size and is never refused, so neither is such an overwrite. That
+/// keeps locks and heartbeats working on a full server.
+const SMALL_REWRITE_BYTES_MAX: usize = 1 << 10;
 
 /// The servers that must store every write of a key set, and that lack space.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
@@ -90,13 +95,14 @@ pub fn check_intent_space(
 /// old value takes space until it is compacted, and the log has the new one too (rule 16).
 ///
 /// # Errors
-/// The value is large or part of a burst, and the reserve of a replica's server is used up.
+/// The write is a burst or part of one, and the reserve of a replica's server is used up.
 pub fn check_rewrite(
     ctx: &ReplicaContext<'_>,
     followers: &Followers,
     bytes: usize,
 ) -> Result<(), Refusal> {
-    if bytes < CLAIMING_INTENT_BYTES_MIN && !ctx.counters.recent_writes.is_burst(ctx.now) {
+    let is_burst = bytes > BURST_BYTES_MIN || ctx.counters.recent_writes.is_burst(ctx.now);
+    if bytes <= SMALL_REWRITE_BYTES_MAX || !is_burst {
         return Ok(());
     }
     check_intent_space(ctx, followers, bytes, |free| free.with_reserve)
