@@ -3,7 +3,7 @@
 //! the measured space of any replica (rule 16).
 //! Method: the test plays the coordinators, and the driver that sets the worker's budget.
 
-use tandem_protocol::message::{Action, PeerMessage, Ttl, When};
+use tandem_protocol::message::{Action, PeerMessage, Step, StepAction, Ttl, When};
 use tandem_protocol::placement::key_set;
 use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::types::ServerId;
@@ -88,8 +88,8 @@ fn a_few_deletes_need_no_space() {
 fn the_keys_of_a_large_delete_need_the_space_too() {
     let mut node = node();
     let long_keys = (0..).map(|number| Key::from(format!("{number:01000}")));
-    let long_keys = long_keys.filter(|key| key_set(key, SETS) == SET).take(100);
-    let deletes = batch(long_keys.map(|key| update(&key, Action::Delete, "")));
+    let long_keys = Vec::from_iter(long_keys.filter(|key| key_set(key, SETS) == SET).take(100));
+    let deletes = batch(long_keys.iter().map(|key| update(key, Action::Delete, "")));
     measure(&mut node, 1);
     let (id, reply) = stage_in(&mut node, 0, deletes.clone());
     assert_eq!(reply, FULL);
@@ -97,6 +97,10 @@ fn the_keys_of_a_large_delete_need_the_space_too() {
     let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
     assert_eq!(node.call(in_role(deletes.clone(), role)), FULL);
     assert!(node.call(standalone(deletes)).position().is_some(), "it needs no intent");
+
+    let reads = batch(long_keys.into_iter().map(|key| Step { key, action: StepAction::Get }));
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+    assert!(node.call(in_role(reads, role)).position().is_some(), "reads continue");
 }
 
 /// Sets the TTLs of the first `count` keys, which stores their values again.

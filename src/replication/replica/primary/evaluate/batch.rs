@@ -201,7 +201,8 @@ impl Evaluator<'_> {
         self.check_size(&intent.rows, other_bytes + outcome.bytes())?;
         let bytes = intent.rows.iter().map(RowChange::bytes).sum::<usize>() + shared_bytes;
         // A full server accepts an intent that adds no data, so it may use the reserve (rule 79).
-        if bytes >= CLAIMING_INTENT_BYTES_MIN {
+        // Reads continue without any space, even if they need locks (rule 41).
+        if bytes >= CLAIMING_INTENT_BYTES_MIN && !batch.is_read_only() {
             check_intent_space(self.ctx, self.followers, bytes, |free| free.with_reserve)?;
         }
         changes.push(ResidentRow::Intent(intent).put());
