@@ -117,6 +117,23 @@ fn an_abort_cancels_a_waiting_prepare() {
 }
 
 #[test]
+fn an_abort_cancels_a_prepare_that_is_reading_its_keys() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let id = node.begin();
+    let role = BatchRole::Prepare { id, may_wait: true, timeout_ms: 500 };
+    let request = node.request(in_role(batch([update(&a, Action::Append, "x")]), role));
+    let (prepare, mut effects) = (Sent(node.requests), Vec::new());
+    node.worker.handle(node.now, request, &mut effects);
+    let [read] = <[WorkerEffect; 1]>::try_from(effects).expect("the prepare reads its key");
+    node.abort(id, KeySet(0));
+    let done = node.perform(read).expect("the store reads");
+    node.input(done);
+    assert_eq!(node.reply(prepare).map(outcome), Some(Outcome::LockConflict));
+    node.call(in_role(batch([put(&a, "next")]), BatchRole::Standalone));
+    assert_eq!(node.stored(&a), Some("next".into()));
+}
+
+#[test]
 fn a_prepare_that_may_not_wait_conflicts_when_a_latch_becomes_a_lock() {
     let (mut node, a) = (Node::new(), key(0, 0));
     let mut effects = Vec::new();

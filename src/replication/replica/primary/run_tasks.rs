@@ -1,6 +1,6 @@
 //! Moves tasks from their keys to the store and on to their evaluation: see `task`.
 
-use tandem_protocol::message::{Command, DeclineReason, Refusal};
+use tandem_protocol::message::{Command, DeclineReason, Outcome, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
@@ -154,7 +154,9 @@ impl Primary {
             return self.on_script_steps_ended(state, ctx, ticket, is_unloadable);
         }
         let task = self.requests.tasks.unlatch(ticket);
-        if let LoadState::TooLarge(fitting_rows) = loaded {
+        if let Some(queued) = task.job.request().filter(|_| task.is_canceled) {
+            state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
+        } else if let LoadState::TooLarge(fitting_rows) = loaded {
             if let Job::Request(queued) = task.job {
                 self.shorten_read(state, ctx, queued, fitting_rows);
             }

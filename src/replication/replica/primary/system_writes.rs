@@ -16,6 +16,7 @@ use super::Primary;
 use super::calls::CallPurpose;
 use super::evaluate::Mutation;
 use super::expiry::PAGE_ROWS_MIN;
+use super::requests::QueuedRequest;
 use super::task::KeyUpkeep;
 use crate::effect::{CallToken, WorkerEvent};
 use crate::replica::ReplicaContext;
@@ -110,8 +111,9 @@ impl Primary {
         self.reply_when_committed(state, ctx, handle, Outcome::Resolved, early);
     }
 
-    /// Answers the prepares of aborted attempts that still wait. Each would otherwise lock its keys
-    /// until its intent times out, and so make the next waiter's coordinator time out too.
+    /// Answers the prepares of aborted attempts that still wait for a key or for the store. Each
+    /// would otherwise lock its keys until its intent times out, and so make the next coordinator
+    /// time out too.
     /// Likewise answers the reads of a released reservation, which would reserve their keys again.
     fn cancel_waiting(
         &mut self,
@@ -126,15 +128,16 @@ impl Primary {
         if unprepared.is_empty() || planted(Mutant::WaitingPrepareKept) {
             return;
         }
-        let handles = self.requests.extract(|queued| {
+        let is_aborted = |queued: &QueuedRequest| {
             let Some(BatchCommand { batch, role }) = queued.batch() else { return false };
             match (role, batch.reservation()) {
                 (BatchRole::Prepare { id, .. }, _) => unprepared.contains(&id.nonce),
                 (_, Some((own, ReservationUse::Extend))) => unprepared.contains(&own.nonce),
                 _ => false,
             }
-        });
-        for handle in handles {
+        };
+        self.requests.tasks.cancel_latched(is_aborted);
+        for handle in self.requests.extract(is_aborted) {
             state.reply_executed(ctx, handle, Outcome::LockConflict);
         }
     }

@@ -54,6 +54,8 @@ pub struct Task {
     pub progress: Option<Box<BatchProgress>>,
     /// The task starts again, behind the expiry of one of its keys.
     awaits_expiry: bool,
+    /// Its transaction has aborted while it held its latches, so it must not be evaluated.
+    pub is_canceled: bool,
 }
 
 /// Why a task cannot start. The order is that of severity.
@@ -82,7 +84,7 @@ pub struct Tasks {
 
 impl Task {
     fn new(job: Job) -> Task {
-        Task { rows: job.rows(), job, progress: None, awaits_expiry: false }
+        Task { rows: job.rows(), job, progress: None, awaits_expiry: false, is_canceled: false }
     }
 
     pub fn suspended(queued: QueuedRequest, rows: TaskRows, progress: BatchProgress) -> Task {
@@ -91,6 +93,7 @@ impl Task {
             rows,
             progress: Some(Box::new(progress)),
             awaits_expiry: false,
+            is_canceled: false,
         }
     }
 
@@ -190,6 +193,14 @@ impl Tasks {
     pub fn extract(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) -> Vec<RequestHandle> {
         let tasks = self.waiting.extract(|task| task.job.request().is_some_and(&predicate));
         tasks.iter().filter_map(|task| Some(task.job.request()?.handle)).collect()
+    }
+
+    /// Cancels the latched tasks whose requests match `predicate`. Their store reads are in flight,
+    /// so they end only when those complete.
+    pub fn cancel_latched(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) {
+        for LoadingTask { task, .. } in self.loading.values_mut() {
+            task.is_canceled |= task.job.request().is_some_and(&predicate);
+        }
     }
 
     pub fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
