@@ -5,7 +5,7 @@ use tandem_protocol::time::Span;
 
 use super::driver::RandomDriver;
 use super::features::Features;
-use crate::world::World;
+use crate::world::{SLOW_READ_MAX, World};
 
 /// How long the application may take to finish on a healed cluster.
 const FINISH_MAX: Span = Span::from_millis(60_000);
@@ -22,6 +22,9 @@ pub trait Application {
     /// Revokes the work that has not started.
     fn pause(&mut self);
 
+    /// The shortest timeout of the requests that it sends now.
+    fn shortest_timeout(&self) -> Span;
+
     /// Ends the application if its work is done. Otherwise returns what it waits for.
     fn finish(&mut self, world: &mut World) -> Result<(), String>;
 }
@@ -31,13 +34,20 @@ pub type ApplicationFactory = fn(u64, Features) -> Box<dyn Application>;
 
 impl RandomDriver<'_> {
     pub(super) fn await_application(&mut self) {
-        let end = self.world.now() + FINISH_MAX;
+        let mut end = self.world.now() + FINISH_MAX;
         while self.world.violation.is_none()
             && let Some(application) = &mut self.application
         {
             application.pause();
+            let has_reads_beyond_timeout = self.world.settings.slow_reads_ppm > 0
+                && application.shortest_timeout() < SLOW_READ_MAX;
             match application.finish(&mut self.world) {
                 Ok(()) => self.application = None,
+                // A transaction on many keys may never get all of its reads within such a timeout.
+                Err(_) if self.world.now() >= end && has_reads_beyond_timeout => {
+                    self.world.settings.slow_reads_ppm = 0;
+                    end = self.world.now() + FINISH_MAX;
+                }
                 Err(obstacle) if self.world.now() >= end => {
                     self.report_violation("redis-progress", obstacle);
                 }

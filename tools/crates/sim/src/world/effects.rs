@@ -34,7 +34,7 @@ use crate::world::{Event, World};
 use crate::{ClientId, Node, Process};
 
 /// The longest time that a slow store read takes.
-const SLOW_READ_MAX: Span = Span::from_millis(200);
+pub const SLOW_READ_MAX: Span = Span::from_millis(200);
 
 impl World {
     pub(crate) fn handle_worker(&mut self, server: ServerId, input: WorkerInput) {

@@ -12,6 +12,8 @@ mod format;
 pub mod node;
 pub(crate) mod processes;
 
+pub(crate) use effects::SLOW_READ_MAX;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;

@@ -146,6 +146,10 @@ impl Application for RedisApplication {
         self.hosts.granted = 0;
     }
 
+    fn shortest_timeout(&self) -> Span {
+        self.hosts.sidecars.iter().map(|sidecar| sidecar.timeout).min().unwrap_or(Span(u64::MAX))
+    }
+
     fn finish(&mut self, world: &mut World) -> Result<(), String> {
         if self.hosts.round.is_some() {
             return Err(format!("the Redis clients of round {} never finish", self.hosts.rounds));

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join3;
 use tandem_client::{Client, Limits, SimulatedEventLoop};
 use tandem_protocol::message::Grant;
+use tandem_protocol::time::Span;
 use tandem_redis::{
     ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, DEFAULT_USER, RespServer,
     SharedSidecar, SidecarLocation, SidecarOptions, UserDefinition, UserIdentity,
@@ -37,6 +37,7 @@ pub type Listener = mpsc::UnboundedSender<(DuplexStream, mpsc::Sender<()>)>;
 
 pub struct Sidecar {
     pub session: ClientId,
+    pub timeout: Span,
     tasks: Tasks,
     /// The default user's is the first. All share the session.
     clients: Vec<UserClient>,
@@ -78,6 +79,7 @@ impl Sidecar {
         let users = has_users.then(|| {
             USERS.map(|user| user_of(user, connect(user, users::access().enforced_for(user))))
         });
+        let timeout = Span::from_millis(*rng.pick(&TIMEOUTS_MS).expect("there are choices"));
         let options = SidecarOptions {
             password: None,
             database: Default::default(),
@@ -94,7 +96,7 @@ impl Sidecar {
             slowlog_threshold: None,
             clients_max: 1_000,
             threads: NonZeroUsize::MIN,
-            timeout: Duration::from_millis(*rng.pick(&TIMEOUTS_MS).expect("there are choices")),
+            timeout: timeout.into(),
         };
         let (listener, mut accepted): (Listener, _) = mpsc::unbounded_channel();
         let tasks = Tasks::new();
@@ -122,7 +124,7 @@ impl Sidecar {
             };
             join3(server.run(inboxes.remove(0)), register, accept).await;
         });
-        Sidecar { session, tasks, clients, listener, staged_commits: BTreeSet::new() }
+        Sidecar { session, timeout, tasks, clients, listener, staged_commits: BTreeSet::new() }
     }
 
     pub fn listener(&self) -> Listener {
