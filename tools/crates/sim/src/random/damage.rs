@@ -145,6 +145,10 @@ impl RandomDriver<'_> {
         if let Err(message) = self.world.check_rows(server, set) {
             self.report_violation(damage_repaired::NAME, message);
         }
+        // The real store syncs a repair at once, and this disk only with the next write. A crash
+        // before that would bring back the changed rows, which only a comparison can find.
+        let disk = self.world.servers.get_mut(&server).and_then(|it| it.server_disk.as_mut());
+        disk.into_iter().for_each(|disk| disk.sync_all());
     }
 }
 
