@@ -1,4 +1,4 @@
-//! Backs up a cluster of format 2 at the cut of one instant (rule 42).
+//! Backs up a cluster at the cut of one instant (rule 42).
 //!
 //! ```text
 //!   subscribe to all logs -> scan a few key sets at a time -> find the cut -> apply the intents
@@ -21,12 +21,9 @@ use tandem_client::{CommandPipeline, Error, ErrorKind, PageOrDamage, block_on};
 use tandem_os::clock;
 use tandem_protocol::damage::KeyRange;
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
-use tandem_session::cut::{
-    CommitPointReader, Cut, DependencyGraph, HoldPolicy, ResidentState, RoundOutcome,
-};
+use tandem_session::cut::{CommitPointReader, Cut, HoldPolicy, ResidentState, RoundOutcome};
 
 use super::file::BackupFileWriter;
 use super::holds::HoldDriver;
@@ -47,12 +44,8 @@ const BYTES_MAX: u32 = 256 << 10;
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The limit on the reads of commit points that move the cut. Correct clients need one at most.
-const ROUNDS_MAX: u32 = 100;
-
 /// The limit on the rounds of holds, and the limit if a server cannot hold its commits.
 const HOLD_ROUNDS_MAX: u32 = 12;
-const UNHELD_ROUNDS_MAX: u32 = 3;
 
 /// How often the logs are read between two such rounds.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,8 +65,7 @@ impl From<BackupError> for CaptureError {
 
 impl CaptureError {
     fn of_read(set: KeySet, error: Error) -> CaptureError {
-        // Finalization does not reach all servers at once.
-        match error.kind() == ErrorKind::HistoryCompacted || error.needs_format_2() {
+        match error.kind() == ErrorKind::HistoryCompacted {
             true => CaptureError::Transient(read_failure(set, error)),
             false => CaptureError::Fatal(read_failure(set, error)),
         }
@@ -204,8 +196,8 @@ struct Capture<'a> {
     scanned_bytes: usize,
     /// The latest reading of the TTL clock, and when it was received.
     ttl_clock: (Expiry, Time),
-    /// The dependencies of the changes that were received after the cut; none until then.
-    graph: Option<DependencyGraph>,
+    /// The cut has been read, so later changes are held.
+    has_cut: bool,
 }
 
 impl<'a> Capture<'a> {
@@ -213,7 +205,7 @@ impl<'a> Capture<'a> {
         let mut sets = Vec::new();
         for (set, log) in (0..).map(KeySet).zip(read_commit_points(job)?) {
             let path = path_of(job.directory, set);
-            let file = BackupFileWriter::create(&path, set, FormatVersion::V2)
+            let file = BackupFileWriter::create(&path, set)
                 .map_err(|error| BackupError::unwritable(&path, &error))?;
             let (scan, held) = (ScanState::Idle, VecDeque::new());
             sets.push(KeySetCapture {
@@ -238,20 +230,15 @@ impl<'a> Capture<'a> {
             scans_running: 0,
             scanned_bytes: 0,
             ttl_clock: (Expiry(0), clock::now()),
-            graph: None,
+            has_cut: false,
         })
     }
 
     fn run(mut self) -> Result<CapturedFiles, CaptureError> {
         self.scan()?;
-        let cut = match self.read_instant()? {
-            Some(instant) => {
-                self.graph = Some(DependencyGraph::default());
-                self.read_logs_to(&instant)?;
-                instant
-            }
-            None => self.find_cut()?,
-        };
+        let cut = self.read_instant()?;
+        self.has_cut = true;
+        self.read_logs_to(&cut)?;
         Ok(self.finish(&cut)?)
     }
 
@@ -274,28 +261,19 @@ impl<'a> Capture<'a> {
     }
 
     /// Reads the commit points of one instant, which contain everything that the files have.
-    /// Returns none if a server is too old for that.
-    fn read_instant(&mut self) -> Result<Option<Cut>, CaptureError> {
+    fn read_instant(&mut self) -> Result<Cut, CaptureError> {
         let BackupJob { session, key_sets, context, .. } = self.job;
         let runtime = runtime()?;
         let reader = CommitPointReader::new(*key_sets, HoldPolicy::BACKUP);
         let mut holds = HoldDriver::new(session, reader, context.timeout);
-        for round in 1..=HOLD_ROUNDS_MAX {
+        for _ in 0..HOLD_ROUNDS_MAX {
             while !holds.reader.try_start(clock::now()) {
                 std::thread::sleep(CATCH_UP_INTERVAL);
                 self.catch_up()?;
             }
-            match runtime.block_on(finish_round(&mut holds))? {
-                Some(RoundOutcome { instant: Some(cut), .. }) => return Ok(Some(cut)),
-                Some(RoundOutcome { lacks_holds: true, .. }) if round >= UNHELD_ROUNDS_MAX => {
-                    context.frontend.warn(
-                        "a server is too old to hold its commits, so this backup may have \
-                         a write without one that preceded it in another key set; upgrade the \
-                         servers",
-                    );
-                    return Ok(None);
-                }
-                _ => {}
+            let outcome = runtime.block_on(finish_round(&mut holds))?;
+            if let Some(cut) = outcome.and_then(|outcome| outcome.instant) {
+                return Ok(cut);
             }
         }
         let message = "cannot read all key sets at one instant: the servers do not answer within \
@@ -303,30 +281,10 @@ impl<'a> Capture<'a> {
         Err(BackupError::unavailable(message).into())
     }
 
-    /// For older servers: finds a cut that splits no transaction, and that contains everything that
-    /// the files have.
-    fn find_cut(&mut self) -> Result<Cut, CaptureError> {
-        // The entries so far committed before the first cut is read, so it has their dependencies.
-        self.graph = Some(DependencyGraph::default());
-        let mut cut = self.catch_up()?;
-        for _ in 0..ROUNDS_MAX {
-            let received: Cut = self.sets.iter().map(|it| it.log.revision()).collect();
-            if self.graph.get_or_insert_default().advance(&mut cut, &received) {
-                return Ok(cut);
-            }
-            let later = self.catch_up()?;
-            self.graph.get_or_insert_default().discard_invalid(&received, &later);
-        }
-        let message = "cannot find a consistent cut: a faulty client keeps sending transactions \
-                       with invalid revisions";
-        Err(CaptureError::transient(message.to_owned()))
-    }
-
     /// Reads the commit points, and the logs up to them.
-    fn catch_up(&mut self) -> Result<Cut, CaptureError> {
+    fn catch_up(&mut self) -> Result<(), CaptureError> {
         let cut = read_commit_points(self.job)?.iter().map(|it| it.revision()).collect();
-        self.read_logs_to(&cut)?;
-        Ok(cut)
+        self.read_logs_to(&cut)
     }
 
     fn read_logs_to(&mut self, cut: &Cut) -> Result<(), CaptureError> {
@@ -346,7 +304,7 @@ impl<'a> Capture<'a> {
         if matches!(capture.scan, ScanState::Reading { .. }) {
             return Ok(());
         }
-        let (is_scanning, is_behind) = (self.graph.is_none(), capture.is_behind());
+        let (is_scanning, is_behind) = (!self.has_cut, capture.is_behind());
         if is_scanning {
             let changes = std::mem::take(&mut capture.held);
             capture.write(changes.into(), &mut self.resident)?;
@@ -397,11 +355,6 @@ impl<'a> Capture<'a> {
         };
         capture.on_committed(position.revision())?;
         capture.log = position;
-        if let Some(graph) = &mut self.graph {
-            for ChangeEvent { key, value, revision, .. } in &events {
-                graph.on_change(SetRevision { set, revision: *revision }, key, value.as_ref());
-            }
-        }
         capture.held.extend(events);
         Ok(())
     }
@@ -506,7 +459,7 @@ fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<CapturedFiles, Backu
         let omitted = capture.omit_damage()?;
         let KeySetCapture { set, file, .. } = capture;
         let path = file.path().to_owned();
-        let bytes = file.end(cut[set], Vec::new());
+        let bytes = file.end(cut[set]);
         let bytes = bytes.map_err(|error| BackupError::unwritable(&path, &error))?;
         let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
         ended.insert(set, (ManifestKeySet::new(set, cut[set], bytes), omitted));

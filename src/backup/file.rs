@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tandem_os::scheduler::yield_cpu;
-use tandem_protocol::row::{FormatVersion, ValueKind};
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -24,10 +24,10 @@ use super::row::{self, SavedRow};
 use crate::BackupError;
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
-/// A file without TTLs is written in format 1, which version 0.1.0 can read.
+/// The files of a cluster of format 1, without and with TTLs.
 const FORMAT: u32 = 1;
 const FORMAT_WITH_TTLS: u32 = 2;
-/// The files of a cluster of format 2.
+/// The files that this version writes.
 const FORMAT_WITH_ROWS: u32 = 3;
 const HEADER_BYTES: usize = 16;
 /// Enough for a full scan page plus the largest record.
@@ -86,11 +86,17 @@ pub struct BackupFileWriter {
 }
 
 impl BackupFileWriter {
-    pub fn create(path: &Path, set: KeySet, format: FormatVersion) -> io::Result<BackupFileWriter> {
-        let format = match format {
-            FormatVersion::V1 => FORMAT,
-            FormatVersion::V2 | FormatVersion::V3 => FORMAT_WITH_ROWS,
-        };
+    pub fn create(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
+        BackupFileWriter::create_with(path, set, FORMAT_WITH_ROWS)
+    }
+
+    /// A file as versions up to 0.2.0 wrote it for a cluster of format 1.
+    #[cfg(test)]
+    pub fn create_old(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
+        BackupFileWriter::create_with(path, set, FORMAT)
+    }
+
+    fn create_with(path: &Path, set: KeySet, format: u32) -> io::Result<BackupFileWriter> {
         let header = [MAGIC, &format.to_le_bytes()[..], &set.0.to_le_bytes(), &[0; 2]].concat();
         File::create_new(path)?.write_all_at(&header, 0)?;
         let (path, flushed) = (path.to_owned(), HEADER_BYTES as u64);
@@ -161,19 +167,18 @@ impl BackupFileWriter {
         Ok((0..self.blocks).map(move |_| Ok(reader.next()?.0)))
     }
 
-    /// Discards all blocks that were written.
-    pub fn restart(&mut self) -> io::Result<()> {
-        self.buffer.clear();
-        (self.blocks, self.flushed) = (0, HEADER_BYTES as u64);
-        self.open()?.set_len(self.flushed)
+    /// Writes the TTLs of a file from `create_old`.
+    #[cfg(test)]
+    pub fn write_ttls(&mut self, ttls: Vec<(Key, u64)>) -> io::Result<()> {
+        if ttls.is_empty() {
+            return Ok(());
+        }
+        self.write(&BackupBlock::Ttls(ttls))?;
+        self.open()?.write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)
     }
 
-    /// Writes the last blocks of a key set, and calls `sync`. Only format 1 has `ttls`.
-    pub fn end(mut self, revision: Revision, ttls: Vec<(Key, u64)>) -> io::Result<u64> {
-        if !ttls.is_empty() {
-            self.write(&BackupBlock::Ttls(ttls))?;
-            self.open()?.write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)?;
-        }
+    /// Writes the last block of a key set, and calls `sync`.
+    pub fn end(mut self, revision: Revision) -> io::Result<u64> {
         self.write(&BackupBlock::End { revision })?;
         self.sync()
     }
@@ -324,15 +329,14 @@ mod tests {
         let revision = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
         let (key, value) = (Bytes::from("key"), Bytes::from(vec![3; 40]));
         let records = vec![Record { key: key.clone(), value, revision }];
-        let mut writer = BackupFileWriter::create(&path, SET, FormatVersion::V1)
-            .expect("the temporary directory is writable");
-        writer.write(&BackupBlock::Records(Vec::new())).expect("the file is writable");
-        writer.restart().expect("the file is writable");
+        let mut writer =
+            BackupFileWriter::create_old(&path, SET).expect("the temporary directory is writable");
         writer.write(&BackupBlock::Records(records)).expect("the file is writable");
         let changes = BackupBlock::Changes { records: Vec::new(), deleted: vec![key.clone()] };
         writer.write(&changes).expect("the file is writable");
         let ttls = vec![(key, 30)];
-        let length = writer.end(revision, ttls.clone()).expect("the file is writable");
+        writer.write_ttls(ttls.clone()).expect("the file is writable");
+        let length = writer.end(revision).expect("the file is writable");
         let blocks = read(&path).expect("the file is intact");
         assert_eq!((blocks.len(), &blocks[1]), (4, &changes));
         assert_eq!(blocks[2], BackupBlock::Ttls(ttls));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tandem_client::{CommandPipeline, Error, ErrorKind, Session};
+use tandem_client::{CommandPipeline, Error, Session};
 use tandem_os::clock;
 use tandem_protocol::types::KeySet;
 use tandem_session::cut::{CommitPointReader, CommitPointReading, RoundOutcome};
@@ -53,9 +53,6 @@ impl HoldDriver {
                 Ok(position) => {
                     let reading = self.reader.on_reply(now, set, Some(position.revision()));
                     progress.readings.extend(reading);
-                }
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    self.reader.on_unsupported(now, set);
                 }
                 Err(error) => {
                     self.reader.on_reply(now, set, None);

@@ -17,7 +17,6 @@ mod context;
 mod error;
 pub mod export;
 mod file;
-mod format1;
 mod holds;
 pub mod import;
 mod manifest;

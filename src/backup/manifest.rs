@@ -62,7 +62,7 @@ pub fn is_backup_file(name: &str) -> bool {
 /// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct BackupManifest {
-    format: u32,
+    pub(crate) format: u32,
     /// The version of the binary that took the backup.
     pub version: String,
     /// The ID of the source cluster.
@@ -82,19 +82,11 @@ struct ChecksummedManifest {
 }
 
 impl BackupManifest {
-    pub fn new(
-        format: FormatVersion,
-        cluster: String,
-        mut sets: Vec<ManifestKeySet>,
-    ) -> BackupManifest {
-        let format = match format {
-            FormatVersion::V1 => FORMAT_1,
-            FormatVersion::V2 | FormatVersion::V3 => FORMAT_2,
-        };
+    pub fn new(cluster: String, mut sets: Vec<ManifestKeySet>) -> BackupManifest {
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        BackupManifest { format, version, cluster, key_sets, sets, omitted: Vec::new() }
+        BackupManifest { format: FORMAT_2, version, cluster, key_sets, sets, omitted: Vec::new() }
     }
 
     pub fn format(&self) -> FormatVersion {

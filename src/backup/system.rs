@@ -44,7 +44,7 @@ pub struct SystemRows {
 impl SystemRows {
     pub fn store(&self, directory: &Path, cut: &Cut) -> io::Result<()> {
         let path = directory.join(SYSTEM_FILE);
-        let mut writer = BackupFileWriter::create(&path, NO_KEY_SET, FormatVersion::V2)?;
+        let mut writer = BackupFileWriter::create(&path, NO_KEY_SET)?;
         let leases = self.resident.live_leases().into_iter();
         let leases = leases
             .map(|(id, record)| (id.set, ResidentRow::Lease { nonce: id.nonce, record }.put()));

@@ -1,16 +1,15 @@
-//! Takes a backup in the format of the cluster: writes its files, and then the manifest.
+//! Takes a backup: writes its files, and then the manifest.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tandem_client::{Error, Session, block_on};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use super::capture::CapturedFiles;
 use super::manifest::{self, BackupManifest};
-use super::{capture, format1, now_ms, report_to_metaserver};
+use super::{capture, now_ms, report_to_metaserver};
 use crate::{BackupContext, BackupError, Progress, Stage};
 
 /// A backup in progress.
@@ -48,11 +47,8 @@ pub fn take_backup(
     create_empty_directory(directory)?;
     let progress = context.frontend.start(Stage::Backup, Some(key_sets.into()));
     let job = BackupJob { context, session, key_sets, directory, progress, ttl_origin, cancel };
-    let (format, CapturedFiles { files, omitted }) = match format1::write_files(&job)? {
-        Some(files) => (FormatVersion::V1, CapturedFiles { files, omitted: Vec::new() }),
-        None => (FormatVersion::V2, capture::write_files(&job)?),
-    };
-    let mut manifest = BackupManifest::new(format, cluster.to_string(), files);
+    let CapturedFiles { files, omitted } = capture::write_files(&job)?;
+    let mut manifest = BackupManifest::new(cluster.to_string(), files);
     manifest.omitted = omitted;
     manifest.store(directory).map_err(|error| BackupError::unwritable(directory, &error))?;
     Ok(manifest)

@@ -353,7 +353,7 @@ impl ClusterConfig {
         self.hash_tags
     }
 
-    /// The format version of a new cluster. An existing cluster uses its stored version.
+    /// The value of `initial_format`, which no longer has an effect.
     #[must_use]
     #[doc(hidden)]
     pub fn initial_format(&self) -> FormatVersion {

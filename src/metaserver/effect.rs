@@ -21,12 +21,6 @@ pub enum MetaInput {
         member: Member,
         worker: WorkerId,
     },
-    /// Precedes the `ServerUp` of a server that supports only the formats up to `format`.
-    OlderServer {
-        link: LinkId,
-        server: ServerId,
-        format: tandem_protocol::row::FormatVersion,
-    },
     ServerDown {
         link: LinkId,
     },

@@ -16,7 +16,6 @@ use tandem_protocol::message::{
     ReplicaHeartbeat, ReplicaStateReport, ToMeta, ToServer, WorkerStateReport,
 };
 use tandem_protocol::records::{MetaRecord, Recovery, RecoveryStep};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::settings::{ClusterSettings, SettingsFile, SettingsFileOrigin};
 use tandem_protocol::space::SpaceThresholds;
@@ -114,7 +113,6 @@ pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaOptions {
         copies_max: CONCURRENT_COPIES_MAX,
         replace_after: Span::from_millis(10_000),
         new_cluster: CLUSTER,
-        new_format: FormatVersion::V1,
         crash_backoff: Span::ZERO,
         wall_ahead_ms: 1_795_000_000_000,
     }

@@ -26,7 +26,7 @@
 //! | `scheduler/` | `Scheduler` | when a pass runs, and which key sets it examines |
 //! | `spawner` | `ServerSpawner` | the processes of servers that the metaserver starts |
 //! | `settings` | `SettingsSync` | versioned cluster settings and revocations |
-//! | `format` | `FormatGate` | when the format version is raised |
+//! | `format` | | when the format version is raised |
 //! | `clock` | `TtlClockRelay` | the TTL clock |
 //! | `wall_clocks` | `WallClocks` | the skew of the hosts' clocks, and the start of the TTL clock |
 //! | `raise` | `RevisionRaise` | raising revisions before a restore |

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::{Span, Time};
@@ -40,8 +39,6 @@ pub struct MetaOptions {
     pub crash_backoff: Span,
     /// The cluster ID to use if the durable state is empty. The caller generates it.
     pub new_cluster: ClusterId,
-    /// The format of a new cluster, unless its first server is too old for it.
-    pub new_format: FormatVersion,
     /// Unix time minus the monotonic clock, in milliseconds.
     pub wall_ahead_ms: u64,
 }

@@ -7,7 +7,6 @@
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{ReplicationRow, SetRow, WriteFloorOverride};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::LinkId;
 
 use crate::MetaOptions;
@@ -40,8 +39,6 @@ pub(crate) fn check_write_floor(state: ClusterStateRef, floor: u16) -> Result<()
     let replicas = ledger.cluster().replicas;
     if !ledger.cluster().initialized {
         Err(ClusterRefusal::Unborn)
-    } else if ledger.format() == FormatVersion::V1 {
-        Err(ClusterRefusal::FormatNotFinalized)
     } else if floor > replicas {
         Err(ClusterRefusal::AboveReplicas { replicas })
     } else {

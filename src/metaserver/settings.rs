@@ -49,16 +49,9 @@ pub(crate) struct SettingsSync {
     file_differences: usize,
     is_confirmed: bool,
     /// The links that have reported a version. They receive every later one.
-    subscribers: BTreeMap<LinkId, SettingsSubscriber>,
+    subscribers: BTreeMap<LinkId, ServerId>,
     /// The other components have not seen the current `TopologySettings` yet.
     is_topology_changed: bool,
-}
-
-#[derive(Clone, Copy, Debug, Hash)]
-struct SettingsSubscriber {
-    server: ServerId,
-    /// The format in the server's latest report.
-    format: FormatVersion,
 }
 
 /// The part of the cluster settings that configures the registry and placement.
@@ -119,11 +112,10 @@ impl SettingsSync {
         let Some(server) = cx.registry.peer(link).map(|it| it.member.server) else { return };
         let is_member = cx.ledger.membership(server) != Membership::Forbidden;
         let held = held.filter(|it| is_member && it.cluster == cx.ledger.cluster().cluster);
-        let format = held.as_ref().map_or(FormatVersion::V1, |it| it.format);
         if let Some(held) = held.filter(|it| it.validate().is_ok()) {
             self.reconcile(cx, server, held);
         }
-        self.subscribers.insert(link, SettingsSubscriber { server, format });
+        self.subscribers.insert(link, server);
         if let Some(current) = cx.ledger.current_settings() {
             cx.outbox.send(link, ToServer::Settings(Box::new(current.clone())));
         }
@@ -167,14 +159,16 @@ impl SettingsSync {
         self.report(cx.ledger)
     }
 
-    /// Raises the format to `format`, if it is lower. The caller knows that no server has a newer
-    /// version of the settings.
-    pub(crate) fn raise_format(
-        &mut self,
-        cx: &mut MetaContext,
-        format: FormatVersion,
-        cause: SettingsChangeSource,
-    ) {
+    /// Whether a server is connected, and every running server has had the time to connect. Without
+    /// the former, only this metaserver may have been upgraded.
+    pub(crate) fn may_raise_format(&self) -> bool {
+        self.is_confirmed && !self.subscribers.is_empty()
+    }
+
+    /// Raises the format to the latest one, if it is lower. The caller knows that no server has a
+    /// newer version of the settings.
+    pub(crate) fn raise_format(&mut self, cx: &mut MetaContext, cause: SettingsChangeSource) {
+        let format = FormatVersion::LATEST;
         if let Some(current) = cx.ledger.current_settings().filter(|it| it.format < format) {
             let next = VersionedSettings { format, ..current.clone() };
             self.commit(cx, next, cause);
@@ -262,26 +256,9 @@ impl SettingsSync {
         }
     }
 
-    /// Whether `server` is connected, and receives every new version.
-    pub(crate) fn is_subscribed(&self, server: ServerId) -> bool {
-        self.subscribers.values().any(|it| it.server == server)
-    }
-
-    /// The connected, live servers that have not confirmed `format`.
-    pub(crate) fn servers_below(
-        &self,
-        state: ClusterStateRef,
-        format: FormatVersion,
-    ) -> Vec<ServerId> {
-        let is_live = |link| state.registry.sender(state.ledger, link).is_some();
-        let below = self.subscribers.iter().filter(|it| it.1.format < format && is_live(*it.0));
-        let servers: BTreeSet<ServerId> = below.map(|(_, it)| it.server).collect();
-        servers.into_iter().collect()
-    }
-
     /// The live servers that have not reported their version.
     fn unsubscribed(&self, ledger: &Ledger) -> impl Iterator<Item = Member> {
-        let subscribed: BTreeSet<_> = self.subscribers.values().map(|it| it.server).collect();
+        let subscribed: BTreeSet<_> = self.subscribers.values().copied().collect();
         let live = ledger.live_servers().map(|row| row.entry.member());
         live.filter(move |it| !subscribed.contains(&it.server))
     }

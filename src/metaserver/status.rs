@@ -17,7 +17,6 @@ use tandem_protocol::types::{Configuration, Incarnation, KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
 use crate::context::{ClusterStateRef, saturating_u16};
-use crate::format::FormatGate;
 use crate::placement::Placement;
 use crate::repair::Repair;
 use crate::settings::SettingsSync;
@@ -29,7 +28,6 @@ pub(crate) struct StatusReporter<'a> {
     pub(crate) placement: &'a Placement,
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
-    pub(crate) format: &'a FormatGate,
     pub(crate) wall_clocks: &'a WallClocks,
 }
 
@@ -52,7 +50,7 @@ impl StatusReporter<'_> {
 
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
-        let StatusReporter { state, placement, repair, settings, format, wall_clocks } = *self;
+        let StatusReporter { state, placement, repair, settings, wall_clocks } = *self;
         let status = self.status();
         let replicas = state.ledger.cluster().replicas;
         let min_write_copies = crate::replication::write_floor(state.options, state.ledger);
@@ -81,7 +79,7 @@ impl StatusReporter<'_> {
             elastic: placement.elastic_report(state),
             causes: Some(crate::repair::causes_report(state)),
             settings: settings.confirmed_status(state),
-            format: format.status(state, settings),
+            format: crate::format::status(state.ledger),
             clock_skews: wall_clocks.skews(state),
             ..Overview::default()
         }

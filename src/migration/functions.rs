@@ -36,9 +36,6 @@ impl FunctionLibraries {
     pub fn of_cluster(session: &Session) -> io::Result<FunctionLibraries> {
         let unavailable = |error| io::Error::new(io::ErrorKind::TimedOut, error);
         let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
-        if !block_on(session.supports_format_3(&key)).map_err(unavailable)? {
-            return Ok(FunctionLibraries::default());
-        }
         let stored = block_on(session.get(key)).map_err(unavailable)?.item;
         let codes = functions::decode(&stored.map(|item| item.value).unwrap_or_default());
         let codes = codes.ok_or_else(|| io::Error::other("the cluster's functions are invalid"))?;

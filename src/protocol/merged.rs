@@ -11,10 +11,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::message::{Action, Command, Only, Request, Step, StepAction, Update};
+use crate::message::{Step, StepAction};
 use crate::row::RowChange;
 use crate::system::NOTIFICATION_PREFIX;
-use crate::types::{EntryChange, Key, Value};
+use crate::types::{EntryChange, Key};
 
 /// Follows `NOTIFICATION_PREFIX`. It is no `NotificationKind`: nobody can subscribe to versions,
 /// and they are evicted like changes.
@@ -104,31 +104,15 @@ pub fn mark_merged(steps: &mut Vec<Step>, transactions: impl IntoIterator<Item =
     count
 }
 
-/// The request for a server without `FEATURE_MERGED_WRITES`, if that differs. Each mark becomes a
-/// step that has the same result and no effect.
-#[must_use]
-pub fn without_marks(request: &Request) -> Option<Request> {
-    let is_mark = |step: &Step| matches!(step.action, StepAction::Merged(_));
-    if !matches!(&request.command, Command::Batch(it) if it.batch.steps.iter().any(is_mark)) {
-        return None;
-    }
-    let mut request = request.clone();
-    let Command::Batch(command) = &mut request.command else { return None };
-    for step in command.batch.steps.iter_mut().filter(|it| is_mark(it)) {
-        let update = Update { only: Only::Always, action: Action::Check };
-        step.action = StepAction::Update { update, operand: Value::new() };
-    }
-    Some(request)
-}
-
 #[cfg(test)]
 mod tests {
-    //! Goal: exactly the keys that several transactions write are marked, an older server gets no
-    //! mark, and the encoding of version rows never changes.
+    //! Goal: exactly the keys that several transactions write are marked, and the encoding of
+    //! version rows never changes.
     //! Method: a batch and row keys by hand.
 
     use super::*;
-    use crate::message::{Batch, BatchCommand, BatchRole};
+    use crate::message::{Action, Only, Update};
+    use crate::types::Value;
 
     fn update(key: &'static str, action: Action) -> Step {
         Step::update(key.into(), Update { only: Only::Always, action }, Value::new())
@@ -148,14 +132,6 @@ mod tests {
         assert_eq!(mark_merged(&mut steps, numbers), 1);
         assert_eq!(steps[0], Step { key: "a".into(), action: StepAction::Merged(vec![0, 0, 2]) });
         assert_eq!(steps[1..], transactions.concat());
-
-        let request = |steps| {
-            let (batch, role) = (Batch { conditions: Vec::new(), steps }, BatchRole::Standalone);
-            Request::new(Command::Batch(Box::new(BatchCommand { batch, role })))
-        };
-        let older = [vec![update("a", Action::Check)], transactions.concat()].concat();
-        assert_eq!(without_marks(&request(steps)), Some(request(older.clone())));
-        assert_eq!(without_marks(&request(older)), None);
     }
 
     #[test]

@@ -19,9 +19,6 @@ pub struct SidecarOptions {
     pub may_flush: bool,
     /// The databases that `FLUSHDB` may clear otherwise.
     pub flushable_databases: Vec<Database>,
-    /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or
-    /// at format 1 one that spans key sets.
-    pub allow_split: bool,
     /// Whether the single-key commands of a pipeline run concurrently.
     pub is_unordered: bool,
     /// The limit on a connection's reply buffer.

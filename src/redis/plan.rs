@@ -41,19 +41,17 @@ pub enum Route {
 pub enum StepsStrategy {
     /// In the connection's ordered pipeline (rule 44). All other strategies are fallbacks.
     Pipeline,
-    /// As a plain request on one string, which also works at format 1.
+    /// As a plain request on one string.
     Request,
     /// As a transaction of its own.
     Batch,
-    /// At format 1: as one transaction for each key set.
-    PerKeySet,
 }
 
 /// What the route depends on, besides the command.
 #[derive(Clone, Copy, Debug)]
 pub struct Mode {
-    /// Whether the cluster is known to have format 2.
-    pub is_format_2: bool,
+    /// Whether the sidecar has learned how keys map to key sets.
+    pub knows_key_sets: bool,
     /// `--resp-unordered`.
     pub is_unordered: bool,
     pub value_bytes_max: usize,
@@ -63,13 +61,13 @@ pub struct Mode {
 
 impl Mode {
     pub fn has_pipeline(self) -> bool {
-        self.is_format_2 && !self.is_unordered && !self.is_alone
+        self.knows_key_sets && !self.is_unordered && !self.is_alone
     }
 }
 
 /// The route of `call`, which has been parsed as `parsed`.
 pub fn plan(call: &CommandCall, parsed: &ParsedCommand, mode: Mode) -> Route {
-    use StepsStrategy::{Batch, PerKeySet, Pipeline, Request};
+    use StepsStrategy::{Batch, Pipeline, Request};
 
     const UNSHARED: Route = Route::Procedure { may_share_commit: false };
     let is_constant = matches!(parsed, ParsedCommand::Reply(_));
@@ -89,7 +87,7 @@ pub fn plan(call: &CommandCall, parsed: &ParsedCommand, mode: Mode) -> Route {
         // A batch must hold both the old and the new value of a command such as `GETSET` (rule 48).
         // An optimistic transaction holds only the new value.
         ParsedCommand::Compound(_, ReplyAggregation::First)
-            if !mode.is_format_2 || mode.value_bytes_max > EXCHANGED_VALUE_BYTES_MAX =>
+            if mode.value_bytes_max > EXCHANGED_VALUE_BYTES_MAX =>
         {
             UNSHARED
         }
@@ -101,25 +99,18 @@ pub fn plan(call: &CommandCall, parsed: &ParsedCommand, mode: Mode) -> Route {
             Route::Steps(Pipeline)
         }
         ParsedCommand::SingleKey(command) if !command.op.is_collection() => Route::Steps(Request),
-        ParsedCommand::Compound(..) if !mode.is_format_2 => Route::Steps(PerKeySet),
         ParsedCommand::SingleKey(_)
         | ParsedCommand::Compound(..)
         | ParsedCommand::Transaction(_) => Route::Steps(Batch),
         // The failed condition of `MSETNX` fails a whole batch, so it cannot share one.
-        ParsedCommand::Atomic(AtomicCommand::PutNew(_)) if mode.is_format_2 => Route::Steps(Batch),
+        ParsedCommand::Atomic(AtomicCommand::PutNew(_)) => Route::Steps(Batch),
         // Later commands of its connection must be parsed with the new functions.
         ParsedCommand::Atomic(AtomicCommand::Function(_)) => UNSHARED,
         ParsedCommand::Atomic(_) | ParsedCommand::Eval(_) => {
-            let may_share = mode.is_format_2 && !mode.is_alone;
+            let may_share = mode.knows_key_sets && !mode.is_alone;
             Route::Procedure { may_share_commit: may_share && fits_in_script_group(&call.args) }
         }
     }
-}
-
-/// Whether the format changes a command's guarantees, so that it must be known before `plan`. Any
-/// other command is correct at both formats, and never waits for the version.
-pub fn depends_on_format(parsed: &ParsedCommand) -> bool {
-    matches!(parsed, ParsedCommand::Compound(..) | ParsedCommand::Atomic(AtomicCommand::PutNew(_)))
 }
 
 fn fits_in_script_group(args: &[Bytes]) -> bool {
@@ -168,8 +159,12 @@ mod tests {
     use super::*;
     use crate::commands::find;
 
-    const USUAL: Mode =
-        Mode { is_format_2: true, is_unordered: false, value_bytes_max: 1 << 20, is_alone: false };
+    const USUAL: Mode = Mode {
+        knows_key_sets: true,
+        is_unordered: false,
+        value_bytes_max: 1 << 20,
+        is_alone: false,
+    };
 
     fn route(line: &str, mode: Mode) -> String {
         let args = Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())));
@@ -194,14 +189,14 @@ mod tests {
             USUAL,
             Mode { is_unordered: true, ..USUAL },
             Mode { is_alone: true, ..USUAL },
-            Mode { is_format_2: false, ..USUAL },
+            Mode { knows_key_sets: false, ..USUAL },
         ];
         for (line, expected) in [
             ("GET a", "Pipeline Request Request Request"),
             ("LPUSH a x", "Pipeline Batch Batch Batch"),
-            ("MSET a 1 b 2", "Pipeline Batch Batch PerKeySet"),
-            ("GETSET a 1", "Pipeline Batch Batch Procedure"),
-            ("MSETNX a 1 b 2", "Batch Batch Batch Procedure"),
+            ("MSET a 1 b 2", "Pipeline Batch Batch Batch"),
+            ("GETSET a 1", "Pipeline Batch Batch Batch"),
+            ("MSETNX a 1 b 2", "Batch Batch Batch Batch"),
             ("LMOVE a b LEFT LEFT", "Shared Shared Procedure Procedure"),
             ("EVAL return 0", "Shared Shared Procedure Procedure"),
             ("BLMOVE a b LEFT LEFT 0", "Blocking Blocking Procedure Blocking"),

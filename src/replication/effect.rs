@@ -14,7 +14,7 @@ use tandem_protocol::message::{
     Command, DedupSnapshot, FromExecutor, PeerMessage, RecordedOutcome, RegistrationDelayReason,
     RegistrationRefusal, Reply, Request, ToExecutor, ToMeta, ToServer,
 };
-use tandem_protocol::row::{FormatVersion, Row, StoredValue};
+use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::settings::{CacheRules, EvictionRequest};
 use tandem_protocol::space::{DataSize, FreeSpace, SpaceUsage};
 use tandem_protocol::time::Span;
@@ -156,8 +156,8 @@ pub enum WorkerInput {
         run: ScriptRun,
         message: FromExecutor,
     },
-    /// The cluster's format version (rule 35). It is `V1` until the first of these inputs.
-    Format(FormatVersion),
+    /// This server has had data of format 1, in which any key was allowed (rule 35).
+    HadFormat1,
     /// The `[[cache]]` settings, at the start and after each change.
     Caches(CacheRules),
     /// A measurement has found that caches must shrink (rule 71).
@@ -583,6 +583,11 @@ pub enum WorkerEvent {
     /// A primary has deleted the rows of its damaged ranges, at an administrator's request.
     DamageDiscarded {
         set: KeySet,
+    },
+    /// A key of format 1 had a reserved name, and has got the name `to` (rule 35).
+    ReservedKeyRenamed {
+        set: KeySet,
+        to: Key,
     },
     /// This many rows of a secondary differ from the primary's (rule 77).
     ReplicaDiverged {

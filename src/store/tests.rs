@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::BytesMut;
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{FEATURES, PeerMessage, ToServer};
+use tandem_protocol::message::{PeerMessage, ToServer};
 use tandem_protocol::row::{Expiration, FormatVersion, LeaseId, RowChange, ValueKind};
 use tandem_protocol::system::{IndexEntry, ResidentRow};
 use tandem_protocol::types::{
@@ -73,8 +73,7 @@ impl Node {
 
 fn over_the_wire(message: &PeerMessage) -> PeerMessage {
     let (limits, mut buffer) = (Limits::default(), BytesMut::new());
-    let message = compat::for_peer(FEATURES, message).expect("the peer has all features");
-    wire::encode_peer(&mut buffer, &limits, &message).expect("within the limits");
+    wire::encode_peer(&mut buffer, &limits, message).expect("within the limits");
     let frame = FrameDecoder::new(limits).next(&mut buffer).expect("valid").expect("complete");
     compat::upgrade_peer(wire::decode_peer(&frame).expect("it was just encoded"))
 }

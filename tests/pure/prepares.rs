@@ -8,7 +8,6 @@ use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Only, Outcome, Reply, Request, Step,
     TransactionId, TransactionNonce, Ttl, Update,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::ttl_clock::TtlClock;
@@ -35,7 +34,6 @@ fn prepare(step: Step) -> Command {
 fn a_prepare_at_the_limit_of_intents_conflicts_without_a_lease() {
     let limits = ServerLimits { intents_max: 0, ..ServerLimits::default() };
     let mut harness = WorkerHarness::of(settings(limits, 2));
-    harness.input(WorkerInput::Format(FormatVersion::V2));
     harness.learn(configuration(1, 1, &[2]), &[]);
     harness.up(2, 10);
     harness.settle();

@@ -143,7 +143,7 @@ fn wrong_counts_are_detected() {
 
 #[test]
 fn old_disk_images_violate_no_invariant() {
-    let reports = run(6, only([Feature::Images]));
+    let reports = run(12, only([Feature::Images]));
     let is_clone = |fault: &Fault| matches!(fault, Fault::Clone(_));
     let clones = sum(&reports, |it| it.injected.iter().filter(|it| is_clone(&it.1)).count() as u64);
     assert!(clones >= reports.len() as u64, "only {clones} clones were started");

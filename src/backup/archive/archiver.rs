@@ -7,10 +7,8 @@
 //! While a base backup runs, changes go to both the current segment and the next one. So there is
 //! no gap between two segments unless the watch was restarted.
 //!
-//! At format 2 the watch includes the resident system rows, and each checkpoint has the cuts that
-//! respect the order of writes (rule 42). A watch of format 1 lacks those rows, so each of its
-//! checkpoints first proves that the cluster is not finalized. Once it is, the segment ends at the
-//! previous checkpoint, and a segment of format 2 begins.
+//! The watch includes the resident system rows, and each checkpoint has the cuts that respect the
+//! order of writes (rule 42).
 
 use std::collections::VecDeque;
 use std::io;
@@ -40,7 +38,6 @@ use crate::archive::survey::{self, SegmentScan};
 use crate::archive::timeline::ClockReadings;
 use crate::archive::writer::SegmentWriter;
 use crate::archive::{RetentionPolicy, retention, unwritable};
-use crate::format1::is_finalized;
 use crate::manifest::BackupManifest;
 use crate::take::take_backup;
 use crate::{BackupContext, BackupError, BackupErrorKind, Progress, Stage};
@@ -59,10 +56,7 @@ const RETRY_DELAY: Span = Span::from_millis(10_000);
 /// The same for one that omits damaged keys, which only an administrator can change.
 const INCOMPLETE_RETRY_DELAY: Span = Span::from_millis(3_600_000);
 
-/// The timeout of a query for the cluster's format. The archiver handles nothing else meanwhile.
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The delay before a key set that is lost, or not finalized yet, is asked again.
+/// The delay before a key set that is lost is asked again.
 const OUTAGE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How often the archive's progress is reported to the metaserver, for its metrics.
@@ -117,7 +111,6 @@ pub fn run<F: Future<Output = ()>>(
             started: ClockReadings::read(),
             cluster: view.cluster.to_string(),
             key_sets: view.spread().count,
-            format: FormatVersion::V1,
             threads,
             done,
             outcomes,
@@ -159,8 +152,6 @@ enum ArchiverJobResult {
 struct TimedWatchPosition {
     time: Time,
     position: WatchPosition,
-    /// The client has learned that the cluster has format 2.
-    has_format_2: bool,
 }
 
 impl TimedWatchPosition {
@@ -183,8 +174,6 @@ struct Archiver<'scope, 'env> {
     started: ClockReadings,
     cluster: String,
     key_sets: u16,
-    /// The format of the watch, and of the segments that receive its changes.
-    format: FormatVersion,
     threads: &'scope Scope<'scope, 'env>,
     done: mpsc::UnboundedSender<ArchiverJobResult>,
     outcomes: mpsc::UnboundedReceiver<ArchiverJobResult>,
@@ -197,7 +186,7 @@ struct Archiver<'scope, 'env> {
     current: Option<SegmentWriter>,
     /// The segment that waits for its base backup.
     next: Option<SegmentWriter>,
-    /// Present at format 2, once the watch has started.
+    /// Present once the watch has started.
     cuts: Option<CutTracker>,
     /// When the checkpoint was written from which the watch resumes, until the watch has started.
     resumed_at: Option<SignedTime>,
@@ -215,14 +204,9 @@ impl Archiver<'_, '_> {
         let mut shutdown = pin!(shutdown);
         let session = self.context.session();
         let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.key_sets.into()));
-        let impatient = session.with_timeout(FORMAT_TIMEOUT);
-        // After an error, the first checkpoint corrects the format.
-        if impatient.supports_format_2().await.unwrap_or(false) {
-            self.format = FormatVersion::V2;
-        }
         let from = self.resume()?;
-        let mut watch = self.watch_all(&session, from);
-        let mut marking = Box::pin(mark(&session, self.format, Duration::ZERO));
+        let mut watch = watch_all(&session, from);
+        let mut marking = Box::pin(mark(&session, Duration::ZERO));
         let mut awaited: Option<TimedWatchPosition> = None;
         let mut stop: Option<PendingShutdown> = None;
         let mut warn_at = Some(clock::now() + STALL_WARNING);
@@ -230,7 +214,7 @@ impl Archiver<'_, '_> {
             // A watch that always has an event must not starve timers and signals.
             consume_budget().await;
             let has_begun = watch.has_begun();
-            if has_begun && self.cuts.is_none() && self.format == FormatVersion::V2 {
+            if has_begun && self.cuts.is_none() {
                 self.track_cuts(&session, watch.position())?;
             }
             if has_begun && (stop.is_none() || self.current.is_none()) {
@@ -268,10 +252,10 @@ impl Archiver<'_, '_> {
                             "the change history is no longer available, or a key set was revived \
                              or restored",
                         )?;
-                        watch = self.watch_all(&session, WatchFrom::Now);
+                        watch = watch_all(&session, WatchFrom::Now);
                         // The new watch never passes a mark of an earlier loss epoch.
                         awaited = None;
-                        marking.set(mark(&session, self.format, Duration::ZERO));
+                        marking.set(mark(&session, Duration::ZERO));
                     }
                 },
                 // The position can advance without an event.
@@ -280,29 +264,10 @@ impl Archiver<'_, '_> {
             }
             if is_signalled {
                 stop = Some(PendingShutdown { requested: clock::now(), checkpoints: 0 });
-                marking.set(mark(&session, self.format, Duration::ZERO));
+                marking.set(mark(&session, Duration::ZERO));
             }
-            // A watch of format 1 is not told of changes of system rows, so it may never reach a
-            // mark.
-            let is_format_1 = self.format == FormatVersion::V1;
-            let reached =
-                awaited.take_if(|it| it.is_reached(&watch) || is_format_1 && it.has_format_2);
-            let Some(TimedWatchPosition { time, has_format_2, .. }) = reached else { continue };
-            if is_format_1 {
-                let finalized = match has_format_2 {
-                    true => Ok(true),
-                    false => is_finalized(&impatient, self.key_sets).await,
-                };
-                if matches!(finalized, Ok(true)) {
-                    self.format = FormatVersion::V2;
-                    self.on_gap("the cluster was finalized to format 2")?;
-                    watch = self.watch_all(&session, WatchFrom::Now);
-                }
-                if !matches!(finalized, Ok(false)) {
-                    marking.set(mark(&session, self.format, OUTAGE_RETRY_DELAY));
-                    continue;
-                }
-            }
+            let reached = awaited.take_if(|mark| mark.is_reached(&watch));
+            let Some(TimedWatchPosition { time, .. }) = reached else { continue };
             self.checkpoint(time, watch.position())?;
             warn_at = Some(clock::now() + STALL_WARNING);
             if let Some(stop) = &mut stop
@@ -319,13 +284,8 @@ impl Archiver<'_, '_> {
             }
             let pause = (time + interval).since(clock::now()).into();
             let pause = if stop.is_some() { SHORT_PAUSE } else { pause };
-            marking.set(mark(&session, self.format, pause));
+            marking.set(mark(&session, pause));
         }
-    }
-
-    fn watch_all(&self, session: &Session, from: WatchFrom) -> Watch {
-        let watch = session.watch(Key::new(), from).with_precise_times();
-        if self.format == FormatVersion::V2 { watch.with_system_rows() } else { watch }
     }
 
     fn failed(&self, error: &io::Error) -> BackupError {
@@ -350,7 +310,6 @@ impl Archiver<'_, '_> {
             self.context.frontend.warn(&warning);
             return Ok(WatchFrom::Now);
         };
-        self.format = newest.manifest.as_ref().map_or(self.format, |it| it.format());
         let segment = newest.segment.clone();
         self.jobs.push_back(ArchiverJob::CheckBase(Box::new(segment.clone())));
         let writer = SegmentWriter::resume(segment, checkpoint, range.to, ClockReadings::read());
@@ -374,8 +333,8 @@ impl Archiver<'_, '_> {
                  the cluster was re-created, or this is a different cluster"
             ));
         }
-        if survey.manifest.as_ref().is_some_and(|it| it.format() < self.format) {
-            return Some(format!("the cluster was finalized to format 2 after segment {name}"));
+        if survey.manifest.as_ref().is_some_and(|it| it.format() == FormatVersion::V1) {
+            return Some(format!("segment {name} is from a cluster of format 1"));
         }
         let is_owned = survey.segment.is_owned() && segment::is_file(&survey.segment.log());
         (!is_owned).then(|| format!("segment {name} is unmarked or behind a symbolic link"))
@@ -572,35 +531,26 @@ async fn next_event(watch: &mut Watch) -> client::Result<WatchProgress> {
 }
 
 /// Takes a mark after `pause`. During an outage it waits until every key set answers.
-async fn mark(
-    session: &Session,
-    format: FormatVersion,
-    pause: Duration,
-) -> client::Result<TimedWatchPosition> {
+async fn mark(session: &Session, pause: Duration) -> client::Result<TimedWatchPosition> {
     sleep(pause).await;
     retry_during_outage(async || {
         let time = clock::now();
-        let position = match format {
-            FormatVersion::V1 => session.watch_position().await?,
-            _ => session.row_watch_position().await?,
-        };
-        let has_format_2 = session.supports_format_2().await.unwrap_or(false);
-        Ok(TimedWatchPosition { time, position, has_format_2 })
+        Ok(TimedWatchPosition { time, position: session.row_watch_position().await? })
     })
     .await
 }
 
-/// A lost key set is an outage: a replica may return, or an administrator may revive it. So is a
-/// server that has not learned of the finalization yet.
+fn watch_all(session: &Session, from: WatchFrom) -> Watch {
+    session.watch(Key::new(), from).with_precise_times().with_system_rows()
+}
+
+/// A lost key set is an outage: a replica may return, or an administrator may revive it.
 async fn retry_during_outage<T>(
     mut attempt: impl AsyncFnMut() -> client::Result<T>,
 ) -> client::Result<T> {
     loop {
         match attempt().await {
-            Err(error)
-                if error.kind() == ErrorKind::DataLost
-                    || error.kind() == ErrorKind::FormatNotFinalized =>
-            {
+            Err(error) if error.kind() == ErrorKind::DataLost => {
                 sleep(OUTAGE_RETRY_DELAY).await;
             }
             result => return result,

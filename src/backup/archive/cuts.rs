@@ -37,7 +37,6 @@ pub struct CutTracker {
 #[derive(Default)]
 struct RoundResults {
     readings: Vec<CommitPointReading>,
-    lacks_holds: bool,
 }
 
 impl CutTracker {
@@ -87,13 +86,12 @@ impl CutTracker {
     /// The cuts up to the time of a mark that the watch has passed.
     pub fn take_cuts(&mut self, until: Time) -> ProvenCuts {
         self.take_readings();
-        let lacks_holds = lock(&self.results).lacks_holds;
-        ProvenCuts { cuts: self.finder.take_cuts(until), lacks_holds }
+        ProvenCuts { cuts: self.finder.take_cuts(until), lacks_holds: false }
     }
 
     /// Whether the last checkpoint restores every write that was acknowledged before `time`.
     pub fn covers(&self, time: Time) -> bool {
-        self.finder.complete_until() >= time.into() || lock(&self.results).lacks_holds
+        self.finder.complete_until() >= time.into()
     }
 
     fn take_readings(&mut self) {
@@ -124,11 +122,7 @@ async fn run_rounds(
             biased;
             // The archiver's watch reports the failures.
             progress = driver.step(), if !driver.is_idle() => {
-                let mut results = lock(results);
-                results.readings.extend(progress.readings);
-                if let Some(outcome) = progress.outcome {
-                    results.lacks_holds = outcome.lacks_holds;
-                }
+                lock(results).readings.extend(progress.readings);
             }
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
             demand = demanded.recv() => match demand {

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tandem_client::RowEvent;
-use tandem_protocol::row::{FormatVersion, ValueKind};
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};
 use tandem_session::cut::TimeBounds;
@@ -86,17 +86,16 @@ fn begin(archive: &Path, cluster: &str, from: u64) -> SegmentWriter {
     let mut writer = SegmentWriter::create(archive, cluster, now(from - 1)).expect("writable");
     let backup = writer.segment().backup();
     fs::create_dir(&backup).expect("writable");
-    let mut file = file::BackupFileWriter::create(&path_of(&backup, SET), SET, FormatVersion::V1)
-        .expect("writable");
+    let mut file =
+        file::BackupFileWriter::create_old(&path_of(&backup, SET), SET).expect("writable");
     let record =
         |key: &'static str| Record { key: key.into(), value: "0".into(), revision: revision(1) };
     file.write(&BackupBlock::Records(vec![record("base"), record("lock")])).expect("writable");
-    let bytes = file.end(revision(1), vec![("lock".into(), 250)]).expect("writable");
-    let manifest = BackupManifest::new(
-        FormatVersion::V1,
-        cluster.to_owned(),
-        vec![ManifestKeySet::new(SET, revision(1), bytes)],
-    );
+    file.write_ttls(vec![("lock".into(), 250)]).expect("writable");
+    let bytes = file.end(revision(1)).expect("writable");
+    let mut manifest =
+        BackupManifest::new(cluster.to_owned(), vec![ManifestKeySet::new(SET, revision(1), bytes)]);
+    manifest.format = 1;
     manifest.store(&backup).expect("writable");
     writer.end_base(now(from - 1));
     checkpoint(&mut writer, from);

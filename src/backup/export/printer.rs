@@ -96,15 +96,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         }
         let strings = records.iter().filter(|it| !it.kind.is_collection());
         let commands = strings.map(|it| Command::Stat { key: it.key.clone() }).collect();
-        match block_on(self.session.execute_all(commands)).into_iter().collect::<Result<_, Error>>()
-        {
-            Err(error) if error.kind() == ErrorKind::Unsupported => {
-                let warning = "omitted any TTLs: servers of version 0.1.0 do not report them";
-                self.ttl_warning = Some(warning.to_owned());
-                Ok(Vec::new())
-            }
-            replies => replies,
-        }
+        block_on(self.session.execute_all(commands)).into_iter().collect()
     }
 
     /// Prints the current value of a key that was a string when it was scanned.

@@ -197,7 +197,7 @@ impl Snapshot {
         let directory = temporary_directory()?;
         let path = |index: u64| directory.path().join(index.to_string());
         let unwritable = |error| BackupError::local(temporary_file_error(&error).to_string());
-        let create = |index| BackupFileWriter::create(&path(index), set, FormatVersion::V2);
+        let create = |index| BackupFileWriter::create(&path(index), set);
         let partitions: Result<Vec<_>, _> = (0..count).map(create).collect();
         let mut partitions = partitions.map_err(unwritable)?;
         let index_of = |key: &Key| (xxh3_64_with_seed(key, PARTITION_SEED) % count) as usize;
@@ -214,7 +214,7 @@ impl Snapshot {
             .map_err(unwritable)?;
         }
         for (index, partition) in (0..).zip(partitions) {
-            partition.end(Revision::default(), Vec::new()).map_err(unwritable)?;
+            partition.end(Revision::default()).map_err(unwritable)?;
             let mut reader = BackupFileReader::open(path(index), set)?;
             self.emit(last_rows(&mut || Ok(reader.read()?.0))?, &pages, sink)?;
         }

@@ -7,8 +7,6 @@ use std::io::{self, Read, Seek};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::block_on;
-use tandem_protocol::database::Database;
 use tandem_protocol::message::SizeLimits;
 
 use super::ImportOptions;
@@ -60,12 +58,12 @@ fn check(
     let frontend = context.frontend;
     let bytes = Some(files.iter().flat_map(|it| it.file.metadata()).map(|it| it.len()).sum());
 
-    let (mut unsupported, mut needs_format_2, mut is_empty) = (0_u64, false, true);
+    let mut unsupported = 0_u64;
+    let mut is_empty = true;
     for item in read_all(files.clone(), options.clone(), frontend.start(Stage::CheckRdb, bytes)) {
         is_empty = false;
         match item.map_err(unwritten)? {
-            ImportItem::Record(record) => needs_format_2 |= Database::is_numbered(&record.key),
-            ImportItem::Collection(_) => needs_format_2 = true,
+            ImportItem::Record(_) | ImportItem::Collection(_) => {}
             ImportItem::Skipped | ImportItem::Note(_) => {}
             ImportItem::Missing(what) | ImportItem::MissingKey(_, what) => {
                 unsupported += 1;
@@ -82,11 +80,6 @@ fn check(
             "it has {}, which --skip-unsupported omits",
             counted(unsupported, "unsupported item")
         )));
-    }
-    if needs_format_2 && !block_on(context.session().supports_format_2())? {
-        let cause = "it has collections or numbered databases, which need format 2 (run `tandem \
-                     admin finalize-format`)";
-        return Err(BackupError::refused(unwritten(cause.to_owned()).message));
     }
 
     let progress = frontend.start(Stage::Import, bytes);
@@ -162,9 +155,6 @@ pub fn options_of(
             value_bytes_max: context.limits.longest_value(),
             ..context.limits.sizes()
         },
-        // An unreachable cluster is reported by the first write.
-        allows_empty_key: tandem_client::block_on(context.session().supports_format_3(b""))
-            .unwrap_or(true),
         clock: ServerClock::default(),
         now_ms,
     }

@@ -10,7 +10,7 @@ use tandem_client::{RowEvent, WatchPosition};
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
-use tandem_protocol::row::{Expiration, FormatVersion, RowChange};
+use tandem_protocol::row::{Expiration, RowChange};
 use tandem_protocol::system::{Intent, PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
@@ -82,14 +82,14 @@ impl TestArchive {
         std::fs::create_dir(&backup).expect("writable");
         let cut: Cut = ops.map(revision).into_iter().collect();
         let files = SETS.map(|set| {
-            let file = BackupFileWriter::create(&path_of(&backup, set), set, FormatVersion::V2);
-            let bytes = file.and_then(|it| it.end(cut[set], Vec::new())).expect("writable");
+            let file = BackupFileWriter::create(&path_of(&backup, set), set);
+            let bytes = file.and_then(|it| it.end(cut[set])).expect("writable");
             ManifestKeySet::new(set, cut[set], bytes)
         });
         let mut resident = ResidentState::default();
         resident.on_change(SETS[0], &intent().key, intent().value.filter(|_| has_intent).as_ref());
         SystemRows { resident, ttl_clock: TTL_CLOCK }.store(&backup, &cut).expect("writable");
-        let manifest = BackupManifest::new(FormatVersion::V2, "a".to_owned(), files.into());
+        let manifest = BackupManifest::new("a".to_owned(), files.into());
         manifest.store(&backup).expect("writable");
         writer.end_base(before);
         let mut archive = TestArchive { directory, writer, ops };

@@ -3,7 +3,7 @@
 //! A lease keeps its name key and its nonce, so a repeated restore finds it again. Its ID names the
 //! key set of the name key, which differs if the target has another number of key sets.
 //!
-//! The target may not get a lease: its name is taken or not selected, or the cluster has format 1.
+//! The target may not get a lease: its name is taken or not selected.
 //! The keys of such a lease get its TTL instead, so that they still expire. So do the keys of an
 //! existing lease that the client may not use.
 
@@ -46,8 +46,6 @@ struct RestoredLease {
 pub(super) struct RestoredLeases {
     by_saved_id: BTreeMap<LeaseId, RestoredLease>,
     partitioner: Partitioner,
-    /// At format 1, a name key is restored like the other keys of its lease.
-    has_format_2: bool,
 }
 
 impl RestoredLeases {
@@ -61,7 +59,7 @@ impl RestoredLeases {
         let mut restored =
             RestoredLeases::read(session, selection).map_err(|it| shared.fail(it))?;
         let mut leases: Vec<&mut RestoredLease> = restored.by_saved_id.values_mut().collect();
-        for leases in leases.chunks_mut(LEASES_MAX).filter(|_| restored.has_format_2) {
+        for leases in leases.chunks_mut(LEASES_MAX) {
             shared.proceed()?;
             let granter = LeaseGranter { session, shared, keep_alive };
             granter.grant(leases).map_err(|error| shared.fail(error.into()))?;
@@ -81,8 +79,7 @@ impl RestoredLeases {
             (saved, RestoredLease { name_key, value, ttl_ms: record.ttl_ms, id, exists: false })
         });
         let by_saved_id = leases.collect();
-        let has_format_2 = block_on(session.supports_format_2())?;
-        Ok(RestoredLeases { by_saved_id, partitioner, has_format_2 })
+        Ok(RestoredLeases { by_saved_id, partitioner })
     }
 
     /// The expiration of a key in the target; none for a name key, which `grant` has restored.
@@ -92,7 +89,7 @@ impl RestoredLeases {
             SavedExpiration::After(ttl_ms) => return Some(TargetExpiration::After(ttl_ms)),
             SavedExpiration::WithLease(saved) => &self.by_saved_id[&saved],
         };
-        if self.has_format_2 && *key == lease.name_key {
+        if *key == lease.name_key {
             return None;
         }
         let (name_key, attaches) = (lease.name_key.clone(), self.partitioner.key_set(key));

@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_client::{
-    Error, ErrorKind, Expect, Only, Session, Ttl, Unknown, Value, WriteBatch, block_on,
-};
+use tandem_client::{Error, ErrorKind, Only, Session, Ttl, Unknown, Value, WriteBatch, block_on};
 use tandem_protocol::database::Database;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
@@ -30,8 +28,6 @@ struct RestoreRequirements {
     longest_key: Key,
     /// The key with the largest value, and the length of that value.
     largest_value: (Key, usize),
-    /// A collection, or a key of a numbered database.
-    needs_format_2: Option<Key>,
     /// The number of unselected keys whose names in a numbered database have one of the prefixes.
     omitted: BTreeMap<Database, u64>,
 }
@@ -43,9 +39,6 @@ impl RestoreRequirements {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
         for (key, version) in index.iter().filter(|it| !is_reserved(it.0)) {
-            if version.kind.visible().is_collection() || Database::is_numbered(key) {
-                self.needs_format_2.get_or_insert_with(|| key.clone());
-            }
             if key.len() > self.longest_key.len() {
                 self.longest_key = key.clone();
             }
@@ -99,16 +92,6 @@ pub(super) fn check(
         let message = format!("the backup has no key {range}{at}; nothing was written");
         return Err(BackupError { kind: BackupErrorKind::NoMatch, message });
     }
-    if let Some(key) = demand.needs_format_2
-        && !block_on(session.supports_format_2())?
-    {
-        let message = format!(
-            "{} is a collection or in a numbered database, which needs format 2; run `tandem admin \
-             finalize-format`, or exclude the key with --prefix; nothing was written",
-            text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)])
-        );
-        return Err(BackupError::refused(message));
-    }
     for (key, value_bytes) in [(demand.longest_key, 0), demand.largest_value] {
         if !key.is_empty() {
             probe(session, &key, value_bytes)?;
@@ -122,20 +105,10 @@ pub(super) fn check(
 /// key has revision 0.0.
 fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupError> {
     let value = Value::from(vec![0; value_bytes]);
-    let result = block_on(async {
-        // The client would evaluate the compare-and-swap of a paged value itself.
-        if session.supports_format_3(key).await? {
-            let impossible =
-                WriteBatch::new().require(key.clone(), Only::Revision(Revision::default()));
-            return session
-                .write_many(impossible.put(key.clone(), value, Ttl::Endless))
-                .await
-                .map(drop);
-        }
-        session.cas(key.clone(), Expect::Revision(Revision::default()), Some(value)).await.map(drop)
-    });
+    let impossible = WriteBatch::new().require(key.clone(), Only::Revision(Revision::default()));
+    let result = block_on(session.write_many(impossible.put(key.clone(), value, Ttl::Endless)));
     let error = match result {
-        Ok(()) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
+        Ok(_) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
         Err(error) => error,
     };
     let (part, bytes, setting, limit) = match (error.kind(), error.size_limit()) {

@@ -129,7 +129,6 @@ impl ClientTask for GetTask {
                 let mut object = output::bytes_field("key", key);
                 object.insert("position".to_owned(), output::position(read.position));
                 object.insert("found".to_owned(), item.is_some().into());
-                // Older servers cannot report the TTL.
                 if item.is_some()
                     && let Ok(Measure { expires_in: Some(ttl), .. }) =
                         block_on(context.session().measure(key.clone()))

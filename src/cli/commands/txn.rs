@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tandem_client::{Commit, CommitError, Transaction, Ttl, block_on};
+use tandem_client::{Commit, Transaction, Ttl, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -101,27 +101,11 @@ impl ClientTask for TxnTask {
                                        other clients; it had no effect and is safe to retry";
                         return Err(CommandError::unavailable(message.to_owned()));
                     }
-                    Err(CommitError::Failed(error)) => return Err(error.into()),
-                    // Format 1 cannot validate these reads, and nothing is written.
-                    Err(_) if self.otherwise.is_empty() && !is_applied(&report) => {
-                        return print_report(context, &report?);
-                    }
-                    Err(cross_shard) => {
-                        let message = format!(
-                            "{cross_shard}; run `tandem admin finalize-format`, or give them the \
-                             same hash tag, as in {{tag}}a and {{tag}}b, which requires \
-                             `hash_tags` in cluster.toml"
-                        );
-                        return Err(CommandError::refused(message));
-                    }
+                    Err(error) => return Err(error.into()),
                 }
             }
         })
     }
-}
-
-fn is_applied(report: &Result<TxnReport, CommandError>) -> bool {
-    matches!(report, Ok(TxnReport { unmet: None, .. }))
 }
 
 fn not_a_number(key: &Key) -> CommandError {

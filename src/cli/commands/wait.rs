@@ -10,7 +10,7 @@ use tandem_config::CredentialFiles;
 use tandem_net::TlsCredentials;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState, Overview,
+    CertificateValidity, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_server::status::CertificateStatusReport;
@@ -170,7 +170,6 @@ fn warn_about_losses(context: &CommandContext) {
         Ok(ClusterAnswer::Losses(losses)) => {
             return print_stderr(format_args!("tandem: {}", status::losses::table(&losses).trim()));
         }
-        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => return,
         Ok(ClusterAnswer::Refused(refused)) => metaserver::refusal(refused).message,
         Ok(_) => "unexpected response from the metaserver".to_owned(),
         Err(error) => error.to_string(),

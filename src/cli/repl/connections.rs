@@ -76,7 +76,7 @@ impl<'a> ClientsByIdentity<'a> {
         let Some(AuthenticatedClient { client, .. }) = self.reader(RequiredRole::Any) else {
             return Some("no client".to_owned());
         };
-        match block_on(status::fetch_with(async |it| client.request(it, PROMPT_TIMEOUT).await)) {
+        match block_on(status::fetch_from(&client, PROMPT_TIMEOUT)) {
             Ok(overview) => match status::health(&overview) {
                 Exit::Success => None,
                 Exit::UnderReplicated => Some("under-replicated".to_owned()),

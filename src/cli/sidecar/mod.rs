@@ -96,9 +96,8 @@ pub struct Args {
     #[arg(help_heading = HEADING)]
     resp_flush_databases: Vec<Database>,
 
-    /// Run a MULTI or a multi-key command non-atomically instead of rejecting it, if it exceeds the
-    /// limits of a transaction or, at format 1, spans key sets.
-    #[arg(long, help_heading = HEADING)]
+    /// Has no effect, because a transaction of any size is atomic.
+    #[arg(long, hide = true)]
     resp_split: bool,
 
     /// Run pipelined commands concurrently. This can be faster, but commands on different keys may
@@ -177,7 +176,6 @@ impl Args {
             may_flush: self.resp_flush,
             flushable_databases: self.resp_flush_databases,
             users_file: self.resp_users.filter(|it| !it.as_os_str().is_empty()),
-            may_split: self.resp_split,
             is_unordered: self.resp_unordered,
             reply_bytes_max: self.resp_reply_buffer,
             script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
@@ -256,7 +254,6 @@ pub struct RunSidecarTask {
     may_flush: bool,
     flushable_databases: Vec<Database>,
     users_file: Option<PathBuf>,
-    may_split: bool,
     is_unordered: bool,
     reply_bytes_max: usize,
     script_time_max: Duration,
@@ -318,7 +315,6 @@ impl RunSidecarTask {
             may_flush: self.may_flush,
             flushable_databases: self.flushable_databases.clone(),
             has_users: users.is_some(),
-            allow_split: self.may_split,
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
             script_time_max: self.script_time_max,

@@ -7,7 +7,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tandem_client::{Client, ClientBuilder};
+use tandem_client::{Client, ClientBuilder, ErrorKind};
+use tandem_protocol::message::{Command, TransactionNonce};
+use tandem_protocol::types::KeySet;
 use tandem_redis::{RespServer, SharedSidecar, SidecarThreadInbox};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
@@ -105,9 +107,27 @@ impl ServingThreadPlan {
             () = server.run(inbox) => None,
             () = stop.wait() => None,
             reason = failure => Some(reason),
+            reason = until_old_format(&client) => Some(reason),
         };
         client.close().await;
         failure.map_or(Ok(()), |reason| bail!(reason))
+    }
+}
+
+/// Returns only if the cluster runs version 0.2.0 below format 3, where many commands would fail.
+async fn until_old_format(client: &Client) -> String {
+    // No transaction has this nonce, so the request only needs the format.
+    let probe = Command::KeepAlive { set: KeySet(0), nonce: TransactionNonce(0) };
+    loop {
+        match client.session().execute(probe.clone()).await.map_err(|error| error.kind()) {
+            Err(ErrorKind::FormatNotFinalized | ErrorKind::Unsupported) => {
+                return "the cluster is at an old format: run `tandem admin finalize-format` \
+                        before you upgrade a sidecar"
+                    .to_owned();
+            }
+            Err(ErrorKind::TimedOut) => tokio::time::sleep(DISCOVERY_INTERVAL).await,
+            Ok(_) | Err(_) => return std::future::pending().await,
+        }
     }
 }
 

@@ -25,7 +25,7 @@ pub fn client_builder(
     credentials: &ClientCredentials,
     timeout: Duration,
 ) -> ClientBuilder {
-    ClientBuilder::resolved(config, credentials).timeout(timeout).weaken_updates_for_old_servers()
+    ClientBuilder::resolved(config, credentials).timeout(timeout)
 }
 
 pub fn identity(

@@ -32,7 +32,7 @@ use tandem_server::status::is_available;
 pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
 
-pub use self::fetch::{fetch, fetch_with};
+pub use self::fetch::{fetch, fetch_from};
 pub use self::table::{bytes, server_list, summary, table};
 
 /// The health of all key sets as an exit code.

@@ -4,9 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use tandem_client::block_on;
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicaShortage, ShortageAction,
-};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ReplicaShortage, ShortageAction};
 use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_server::Exit;
 
@@ -15,14 +13,13 @@ use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::counted;
 
-/// The missing replicas; none if the metaserver is too old to report them.
+/// The missing replicas.
 pub fn fetch(
     context: &CommandContext,
     within: Duration,
 ) -> Result<Vec<ReplicaShortage>, CommandError> {
     match block_on(context.client.request(ClusterRequest::Shortages, within)) {
         Ok(ClusterAnswer::Shortages(shortages)) => Ok(shortages),
-        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Vec::new()),
         Ok(ClusterAnswer::Refused(refused)) => Err(metaserver::refusal(refused)),
         Ok(_) => metaserver::unexpected_response(),
         Err(error) => Err(CommandError { exit: Exit::Unavailable, message: error.to_string() }),

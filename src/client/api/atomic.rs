@@ -76,7 +76,7 @@ impl Session {
     /// results are in the order of `keys`, with `None` for a key that does not exist.
     ///
     /// # Errors
-    /// See [`Error`]. A failed read has no effect and is safe to retry. This needs format 2.
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl Into<Key>>,
@@ -109,7 +109,7 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// See [`Error`]. An unmet condition is not an error. This needs format 2.
+    /// See [`Error`]. An unmet condition is not an error.
     pub async fn write_many(&self, batch: WriteBatch) -> Result<WriteBatchAnswer> {
         Ok(match self.execute_writes(&batch.0, &mut false).await.map_err(Error::into_released)? {
             BatchOutcome::Committed { .. } => WriteBatchAnswer::Done,
@@ -117,17 +117,17 @@ impl Session {
         })
     }
 
-    /// Like `execute_batch` without results. At format 3, the batch may have any size. `is_large`
+    /// Like `execute_batch` without results. The batch may have any size. `is_large`
     /// remembers that it had to be staged, so that a retry is staged at once.
     pub(crate) async fn execute_writes(
         &self,
         batch: &Batch,
         is_large: &mut bool,
     ) -> Result<BatchOutcome> {
-        let key = batch.keys().next();
-        if !((*is_large || staged::is_large(batch)) && self.can_stage(key).await?) {
+        let can_stage = batch.keys().next().is_some();
+        if !(can_stage && (*is_large || staged::is_large(batch))) {
             match self.execute_batch(batch.clone()).await {
-                Err(error) if error.is_oversized() && self.can_stage(key).await? => {}
+                Err(error) if error.is_oversized() && can_stage => {}
                 outcome => return outcome,
             }
         }
@@ -164,7 +164,7 @@ impl Session {
         self.coordinate(batch, None, limits, batch_result)
     }
 
-    /// Has the primary of the conditions' key set run a script (rule 68). Needs format 3.
+    /// Has the primary of the conditions' key set run a script (rule 68).
     #[doc(hidden)]
     pub async fn execute_script(
         &self,

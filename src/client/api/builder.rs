@@ -10,7 +10,6 @@ use tandem_config::{
 use tandem_net::LiveCredentials;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::FEATURES;
-use tandem_protocol::wire::compat::StrictUpdateFallback;
 
 use super::credentials::ClientCredentials;
 use super::handle::Client;
@@ -74,9 +73,8 @@ impl Client {
 
 impl ClientBuilder {
     pub(crate) fn new(options: ClientOptions, resolver: EndpointResolver) -> ClientBuilder {
-        let fallback = StrictUpdateFallback::Refuse;
         let (is_brief, learns_limits) = (false, false);
-        let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES, fallback };
+        let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES };
         ClientBuilder { options, quic, paged_bytes_max: 0 }
     }
 
@@ -150,14 +148,6 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn short_lived(mut self) -> ClientBuilder {
         self.quic.is_brief = true;
-        self
-    }
-
-    /// Sends servers of version 0.1.1 the closest update that they support, instead of failing with
-    /// `ErrorKind::Unsupported`. The sidecar uses this during a rolling upgrade.
-    #[doc(hidden)]
-    pub fn weaken_updates_for_old_servers(mut self) -> ClientBuilder {
-        self.quic.fallback = StrictUpdateFallback::Weaken;
         self
     }
 

@@ -6,13 +6,13 @@ use tandem_protocol::types::KeySet;
 
 use super::error::{Error, Result};
 use super::handle::Session;
-use crate::compat::{NotDone, format1};
+use crate::compat::NotDone;
 
 impl Session {
     /// Returns the number of keys in the cluster, in a time that does not depend on that number.
     ///
     /// The count of each key set is a linearizable read, but their sum is not a snapshot. A
-    /// collection counts as one key. At format 1, the keys are scanned instead.
+    /// collection counts as one key.
     ///
     /// # Errors
     /// The client may not read all keys, or a key set did not respond within the timeout.
@@ -23,19 +23,6 @@ impl Session {
     /// Like [`Session::count_keys`], for one database or for all.
     #[doc(hidden)]
     pub async fn count_keys_in(&self, database: Option<Database>) -> Result<u64> {
-        match self.count_keys_without_scan(database).await? {
-            Some(keys) => Ok(keys),
-            None => format1::count_by_scan(self, database).await,
-        }
-    }
-
-    /// Like `count_keys_in`, but returns `None` at format 1.
-    #[doc(hidden)]
-    pub async fn count_keys_without_scan(&self, database: Option<Database>) -> Result<Option<u64>> {
-        self.unless_format_1(self.sum_counts(database)).await
-    }
-
-    async fn sum_counts(&self, database: Option<Database>) -> Result<u64> {
         let partitioner = self.spread().await?;
         let count = |set| Command::Count { set, database };
         let commands = match database.filter(|it| *it != Database::DEFAULT) {

@@ -81,7 +81,7 @@ pub enum ErrorKind {
     UnexpectedResponse,
     /// The client was closed.
     Closed,
-    /// The operation needs format 2, which `tandem admin finalize-format` enables.
+    /// The cluster runs version 0.2.0 at format 1. Run `tandem admin finalize-format`.
     FormatNotFinalized,
     /// The key starts with the reserved prefix `\0tandem{`.
     ReservedKey,
@@ -170,11 +170,6 @@ impl Error {
 
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
         Error::NotDone { what, why: NotDoneReason::Refused(Refusal::WrongKind { kind }).into() }
-    }
-
-    /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.
-    pub(crate) fn is_retry_unmet(&self) -> bool {
-        matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
     }
 
     /// Returns true if the operation had no effect and cannot take effect later, which makes it
@@ -375,9 +370,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::ReservedKey => f.write_str(r"keys that start with \0tandem{ are reserved"),
         Refusal::WrongKind { kind } => write!(f, "wrong type: the key holds a {kind}"),
         Refusal::UnknownSet => f.write_str("the key set does not exist"),
-        Refusal::Unsupported => {
-            f.write_str("the server does not support this operation; upgrade the servers")
-        }
+        Refusal::Unsupported => f.write_str(
+            "the cluster does not support this operation; run `tandem admin finalize-format`, \
+             and upgrade the servers",
+        ),
         Refusal::Malformed => f.write_str("the server rejected the request as malformed"),
         Refusal::Full { server } => write!(
             f,

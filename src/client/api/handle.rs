@@ -29,7 +29,6 @@ use super::pipeline::{CommandPipeline, PipelineBatch};
 use super::removals::Recipient;
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
-use crate::compat::format::FormatCache;
 use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
@@ -173,22 +172,9 @@ impl Client {
         request: ClusterRequest,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        let ClusterRequest::Lifetimes { set } = request else {
-            return self.send_request(request, timeout).await;
-        };
-        match self.ttls(set, timeout).await? {
-            ClusterAnswer::Refused(ClusterRefusal::FormatFinalized) => {
-                list_ttls(&self.session().with_timeout(timeout), set).await
-            }
-            answer => Ok(answer),
+        if let ClusterRequest::Lifetimes { set } = request {
+            return list_ttls(&self.session().with_timeout(timeout), set).await;
         }
-    }
-
-    async fn send_request(
-        &self,
-        request: ClusterRequest,
-        timeout: Duration,
-    ) -> std::result::Result<ClusterAnswer, AskError> {
         let set = if let ClusterRequestTarget::Primary(set) = request.target() {
             Some(set)
         } else {
@@ -203,16 +189,6 @@ impl Client {
         });
         let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
         answer.await.unwrap_or_else(|_| closed())
-    }
-
-    /// Returns a key set's TTL table of format 1. It is refused at format 2.
-    #[doc(hidden)]
-    pub async fn ttls(
-        &self,
-        set: KeySet,
-        timeout: Duration,
-    ) -> std::result::Result<ClusterAnswer, AskError> {
-        self.send_request(ClusterRequest::Lifetimes { set }, timeout).await
     }
 
     /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed
@@ -326,7 +302,7 @@ pub enum ReadFrom {
     /// has monotonic reads and reads its own writes. Scans and writes still go to the primary.
     Any { age_max: Duration },
     /// Reads from the primary, which first confirms its role with all other replicas. This costs an
-    /// extra round trip and does not depend on clocks. Older servers refuse these reads.
+    /// extra round trip and does not depend on clocks.
     Confirmed,
 }
 
@@ -364,10 +340,6 @@ impl Session {
 
     pub(crate) fn outstanding_max(&self) -> usize {
         self.open.client.shared.outstanding_max
-    }
-
-    pub(crate) fn format(&self) -> &FormatCache {
-        &self.mailbox().format
     }
 
     pub(crate) fn mailbox(&self) -> &EventLoopMailbox {
@@ -534,8 +506,7 @@ impl Session {
     }
 
     /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
-    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms. At format 1, the key
-    /// may remain visible for a few tenths of a second after it expires.
+    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).

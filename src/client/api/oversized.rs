@@ -16,7 +16,7 @@ use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
 use super::memory::MEMORY_WAIT;
 use super::staged::StagedOutcome;
-use super::transaction::{Commit, CommitError, Transaction};
+use super::transaction::{Commit, Transaction};
 
 /// What a transaction has made of a batch.
 struct Evaluated {
@@ -116,7 +116,7 @@ impl Session {
         if longest > self.value_bytes_max() {
             return Err(too_large(ErrorContext::of_batch(batch).what(), self.value_bytes_max()));
         }
-        if !self.can_stage(batch.keys().next()).await? {
+        if batch.keys().next().is_none() {
             return Err(refusal);
         }
         let outcome = match batch.steps.iter().map(constant_result).collect() {
@@ -175,8 +175,7 @@ impl Session {
                 }
                 (Ok(Commit::Conflict), _) if attempts.may_retry() => {}
                 (Ok(Commit::Conflict), _) => return Err(attempts.timed_out()),
-                (Err(CommitError::Failed(error)), _) => return Err(error),
-                (Err(CommitError::Apart { .. }), _) => unreachable!("the cluster has format 3"),
+                (Err(error), _) => return Err(error),
             }
         }
     }

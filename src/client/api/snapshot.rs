@@ -58,9 +58,6 @@ impl Snapshot {
                 ControlFlow::Break(piece) => return Ok(piece),
                 ControlFlow::Continue(read) => read,
             };
-            if read == SnapshotRequest::OpenLog && self.session.supports_format_2().await? {
-                self.progress.allow_ops_without_changes();
-            }
             let result = self.read(read).await;
             if let Some(piece) = self.progress.on_result(result)? {
                 return Ok(piece);
@@ -88,7 +85,7 @@ impl Snapshot {
         let watch = |after| Command::Watch { set, prefix: Key::new(), after, bytes_max };
         let command = match read {
             SnapshotRequest::Page { after } => scan(after, items_max),
-            SnapshotRequest::Position { after } => scan(after, 1),
+            SnapshotRequest::Position => scan(None, 1),
             SnapshotRequest::Trail { after } => {
                 Command::Changes { set, after, items_max, bytes_max }
             }

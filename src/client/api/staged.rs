@@ -17,7 +17,7 @@ use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Decision, Outcome, Refusal, Reply,
     SetRevision, TransactionId,
 };
-use tandem_protocol::types::{Key, KeySet, Position, Revision};
+use tandem_protocol::types::{KeySet, Position, Revision};
 use tandem_session::coordinator::{TransactionOutcome, as_not_done};
 use tandem_session::segments::{self, Segment, SegmentLimits};
 use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason, Waiting};
@@ -91,7 +91,7 @@ pub(crate) fn is_large(transaction: &Batch) -> bool {
 }
 
 impl Session {
-    /// Runs a batch of any size as one transaction, without results. It needs format 3, and a key.
+    /// Runs a batch of any size as one transaction, without results. It needs a key.
     pub(crate) async fn execute_staged(&self, transaction: Batch) -> Result<StagedOutcome> {
         let subject = ErrorContext::of_batch(&transaction);
         let is_removal =
@@ -127,12 +127,6 @@ impl Session {
             };
         };
         batch_result(&subject, outcome).and_then(|_| subject.unexpected_reply())
-    }
-
-    /// Whether a transaction with this key can be staged.
-    pub(crate) async fn can_stage(&self, key: Option<&Key>) -> Result<bool> {
-        let Some(key) = key else { return Ok(false) };
-        self.supports_format_3(key).await
     }
 }
 

@@ -180,7 +180,7 @@ impl Session {
     }
 
     /// Like `watch_position`, for a watch with system rows. No key counts as watched because of it
-    /// (rule 24). This needs format 2.
+    /// (rule 24).
     #[doc(hidden)]
     pub async fn row_watch_position(&self) -> Result<WatchPosition> {
         let mut watcher = Watcher::new(WatchScope::Prefix(Key::new()), WatchStart::Now);
@@ -244,7 +244,7 @@ impl Watch {
         }
     }
 
-    /// Also delivers the resident system rows. Needs format 2, and a watch of all keys.
+    /// Also delivers the resident system rows. Needs a watch of all keys.
     #[doc(hidden)]
     #[must_use]
     pub fn with_system_rows(mut self) -> Watch {

@@ -10,17 +10,15 @@
 //! | `operations.rs` | the calls that take an `Operation` or return an `Answer` |
 //! | `errors.rs` | the causes inside `Error` |
 //! | `kinds.rs` | the types of values |
-//! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
+//! | `transport.rs` | requests and answers of a custom `Transport` |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
-//! | `format.rs` | finds out which format the cluster has |
-//! | `format1/` | locks, leases and key counts at format 1 |
-//! | `ttl_list.rs` | `ClusterRequest::Lifetimes` at format 2 |
+//! | `client_side/` | locks and leases that the client maintains itself |
+//! | `ttl_list.rs` | `ClusterRequest::Lifetimes`, which servers no longer answer |
 //! | `aliases.rs` | renamed methods |
 
 mod aliases;
+pub(crate) mod client_side;
 mod errors;
-pub(crate) mod format;
-pub(crate) mod format1;
 mod kinds;
 mod operations;
 mod options;

@@ -1,7 +1,7 @@
 //! Converts requests and answers for a `Transport` that uses the released types.
 
-use tandem_protocol::message::{self, FEATURES, Reply};
-use tandem_protocol::wire::compat::{self, StrictUpdateFallback};
+use tandem_protocol::message::{self, Reply};
+use tandem_protocol::wire::compat;
 use tandem_session::session::{AttemptId, SessionMachine};
 
 use super::{Answer, Request};
@@ -9,9 +9,9 @@ use super::{Answer, Request};
 /// Attempt numbers stay below the bit that old servers set in the ID of a reply.
 pub(crate) const ATTEMPTS_MAX: u64 = compat::EARLY_BY_RULE;
 
-/// Converts a request for a custom transport, which does not report its server's features.
+/// Converts a request for a custom transport.
 pub(crate) fn downgrade(request: &message::Request) -> Result<Request, message::Refusal> {
-    compat::downgrade_request(request, FEATURES, StrictUpdateFallback::Refuse)
+    compat::downgrade_request(request)
 }
 
 /// Converts an answer that arrived for `attempt`, and returns the attempt that it responds to.

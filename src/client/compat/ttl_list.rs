@@ -1,4 +1,4 @@
-//! `ClusterRequest::Lifetimes` at format 2, where a server has no table of all TTLs.
+//! `ClusterRequest::Lifetimes`. A server has no table of all TTLs.
 //!
 //! The client scans the key set instead, and replays the changes during the scan.
 

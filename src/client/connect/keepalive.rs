@@ -61,10 +61,8 @@ impl KeepaliveCounters {
 }
 
 fn ping(connection: &QuicConnection) {
-    let features = connection.ack().features;
-    let Some(request) = wire::compat::request_for(features, &ClusterRequest::Ping) else { return };
     // A closed connection is reported by its own task.
     let _ = connection.send(StreamLane::Control, |buffer, limits| {
-        wire::encode_cluster_request(buffer, limits, PING_ID, &request)
+        wire::encode_cluster_request(buffer, limits, PING_ID, &ClusterRequest::Ping)
     });
 }

@@ -16,16 +16,13 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::IdentityRole;
-use tandem_protocol::merged::without_marks;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURE_COMMANDS, FEATURE_COMMIT_HOLDS,
-    FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_MERGED_WRITES, FEATURE_OUTCOMES, Hello, HelloAck,
-    Refusal, Reply, Request, SidecarRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_COMMANDS, Hello, HelloAck, Refusal,
+    Reply, Request, SidecarRequest,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
-use tandem_protocol::wire::compat::StrictUpdateFallback;
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
+use tandem_protocol::wire::{self, Frame, Kind, Limits};
 
 use super::sockets::LocalEndpoints;
 use super::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
@@ -67,7 +64,6 @@ pub(crate) struct QuicOptions {
     pub(crate) learns_limits: bool,
     /// The features to announce in the handshake.
     pub(crate) features: u64,
-    pub(crate) fallback: StrictUpdateFallback,
 }
 
 /// Connections over QUIC.
@@ -163,10 +159,16 @@ impl Transport for QuicTransport {
                 })
                 .await;
             let reason = match dialled {
-                // The server has an older version, and is not registered yet.
-                Ok(connection) if peer.is_some() && connection.ack().from.is_none() => {
+                // The reply has only the features that this client has announced.
+                Ok(connection)
+                    if wire::check_version(connection.ack().features | !options.features)
+                        .is_err() =>
+                {
                     connection.close(CloseReason::Done);
-                    describe(&HelloRefusal::NotReady)
+                    describe(
+                        &"it runs a version before 0.2.0: use a client of that version, and \
+                          upgrade the cluster to 0.2.0 first",
+                    )
                 }
                 // Its incarnations and positions must not be mistaken for those of this cluster.
                 Ok(connection) if is_of_other_cluster(connection.ack(), events.cluster.get()) => {
@@ -247,24 +249,8 @@ impl Transport for QuicTransport {
             self.events.report(refused(Refusal::Busy));
             return Ok(());
         }
-        let features = connection.ack().features;
-        if features & FEATURE_FORMAT_2 == 0 && request.command.needs_format_2()
-            || features & FEATURE_FORMAT_3 == 0 && request.command.needs_format_3()
-            || features & FEATURE_COMMIT_HOLDS == 0
-                && matches!(request.command, Command::HoldCommits { .. })
-            || features & FEATURE_OUTCOMES == 0
-                && matches!(request.command, Command::ReleaseOutcomes(_))
-        {
-            return Err(Refusal::Unsupported);
-        }
-        let unmarked = (features & FEATURE_MERGED_WRITES == 0).then(|| without_marks(request));
-        let request = unmarked.as_ref().and_then(Option::as_ref).unwrap_or(request);
-        let sent = if features & FEATURE_COMMANDS == 0 {
-            send_legacy(
-                connection,
-                id,
-                &wire::compat::downgrade_request(request, features, self.options.fallback)?,
-            )
+        let sent = if self.options.features & FEATURE_COMMANDS == 0 {
+            send_legacy(connection, id, &wire::compat::downgrade_request(request)?)
         } else if wire::is_large_command(request) {
             connection.send_pieces(StreamLane::Control, |limits| {
                 wire::command_pieces(limits, id, request)
@@ -292,9 +278,9 @@ impl Transport for QuicTransport {
         let links = self.links.borrow();
         let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return };
         let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
-        let Some(request) = wire::compat::request_for(connection.ack().features, request) else {
+        if !wire::compat::is_known_request(connection.ack().features, request) {
             return refused(ClusterRefusal::Older);
-        };
+        }
         // A long poll is not expected to be answered soon.
         let is_awaited = id != FAILOVER_POLL_ID
             && !matches!(
@@ -305,7 +291,7 @@ impl Transport for QuicTransport {
             self.unanswered.borrow_mut().entry(link).or_insert_with(clock::now);
         }
         let sent = connection.send(StreamLane::Control, |buffer, limits| {
-            wire::encode_cluster_request(buffer, limits, id, &request)
+            wire::encode_cluster_request(buffer, limits, id, request)
         });
         match sent {
             Ok(()) | Err(SendError::Closed(_)) if is_awaited => keepalive.on_sent(),
@@ -327,13 +313,10 @@ impl Transport for QuicTransport {
 
 /// This is the first request on its link, so the limits arrive before the client's first view.
 fn request_size_limits(connection: &QuicConnection) {
-    let request = ClusterRequest::SizeLimits;
-    if let Some(request) = wire::compat::request_for(connection.ack().features, &request) {
-        // A closed connection is reported by its own task.
-        let _ = connection.send(StreamLane::Control, |buffer, limits| {
-            wire::encode_cluster_request(buffer, limits, SIZE_LIMITS_ID, &request)
-        });
-    }
+    // A closed connection is reported by its own task.
+    let _ = connection.send(StreamLane::Control, |buffer, limits| {
+        wire::encode_cluster_request(buffer, limits, SIZE_LIMITS_ID, &ClusterRequest::SizeLimits)
+    });
 }
 
 /// Whether a registered server of another cluster than `known` has answered a dial.
@@ -341,7 +324,7 @@ fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
     ack.from.is_some() && known.is_some_and(|known| known != ack.cluster)
 }
 
-/// Sends a request to a server without `FEATURE_COMMANDS`.
+/// Sends a request as version 0.1.1 does, for `ClientBuilder::without_features`.
 fn send_legacy(
     connection: &QuicConnection,
     id: u64,

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tandem_protocol::Machine;
 use tandem_protocol::message::{
-    Batch, ClusterAnswer, ClusterRequest, Command, LeaseAction, Refusal, Reply, Request, SizeLimits,
+    Batch, ClusterAnswer, ClusterRequest, Command, LeaseAction, Request, SizeLimits,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
@@ -38,7 +38,6 @@ use super::slots::VacantSlot;
 use super::transactions::SessionTransactions;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, TaggedCommand};
-use crate::compat::format::FormatCache;
 use crate::compat::transport::upgrade;
 use crate::connect::pool::{LinkPool, LinkedSession, SessionSlot};
 use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};
@@ -207,7 +206,7 @@ impl<T: Transport> EventLoop<T> {
                 self.discovery.on_dial_rejected(&self.pool);
             }
             if events.take_silence() {
-                // Servers of older versions do not notify a watch of a failover.
+                // A silent server cannot notify a watch of its failover.
                 self.discovery.start(turn);
             }
             if let Some(id) = events.metaserver_certificate.take() {
@@ -226,8 +225,7 @@ impl<T: Transport> EventLoop<T> {
             }
             for report in reported.drain(..) {
                 match report {
-                    QueuedTransportEvent::Reply { link, id, mut reply } => {
-                        track_format(&mailbox.format, &mut reply);
+                    QueuedTransportEvent::Reply { link, id, reply } => {
                         let (slot, attempt) = split_id(id);
                         self.feed(turn, slot, SessionInput::Reply { link, attempt, answer: reply });
                     }
@@ -718,23 +716,6 @@ fn earliest(one: Option<Time>, other: Option<Time>) -> Option<Time> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
         (one, other) => one.or(other),
-    }
-}
-
-/// Learns format 2 from a reply. After that, a server that refuses the format only lacks the newest
-/// settings, and its refusal is temporary.
-#[inline]
-fn track_format(format: &FormatCache, reply: &mut Reply) {
-    match reply {
-        Reply::Executed { .. } => format.on_format_2(),
-        Reply::Refused(refusal @ Refusal::FormatNotFinalized) if format.is_format_2() => {
-            *refusal = Refusal::Busy;
-        }
-        // A cluster at format 3 has no older servers.
-        Reply::Refused(refusal @ Refusal::Unsupported) if format.is_format_3() => {
-            *refusal = Refusal::Busy
-        }
-        _ => {}
     }
 }
 

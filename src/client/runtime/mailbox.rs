@@ -19,7 +19,6 @@ use tokio::sync::{Notify, oneshot};
 use crate::api::handle::{ReadFrom, WriteTo};
 use crate::api::memory::MemoryPool;
 use crate::api::pipeline::PipelineBatch;
-use crate::compat::format::FormatCache;
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
 use crate::runtime::slots::{SlotAllocator, VacantSlot};
@@ -157,7 +156,6 @@ pub(crate) struct EventLoopMailbox {
     metaserver_certificate: Mutex<Option<CertificateId>>,
     /// From the first view. It never changes.
     pub(crate) partitioner: OnceLock<Partitioner>,
-    pub(crate) format: FormatCache,
     /// See `Client::share_memory`.
     pub(crate) memory: OnceLock<Arc<MemoryPool>>,
     /// No later reservation of this client is older (rule 62).
@@ -182,7 +180,6 @@ impl Default for EventLoopMailbox {
             revocation: Mutex::default(),
             metaserver_certificate: Mutex::default(),
             partitioner: OnceLock::new(),
-            format: FormatCache::default(),
             memory: OnceLock::new(),
             key_bytes_max: AtomicU32::new(0),
             value_bytes_max: AtomicU32::new(0),

@@ -1,5 +1,5 @@
 //! Test builds only: an event loop that hands a client's operations to the simulator, whose
-//! sessions and coordinators run them. The cluster has format 2 or later.
+//! sessions and coordinators run them.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use futures_util::future::BoxFuture;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Batch, ClusterAnswer, ClusterRequest, Command, Refusal, ScriptCall, SidecarRequest,
+    Batch, ClusterAnswer, ClusterRequest, Command, ScriptCall, SidecarRequest,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::View;
 use tandem_protocol::wire::Limits;
 use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
-use tandem_session::session::{NotDoneReason, SessionCallOutcome};
+use tandem_session::session::SessionCallOutcome;
 use tokio::sync::oneshot;
 
 use super::alarms::Alarms;
@@ -83,7 +83,6 @@ impl SimulatedEventLoop {
         };
         let (client, inbox) = Client::new(&options, random).expect("the options are valid");
         inbox.0.partitioner.get_or_init(|| view.spread());
-        inbox.0.format.on_format_2();
         let event_loop = SimulatedEventLoop {
             inbox,
             view,
@@ -154,10 +153,7 @@ impl SimulatedEventLoop {
     }
 
     /// Reports the outcome of a command. Returns false if the client did not submit it.
-    pub fn on_outcome(&mut self, operation: u64, mut outcome: SessionCallOutcome) -> bool {
-        if let SessionCallOutcome::NotDone(reason) = &mut outcome {
-            self.mask_old_format(reason);
-        }
+    pub fn on_outcome(&mut self, operation: u64, outcome: SessionCallOutcome) -> bool {
         match self.waiters.remove(&operation) {
             Some(Waiter::Command(reply)) => drop(reply.send(outcome)),
             Some(Waiter::Pipeline { pipe, tag, command }) => {
@@ -169,22 +165,9 @@ impl SimulatedEventLoop {
         true
     }
 
-    pub fn on_transaction_outcome(&mut self, operation: u64, mut outcome: TransactionOutcome) {
-        if let TransactionOutcome::NotDone(reason) = &mut outcome {
-            self.mask_old_format(reason);
-        }
+    pub fn on_transaction_outcome(&mut self, operation: u64, outcome: TransactionOutcome) {
         if let Some(Waiter::Transaction(reply)) = self.waiters.remove(&operation) {
             drop(reply.send(outcome));
-        }
-    }
-
-    /// As in the real event loop, a server that still refuses the known format is only unavailable.
-    fn mask_old_format(&self, reason: &mut NotDoneReason) {
-        let NotDoneReason::Refused(refusal) = reason else { return };
-        if *refusal == Refusal::FormatNotFinalized
-            || *refusal == Refusal::Unsupported && self.inbox.0.format.is_format_3()
-        {
-            *refusal = Refusal::Busy;
         }
     }
 }

@@ -24,10 +24,6 @@ impl MetaServer {
             MetaInput::ServerUp { link, member, worker } => {
                 self.on_link_up(link, ControlLink { member, worker })
             }
-            MetaInput::OlderServer { link, server, format } => {
-                self.format.on_older_link(link, server, format);
-                false
-            }
             MetaInput::ServerDown { link } => {
                 self.on_link_down(now, link);
                 false

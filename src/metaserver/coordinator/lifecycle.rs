@@ -14,7 +14,7 @@ use crate::detector::HealthTransition;
 use crate::effect::{MetaEvent, SettingsChangeSource};
 use crate::registry::{ControlLink, PendingRegistration, RegistrationDecision};
 use crate::state::InitialViewMessage;
-use crate::{catch_up, registry, repair};
+use crate::{catch_up, format, registry, repair};
 
 impl MetaServer {
     /// Returns whether the link belongs to a live incarnation.
@@ -40,7 +40,6 @@ impl MetaServer {
 
     pub(super) fn on_link_down(&mut self, now: Time, link: LinkId) {
         self.settings.on_link_down(link);
-        self.format.on_link_down(link);
         self.wall_clocks.on_link_down(link);
         if let Some(stop) = &mut self.stop {
             stop.on_link_down(now);
@@ -170,6 +169,7 @@ impl MetaServer {
         if !self.registry.has_pending()
             || self.catch_up.is_some()
             || self.clock.awaits_survivor(state)
+            || format::is_outdated(&self.ledger)
         {
             return;
         }
@@ -207,9 +207,8 @@ impl MetaServer {
         has_data: bool,
         lost: &BTreeSet<KeySet>,
     ) -> Member {
-        if let Some(format) = self.format.initial_format(self.state(now)) {
-            let cx = &mut context!(self, now);
-            self.settings.raise_format(cx, format, SettingsChangeSource::Creation);
+        if format::is_new_cluster(&self.ledger) {
+            self.settings.raise_format(&mut context!(self, now), SettingsChangeSource::Creation);
             self.apply_changed_settings();
         }
         let server = registration.server;

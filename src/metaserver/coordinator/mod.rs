@@ -44,8 +44,7 @@ use crate::catch_up::OutdatedStateCatchUp;
 use crate::clock::TtlClockRelay;
 use crate::context::ClusterStateRef;
 use crate::detector::FailureDetector;
-use crate::effect::{MetaEffect, MetaEvent, MetaInput};
-use crate::format::FormatGate;
+use crate::effect::{MetaEffect, MetaEvent, MetaInput, SettingsChangeSource};
 use crate::placement::Placement;
 use crate::raise::RevisionRaise;
 use crate::rebuild::RebuiltState;
@@ -77,7 +76,6 @@ pub struct MetaServer {
     repair: Repair,
     spawner: SpawnScheduler,
     settings: SettingsSync,
-    format: FormatGate,
     clock: TtlClockRelay,
     wall_clocks: WallClocks,
     raise: RevisionRaise,
@@ -107,7 +105,6 @@ impl MetaServer {
             repair: Repair::new(&options, &ledger),
             spawner: SpawnScheduler::default(),
             settings: SettingsSync::default(),
-            format: FormatGate::default(),
             clock: TtlClockRelay::new(&ledger),
             wall_clocks: WallClocks::new(options.wall_ahead_ms),
             raise: RevisionRaise::default(),
@@ -141,6 +138,9 @@ impl MetaServer {
             return;
         }
         self.settings.apply_file_edit(&mut context!(self, now));
+        if crate::format::is_outdated(&self.ledger) && self.settings.may_raise_format() {
+            self.settings.raise_format(&mut context!(self, now), SettingsChangeSource::Finalize);
+        }
         self.apply_changed_settings();
         self.reconcile_servers(now);
         if !self.ledger.cluster().initialized {
@@ -252,7 +252,6 @@ impl MetaServer {
         let old = std::mem::replace(self, MetaServer::new(options, records, now));
         self.ledger.overwrite(&old.ledger);
         (self.outbox, self.spawner, self.settings) = (old.outbox, old.spawner, old.settings);
-        self.format = old.format;
         for (&server, location) in old.placement.locations() {
             self.placement.on_location(&self.ledger, server, location);
         }

@@ -32,7 +32,14 @@ impl MetaServer {
         self.ledger.current_settings()
     }
 
-    /// The cluster's format version. The driver refuses servers that do not support it.
+    /// Whether the cluster is still at an earlier version's format. The driver then exits if a
+    /// server of such a version connects (rule 35).
+    #[must_use]
+    pub fn has_outdated_format(&self) -> bool {
+        crate::format::is_outdated(&self.ledger)
+    }
+
+    /// The cluster's format version.
     #[must_use]
     pub fn format(&self) -> FormatVersion {
         self.ledger.format()

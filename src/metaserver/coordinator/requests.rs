@@ -8,13 +8,12 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, ReplicationChange,
     SettingsRequest,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
 
 use super::MetaServer;
 use crate::context::ClusterStateRef;
-use crate::effect::{MetaEffect, SettingsChangeSource};
+use crate::effect::MetaEffect;
 use crate::status::StatusReporter;
 use crate::stop::ClusterStop;
 use crate::{placement, repair, replication};
@@ -125,8 +124,9 @@ impl MetaServer {
                 self.apply_changed_settings();
                 (answer, true)
             }
-            ClusterRequest::FinalizeFormat => (self.raise_format(now, FormatVersion::V2), false),
-            ClusterRequest::RaiseFormat(format) => (self.raise_format(now, format), false),
+            ClusterRequest::FinalizeFormat | ClusterRequest::RaiseFormat(_) => {
+                (crate::format::answer(&self.ledger), false)
+            }
             ClusterRequest::Revive { sets } => (self.repair.revive(cx, sets), true),
             ClusterRequest::TakeBack { set, from } => (self.repair.take_back(cx, set, from), true),
             ClusterRequest::AcceptLoss { sets } => (repair::accept_loss(cx.ledger, &sets), false),
@@ -164,15 +164,6 @@ impl MetaServer {
                 (self.fence(now, member), true)
             }
         }
-    }
-
-    fn raise_format(&mut self, now: Time, format: FormatVersion) -> ClusterAnswer {
-        if self.format.status(self.state(now), &self.settings).is_some_and(|it| it.can_finalize()) {
-            let cx = &mut context!(self, now);
-            self.settings.raise_format(cx, format, SettingsChangeSource::Finalize);
-            self.apply_changed_settings();
-        }
-        self.format.answer(self.state(now), &self.settings)
     }
 
     fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
@@ -243,7 +234,6 @@ impl MetaServer {
             placement: &self.placement,
             repair: &self.repair,
             settings: &self.settings,
-            format: &self.format,
             wall_clocks: &self.wall_clocks,
         }
     }

@@ -84,7 +84,6 @@ impl InputSchedulingClass {
                 _ => (false, false),
             },
             MetaInput::ServerUp { .. }
-            | MetaInput::OlderServer { .. }
             | MetaInput::ServerDown { .. }
             | MetaInput::DiskFull { .. }
             | MetaInput::DiskWritable

@@ -7,7 +7,6 @@ use std::num::NonZeroU16;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicationChange, ToServer,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Op, ServerId};
 use tandem_protocol::view::SetState;
@@ -25,9 +24,9 @@ fn set_floor(cluster: &mut MetaHarness, floor: u16) -> ClusterAnswer {
     set(cluster, ReplicationChange::MinWriteCopies(NonZeroU16::new(floor).expect("not 0")))
 }
 
-/// A cluster of two servers at format 2.
-fn finalized(options: MetaOptions) -> MetaHarness {
-    let mut cluster = MetaHarness::empty(MetaOptions { new_format: FormatVersion::V2, ..options });
+/// A cluster of two servers.
+fn two_servers(options: MetaOptions) -> MetaHarness {
+    let mut cluster = MetaHarness::empty(options);
     cluster.read_file(cluster.file(&[1, 2]));
     (1..=2).for_each(|server| cluster.start(ServerId(server)));
     (1..=2).for_each(|server| super::format::confirm(&mut cluster, server));
@@ -54,7 +53,7 @@ fn all_servers_hold_every_key_set_until_a_number_is_set() {
 
 #[test]
 fn an_unlisted_server_keeps_the_replicas_that_writes_need() {
-    let mut cluster = finalized(settings(2, 2, 2));
+    let mut cluster = two_servers(settings(2, 2, 2));
     assert_eq!(set(&mut cluster, ReplicationChange::Everywhere), ClusterAnswer::Moving { left: 0 });
     assert_eq!(set_floor(&mut cluster, 2), ClusterAnswer::Moving { left: 0 });
     cluster.read_file(cluster.file(&[1]));
@@ -66,7 +65,7 @@ fn an_unlisted_server_keeps_the_replicas_that_writes_need() {
 
 #[test]
 fn a_drain_ends_when_the_server_is_unlisted() {
-    let mut cluster = finalized(settings(2, 4, 1));
+    let mut cluster = two_servers(settings(2, 4, 1));
     let drain = ClusterRequest::Drain { server: ServerId(2), drained: true };
     cluster.until("it is empty", |it| it.ask(drain.clone()) == ClusterAnswer::Moving { left: 0 });
     cluster.read_file(cluster.file(&[1]));
@@ -78,9 +77,7 @@ fn a_drain_ends_when_the_server_is_unlisted() {
 #[test]
 fn the_write_floor_is_checked_and_sent_on_every_link() {
     let refused = ClusterAnswer::Refused;
-    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
-    assert_eq!(set_floor(&mut cluster, 2), refused(ClusterRefusal::FormatNotFinalized));
-    let mut cluster = finalized(settings(2, 1, 2));
+    let mut cluster = two_servers(settings(2, 1, 2));
     assert_eq!(set_floor(&mut cluster, 3), refused(ClusterRefusal::AboveReplicas { replicas: 2 }));
     assert_eq!(set_floor(&mut cluster, 2), ClusterAnswer::Moving { left: 0 });
     cluster.sent.clear();
@@ -100,7 +97,8 @@ fn an_ex_member_is_promoted_only_if_no_server_can_have_a_lower_floor() {
         (2, &[1, 2], &[], false),
         (1, &[2], &[], false),
     ] {
-        let mut cluster = finalized(MetaOptions { min_write_copies: in_file, ..settings(2, 1, 2) });
+        let mut cluster =
+            two_servers(MetaOptions { min_write_copies: in_file, ..settings(2, 1, 2) });
         let set_floors = |cluster: &mut MetaHarness, floors: &[u16]| {
             for &floor in floors {
                 assert_eq!(set_floor(cluster, floor), ClusterAnswer::Moving { left: 0 });

@@ -6,6 +6,8 @@ use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Revocations, RevokedCertificate,
     SettingsRequest, ToMeta, ToServer,
 };
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::{
     SettingsError, SettingsFile, SettingsFileOrigin, VersionedSettings,
 };
@@ -28,6 +30,16 @@ fn edited() -> MetaHarness {
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     cluster.read_file(file(&cluster, (1, 10), &["a", "b"]));
     cluster.read_file(file(&cluster, (1, 20), &["a", "c"]));
+    // These servers have registered before there were settings that could hold the format.
+    for record in &mut cluster.disk {
+        if let MetaRecord::Settings(row) = record {
+            row.current.format = FormatVersion::LATEST;
+        }
+    }
+    let held = VersionedSettings { format: FormatVersion::LATEST, ..current(&cluster) };
+    restart(&mut cluster, (1, 20), &["a", "c"]);
+    (1..=2).for_each(|server| report(&mut cluster, server, &held));
+    cluster.run(SETTLED);
     assert_eq!(clients(&cluster), (2, "a c".to_owned()));
     cluster
 }
@@ -159,7 +171,8 @@ fn a_state_without_settings_prefers_the_servers_to_its_file() {
         assert_eq!(clients(&cluster), (0, "stale".to_owned()));
         if let Some(version) = held {
             let settings = file(&cluster, (1, 0), &["a"]).settings;
-            let held = VersionedSettings { version, settings, ..current(&cluster) };
+            let format = FormatVersion::LATEST;
+            let held = VersionedSettings { version, settings, format, ..current(&cluster) };
             report(&mut cluster, 1, &held);
         }
         cluster.run(SETTLED);

@@ -95,7 +95,7 @@ fn check_intact(
     session: &Session,
     options: CutoverOptions,
 ) -> Result<(), BackupError> {
-    match block_on(session.count_keys_without_scan(None)) {
+    match block_on(session.count_keys()) {
         Err(error) if error.kind() == ErrorKind::DataLost => {}
         Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error.into()),
         Ok(_) | Err(_) => return Ok(()),

@@ -164,12 +164,6 @@ impl Follower<'_> {
     }
 
     fn follow(&mut self) -> Result<(), BackupError> {
-        let session = self.task.context.session();
-        if !self.block_on(session.supports_format_3(b""))? {
-            return Err(BackupError::refused(
-                "it needs format 3; run `tandem admin finalize-format`",
-            ));
-        }
         let mut applier = match self.take_over(FollowStart::Continue) {
             Ok(applier) => applier,
             Err(interruption) => return result_of(interruption),

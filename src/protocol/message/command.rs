@@ -59,7 +59,7 @@ pub enum Command {
     Watch { set: KeySet, prefix: Key, after: Option<Position>, bytes_max: u32 },
 
     // The remaining commands need format 2 (rule 35).
-    /// Like `GetWithTtl`, but takes turns with other such reads of the key (rule 37).
+    /// Like `GetWithTtl`. Clients up to version 0.2.0 send it before they retry a transaction.
     GetForUpdate { key: Key },
     /// Like `Stat`, but waits up to `timeout_ms` until the key's revision differs from `seen`,
     /// which is `None` for an absent key (rule 55).
@@ -351,10 +351,10 @@ impl Command {
         }
     }
 
-    /// Returns true for the commands that are refused at format 1 (rule 35).
+    /// Returns true for the commands that work on intents, leases and other system rows (rule 47).
     #[must_use]
     #[inline]
-    pub fn needs_format_2(&self) -> bool {
+    pub fn uses_system_rows(&self) -> bool {
         matches!(
             self,
             Command::GetForUpdate { .. }
@@ -375,16 +375,6 @@ impl Command {
         )
     }
 
-    /// Returns true for the commands that are refused below format 3 (rule 35).
-    #[must_use]
-    #[inline]
-    pub fn needs_format_3(&self) -> bool {
-        match self {
-            Command::Batch(it) => it.needs_format_3(),
-            _ => matches!(self, Command::KeepAlive { .. }),
-        }
-    }
-
     /// Returns true for the commands that only servers and administrators may send.
     #[must_use]
     #[inline]
@@ -396,7 +386,7 @@ impl Command {
     #[must_use]
     #[inline]
     pub fn allows_primary_ack(&self) -> bool {
-        self.is_write() && !self.needs_format_2()
+        self.is_write() && !self.uses_system_rows()
     }
 
     /// Returns true for a long poll, which may stay unanswered for a long time.

@@ -8,9 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    BATCH_STEPS_MAX, Batch, Condition, Requirement, ScriptCall, Step, StepAction, bounded,
-};
+use super::{BATCH_STEPS_MAX, Batch, ScriptCall, bounded};
 use crate::limits::KEY_SETS_MAX;
 use crate::types::{KeySet, Revision};
 
@@ -138,29 +136,5 @@ impl BatchCommand {
             | BatchRole::Upload { .. }
             | BatchRole::Script(_) => None,
         }
-    }
-
-    /// Whether the command is refused below format 3 (rule 35).
-    #[must_use]
-    pub fn needs_format_3(&self) -> bool {
-        let is_new = |step: &Step| {
-            matches!(
-                step.action,
-                StepAction::MoveOut
-                    | StepAction::MoveIn
-                    | StepAction::Extend(_)
-                    | StepAction::Rehearse(_)
-            )
-        };
-        let is_reserved = |it: &Condition| matches!(it.requires, Requirement::Reserved(..));
-        let commits_own_intent = matches!(&self.role, BatchRole::Commit { id, intents }
-            if self.batch.is_empty() && intents.last().is_some_and(|it| it.set == id.record_set));
-        matches!(
-            self.role,
-            BatchRole::Upload { .. } | BatchRole::Stage { .. } | BatchRole::Script(_)
-        ) || commits_own_intent
-            || self.batch.conditions.iter().any(is_reserved)
-            || self.batch.is_draining()
-            || self.batch.steps.iter().any(is_new)
     }
 }

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, IdentityRole};
-use crate::message::{FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURES, Hello, HelloAck, LinkPurpose};
+use crate::message::{FEATURES, FEATURES_OF_0_2_0, Hello, HelloAck, LinkPurpose};
 use crate::row::FormatVersion;
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
@@ -60,8 +60,7 @@ pub enum HelloRefusal {
     OlderServer { format: FormatVersion },
     /// The dialler is a server that has seen later voters than this metaserver (rule 67).
     OutdatedVoters,
-    /// This metaserver is a standby, and hears the active one from this address. Requires
-    /// `FEATURE_VOTERS`.
+    /// This metaserver is a standby, and hears the active one from this address.
     ActiveAt(std::net::SocketAddr),
 }
 
@@ -136,7 +135,7 @@ impl fmt::Display for HelloRefusal {
             ),
             HelloRefusal::OlderServer { format } => write!(
                 f,
-                "the cluster is at format {format}, which this version of the server does not \
+                "the cluster needs format {format}, which this version of the server does not \
                  support; upgrade the server"
             ),
         }
@@ -196,25 +195,15 @@ pub fn is_status_link(party: &Identity, acceptor: IdentityRole, hello: &Hello) -
         && hello.from.is_none()
 }
 
-/// Checks that a server with these features may be part of a cluster at `format` (rule 35).
+/// Checks that a server or metaserver with these features may be part of the cluster (rule 35).
 ///
 /// # Errors
-/// The server is too old.
-pub fn check_format(format: FormatVersion, features: u64) -> Result<(), HelloRefusal> {
-    if format <= latest_format(features) {
+/// The process is older than version 0.2.0.
+pub fn check_version(features: u64) -> Result<(), HelloRefusal> {
+    if features & FEATURES_OF_0_2_0 == FEATURES_OF_0_2_0 {
         Ok(())
     } else {
-        Err(HelloRefusal::OlderServer { format })
-    }
-}
-
-/// The highest format that a process with these features supports.
-#[must_use]
-pub fn latest_format(features: u64) -> FormatVersion {
-    match (features & FEATURE_FORMAT_2 != 0, features & FEATURE_FORMAT_3 != 0) {
-        (true, true) => FormatVersion::V3,
-        (true, false) => FormatVersion::V2,
-        (false, _) => FormatVersion::V1,
+        Err(HelloRefusal::OlderServer { format: FormatVersion::LATEST })
     }
 }
 

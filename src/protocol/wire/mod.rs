@@ -28,8 +28,8 @@ pub use frame::{
     Frame, FrameBuf, FrameDecoder, HEAD_BYTES, SharedFrames, WireError, frame_bytes, request_of,
 };
 pub use hello::{
-    AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_format, check_identity,
-    client_hello, is_status_link, latest_format,
+    AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_identity, check_version,
+    client_hello, is_status_link,
 };
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{

@@ -67,12 +67,6 @@ pub fn rejected(reason: Rejection) -> RespReply {
 pub fn commit_failed(error: &CommitError) -> RespReply {
     match error {
         CommitError::Failed(error) => error_reply(error),
-        CommitError::Apart { .. } => RespReply::error(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Run `tandem admin \
-             finalize-format` to enable transactions on any keys, use the same {{tag}} in all keys \
-             (requires hash_tags = true), or start the sidecar with --resp-split to run MULTI \
-             without atomicity"
-        )),
         _ => RespReply::error(format!("ERR {error}")),
     }
 }
@@ -114,7 +108,7 @@ pub fn not_an_integer() -> RespReply {
     RespReply::error("ERR value is not an integer or out of range")
 }
 
-/// The error of a command that has changed `changed` keys although some groups failed.
+/// The error of a command that has changed `changed` keys although it failed for others.
 #[must_use]
 pub fn combine(mut errors: Vec<RespReply>, changed: usize) -> RespReply {
     let is_unknown = |error: &RespReply| matches!(error, RespReply::Error(Failure::Unknown(_)));

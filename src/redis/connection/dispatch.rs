@@ -168,7 +168,7 @@ impl RespConnection {
         if self.queue.is_empty() {
             return parsed;
         }
-        self.server.cluster.refresh_format();
+        self.server.cluster.prefetch_partitioner();
         self.flush().await;
         self.parse(call).await
     }

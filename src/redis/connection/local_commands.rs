@@ -2,7 +2,6 @@
 //! others.
 
 use bytes::Bytes;
-use tandem_protocol::database::Database;
 
 use super::RespConnection;
 use super::client_commands::{self, checked_name};
@@ -49,7 +48,10 @@ impl RespConnection {
             LocalCommand::PubSub => {
                 self.server.cluster.user().subscribers.describe(&args[1], &args[2..])
             }
-            LocalCommand::Select(database) => self.select(database).await,
+            LocalCommand::Select(database) => {
+                self.database = database;
+                Ok(RespReply::OK)
+            }
             LocalCommand::Quit => {
                 self.socket.is_closing = true;
                 Ok(RespReply::OK)
@@ -109,16 +111,6 @@ impl RespConnection {
         socket.unanswered.set_mode(ClientReplyMode::On);
         socket.version = RespVersion::Resp2;
         socket.needs_auth = self.server.cluster.options.needs_auth();
-    }
-
-    async fn select(&mut self, database: Database) -> Result<RespReply, RespReply> {
-        if database != Database::DEFAULT && !self.server.cluster.fetch_format_2().await? {
-            return Err(RespReply::error(
-                "ERR the databases 1 to 15 need format 2; run `tandem admin finalize-format`",
-            ));
-        }
-        self.database = database;
-        Ok(RespReply::OK)
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {

@@ -216,15 +216,6 @@ impl RespConnection {
                     });
                 }
             }
-            ExecOutcome::MustSplit => {
-                for call in calls {
-                    let call = CommandCall { database: self.database, ..call };
-                    let parsed = self.parse(&call).await;
-                    let is_read = !call.spec.is_write && !matches!(parsed, ParsedCommand::Eval(_));
-                    let reply = Box::pin(self.run(&call, parsed)).await;
-                    replies.push(if is_read { limit(reply) } else { reply });
-                }
-            }
         }
         Ok(RespReply::Array(replies))
     }

@@ -107,7 +107,6 @@ impl CommandQueue {
         let cluster = &self.executor.cluster;
         let is_unordered = cluster.options.is_unordered;
         !self.coalesced.is_empty()
-            && (cluster.is_format_2() || !self.coalesced.writes(&command.key))
             && self.coalesced.accepts(command, is_unordered, cluster.session.inline_bytes_max())
             && !cluster.is_contended(parsed)
     }
@@ -205,10 +204,7 @@ impl CommandQueue {
                     }
                     executor.reply_to(command, &mut results).await
                 }
-                CommandOutcome::Failed(error)
-                    if is_large_read(&error)
-                        || executor.is_oversized(std::slice::from_ref(&command), &error).await =>
-                {
+                CommandOutcome::Failed(error) if is_large_read(&error) || error.is_oversized() => {
                     let run = async || match is_large_read(&error) {
                         true => Box::pin(executor.run_batch(command)).await,
                         false => Box::pin(script_groups::run_oversized(executor, command)).await,
@@ -241,7 +237,7 @@ impl CommandQueue {
 
     fn new_pipeline(&mut self, commands: &[ParsedCommand], steps: usize) -> RespPipeline {
         let partitioner = self.executor.cluster.known_partitioner();
-        let partitioner = partitioner.expect("it is known before the format");
+        let partitioner = partitioner.expect("there is no pipeline without it");
         let recent_sets = self.executor.recent_sets.take();
         let mut pipeline = RespPipeline::new(partitioner, steps).with_recent_sets(recent_sets);
         for command in commands.iter().filter(|command| command.operations().next().is_some()) {

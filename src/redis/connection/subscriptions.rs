@@ -75,7 +75,7 @@ impl Subscriptions {
                 [] => all.values().collect(),
                 _ => names.iter().filter_map(|name| all.get(name)).collect(),
             };
-            Subscription::catch_up(&socket.server.pubsub, &executor.session, &ending).await;
+            Subscription::catch_up(&executor.session, &ending).await;
         }
         for reply in self.apply(socket, executor, command, names).await {
             socket.reply(reply).await;
@@ -85,7 +85,7 @@ impl Subscriptions {
     /// Buffers the messages that are already published, before all subscriptions end.
     pub async fn deliver_published(&mut self, socket: &mut ClientSocket, executor: &Executor) {
         let all: Vec<_> = self.by_name.iter().flat_map(BTreeMap::values).collect();
-        Subscription::catch_up(&socket.server.pubsub, &executor.session, &all).await;
+        Subscription::catch_up(&executor.session, &all).await;
         self.buffer_all_messages(socket);
     }
 

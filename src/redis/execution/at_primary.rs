@@ -228,10 +228,7 @@ async fn send(
     conditions.extend(guards.clone());
     let conditions = conditions.into_iter().map(|(key, only)| Condition::new(key, only));
     let conditions = Vec::from_iter(conditions);
-    let Some(first) = conditions.first().filter(|_| conditions.len() <= SCRIPT_KEYS_MAX) else {
-        return Ok(Answer::Declined);
-    };
-    if !session.supports_format_3(&first.key).await.map_err(|error| error_reply(&error))? {
+    if conditions.is_empty() || conditions.len() > SCRIPT_KEYS_MAX {
         return Ok(Answer::Declined);
     }
     let is_read_only = commands.iter().all(|(call, parsed)| match parsed {

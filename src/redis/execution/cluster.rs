@@ -24,7 +24,6 @@ use super::offload::{ELEMENTS_MIN, offload};
 use super::pipelines::PipelineRunner;
 use super::waiting_scripts::WaitingScripts;
 use crate::commands::databases::{CommandScope, check_name, name_bytes_max, name_too_long};
-use crate::commands::errors::error_reply;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::may_compile_slowly;
 use crate::commands::user::UserState;
@@ -81,11 +80,9 @@ pub struct ClusterAccess {
     pub(super) pipelines: PipelineRunner,
     /// The buffers into which replies go, if there are connections.
     pub buffers: OnceCell<Arc<BufferBudget>>,
-    /// The format version (rule 35) is tracked, so that a sidecar switches without a restart.
-    is_format_2: Cell<bool>,
-    is_fetching_format: Cell<bool>,
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
+    is_fetching_partitioner: Cell<bool>,
     /// By database.
     scopes: [CommandScope; Database::COUNT as usize],
 }
@@ -111,8 +108,7 @@ impl ClusterAccess {
             client,
             session,
             buffers: OnceCell::new(),
-            is_format_2: Cell::new(false),
-            is_fetching_format: Cell::new(false),
+            is_fetching_partitioner: Cell::new(false),
             partitioner: Cell::new(None),
         })
     }
@@ -124,41 +120,10 @@ impl ClusterAccess {
     /// The mode for a command that a client has just sent.
     pub fn mode(&self) -> Mode {
         Mode {
-            is_format_2: self.is_format_2(),
+            knows_key_sets: self.known_partitioner().is_some(),
             is_unordered: self.options.is_unordered,
             value_bytes_max: self.session.inline_bytes_max(),
             is_alone: false,
-        }
-    }
-
-    /// Whether the cluster is known to have format 2. If so, `known_partitioner` has a value.
-    pub fn is_format_2(&self) -> bool {
-        self.is_format_2.get()
-    }
-
-    /// Whether the cluster has format 2. The client caches a negative answer for a second.
-    ///
-    /// # Errors
-    /// No primary responded.
-    pub async fn fetch_format_2(&self) -> Result<bool, RespReply> {
-        if !self.is_format_2()
-            && self.session.supports_format_2().await.map_err(|error| error_reply(&error))?
-        {
-            self.partitioner().await?;
-            self.is_format_2.set(true);
-        }
-        Ok(self.is_format_2())
-    }
-
-    /// Fetches the version in the background.
-    pub fn refresh_format(self: &Rc<ClusterAccess>) {
-        if !self.is_format_2() && !self.is_fetching_format.replace(true) {
-            let cluster = self.clone();
-            spawn_local(async move {
-                // After an error, the next pipeline tries again.
-                let _ = cluster.fetch_format_2().await;
-                cluster.is_fetching_format.set(false);
-            });
         }
     }
 
@@ -250,6 +215,18 @@ impl ClusterAccess {
         }
         self.partitioner.set(Some(partitioner));
         Ok(partitioner)
+    }
+
+    /// Fetches the partitioner in the background, unless it is known.
+    pub fn prefetch_partitioner(self: &Rc<ClusterAccess>) {
+        if self.known_partitioner().is_none() && !self.is_fetching_partitioner.replace(true) {
+            let cluster = self.clone();
+            spawn_local(async move {
+                // After an error, the next pipeline tries again.
+                let _ = cluster.partitioner().await;
+                cluster.is_fetching_partitioner.set(false);
+            });
+        }
     }
 
     pub fn known_partitioner(&self) -> Option<Partitioner> {

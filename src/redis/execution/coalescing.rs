@@ -144,12 +144,6 @@ impl CoalescedCommands {
         self.by_key.find(hash, |it| self.operations[it.1].key == key).map(|it| it.1)
     }
 
-    /// Whether the batch has a write of `key`.
-    #[must_use]
-    pub fn writes(&self, key: &Bytes) -> bool {
-        self.find(hash(key), key).is_some_and(|index| self.operations[index].op.is_write())
-    }
-
     /// Whether a command can join the batch.
     #[must_use]
     pub fn accepts(

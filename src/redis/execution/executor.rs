@@ -18,13 +18,13 @@ use super::coalescing::CoalescedCommands;
 use super::lease_ttls::LeaseTtlResolver;
 use super::offload::build_reply;
 use super::pipelines::{RespPipeline, execute_unreserved, needs_reservation};
-use super::{keyspace, optimistic, per_key_set, script_groups};
+use super::{keyspace, optimistic, script_groups};
 use crate::commands::CommandCall;
 use crate::commands::errors::error_reply;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
 use crate::commands::reply_format::ReplyFormat;
-use crate::plan::{Mode, Route, StepsStrategy, depends_on_format, plan};
+use crate::plan::{Mode, Route, StepsStrategy, plan};
 use crate::resp::reply::RespReply;
 
 /// An `Err` is a failure of the cluster or a limit of the sidecar. An error that depends on the
@@ -72,11 +72,8 @@ impl Executor {
 
     /// Runs a command that is not local, without blocking and without sharing its commit.
     pub async fn run_alone(&self, call: &CommandCall, parsed: ParsedCommand) -> CommandResult {
-        use StepsStrategy::{Batch, PerKeySet, Request};
+        use StepsStrategy::{Batch, Request};
 
-        if depends_on_format(&parsed) {
-            self.cluster.fetch_format_2().await?;
-        }
         let mode = Mode { is_alone: true, ..self.cluster.mode() };
         match (plan(call, &parsed, mode), parsed) {
             (_, ParsedCommand::Reply(reply)) => Ok(reply),
@@ -84,9 +81,6 @@ impl Executor {
                 keyspace::run(self, call.database, &command).await
             }
             (Route::Steps(Request), ParsedCommand::SingleKey(command)) => self.send(command).await,
-            (Route::Steps(PerKeySet), ParsedCommand::Compound(operations, aggregation)) => {
-                per_key_set::run(&self.cluster, &self.session, operations, aggregation).await
-            }
             (Route::Steps(Batch), ParsedCommand::Atomic(AtomicCommand::PutNew(pairs))) => {
                 self.put_new(pairs).await.map_err(|error| error_reply(&error))
             }
@@ -121,23 +115,6 @@ impl Executor {
         )))
     }
 
-    /// Whether `error` says that commands are too large for a batch, and an optimistic transaction
-    /// may still run them. It reads pages in several requests, and at format 3 stages its writes.
-    pub async fn is_oversized(&self, commands: &[ParsedCommand], error: &Error) -> bool {
-        let mut operations = commands.iter().flat_map(ParsedCommand::operations);
-        error.transaction_limit().is_some()
-            && operations.any(|operation| operation.op.is_collection())
-            || error.is_oversized() && self.can_stage(commands).await
-    }
-
-    /// Whether the primary of the commands' first key has format 3.
-    pub(super) async fn can_stage(&self, commands: &[ParsedCommand]) -> bool {
-        let Some(first) = commands.iter().flat_map(ParsedCommand::operations).next() else {
-            return false;
-        };
-        self.session.supports_format_3(&first.key).await.unwrap_or(false)
-    }
-
     async fn send(&self, command: KeyCommand) -> CommandResult {
         let mut requests = CoalescedCommands::default();
         requests.add(command);
@@ -154,17 +131,8 @@ impl Executor {
             (Ok(results), parsed) => {
                 Ok(self.reply_to(parsed, &mut results.expect("there is no condition")).await)
             }
-            (Err(error), parsed)
-                if self.is_oversized(std::slice::from_ref(&parsed), &error).await =>
-            {
+            (Err(error), parsed) if error.is_oversized() => {
                 Box::pin(script_groups::run_oversized(self, parsed)).await
-            }
-            (Err(error), ParsedCommand::Compound(operations, aggregation))
-                if self.cluster.options.allow_split
-                    && error.transaction_limit().is_some()
-                    && aggregation != ReplyAggregation::First =>
-            {
-                per_key_set::run(&self.cluster, &self.session, operations, aggregation).await
             }
             (Err(error), _) => Err(error_reply(&error)),
         }

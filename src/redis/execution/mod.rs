@@ -34,7 +34,6 @@ mod listing;
 pub mod multi;
 pub mod offload;
 mod optimistic;
-mod per_key_set;
 pub mod pipelines;
 pub mod push_back;
 mod reads;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | all consist of steps | one batch, with the watches as conditions |
 //! | include a script, a procedure or a listing | run by the primary, or optimistically |
-//! | are too large for a batch, or the cluster is at format 1 | an optimistic transaction |
+//! | are too large for a batch | an optimistic transaction |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +31,6 @@ pub enum ExecOutcome {
     /// For each command, its reply or a local command that has not run.
     Committed(Vec<ParsedCommand>),
     WatchedKeyChanged,
-    /// The commands cannot be atomic, and `--resp-split` lets them run separately.
-    MustSplit,
 }
 
 impl From<TransactionResults> for ExecOutcome {
@@ -53,7 +51,7 @@ pub async fn watch(
     let valid = names.iter().filter(|name| executor.cluster.check_key(database, name).is_ok());
     let keys = valid.map(|name| database.key(name));
     let new: BTreeSet<Bytes> = keys.filter(|key| !guards.contains_key(key)).collect();
-    check_watch_size(executor, guards, &new).await?;
+    check_watch_size(executor, guards, &new)?;
     for keys in Vec::from_iter(new).chunks(TRANSACTION_KEYS_MAX) {
         let answers =
             submit_all(&executor.session, keys.iter().map(|key| (key, &KeyOp::Stat))).await;
@@ -67,7 +65,7 @@ pub async fn watch(
 }
 
 /// The watched keys count as reads of the transaction. They are added up once in 1,024 keys.
-async fn check_watch_size(
+fn check_watch_size(
     executor: &Executor,
     guards: &WatchGuards,
     new: &BTreeSet<Bytes>,
@@ -79,12 +77,12 @@ async fn check_watch_size(
     let bytes: usize =
         guards.keys().chain(new).map(|key| key.len() + size_of::<(Bytes, Only)>()).sum();
     let bytes_max = executor.cluster.options.transaction_bytes_max;
-    let limit = match executor.cluster.fetch_format_2().await? {
-        false => format!("{TRANSACTION_KEYS_MAX} keys"),
-        true if bytes > bytes_max => format!("{bytes_max} bytes of keys (--resp-transaction-size)"),
-        true => return Ok(()),
-    };
-    Err(RespReply::error(format!("ERR a client can watch at most {limit}")))
+    if bytes > bytes_max {
+        return Err(RespReply::error(format!(
+            "ERR a client can watch at most {bytes_max} bytes of keys (--resp-transaction-size)"
+        )));
+    }
+    Ok(())
 }
 
 /// Runs the queued commands atomically, if all guards hold.
@@ -93,28 +91,11 @@ pub async fn exec(
     calls: &[CommandCall],
     guards: &WatchGuards,
 ) -> Result<ExecOutcome, RespReply> {
-    let Executor { cluster, session, .. } = executor;
-    let may_split = cluster.options.allow_split && guards.is_empty();
-    let is_format_2 = cluster.fetch_format_2().await?;
-    if may_split && !is_format_2 {
-        let keys = Vec::from_iter(calls.iter().flat_map(|call| cluster.stored_keys(call)));
-        if !session.are_together(&keys).await.map_err(|error| error_reply(&error))? {
-            return Ok(ExecOutcome::MustSplit);
-        }
-    }
-    if is_format_2 && let Some(commands) = parse_steps(cluster, calls) {
+    if let Some(commands) = parse_steps(&executor.cluster, calls) {
         let conditions = guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
         match executor.execute_steps(&commands, conditions.collect()).await {
             Ok(results) => return Ok(results.map(|results| replies(commands, results)).into()),
-            Err(error) if !error.is_oversized() => return Err(error_reply(&error)),
-            Err(error)
-                if may_split
-                    && error.transaction_limit().is_some()
-                    && !executor.can_stage(&commands).await =>
-            {
-                return Ok(ExecOutcome::MustSplit);
-            }
-            Err(error) if executor.is_oversized(&commands, &error).await => {}
+            Err(error) if error.is_oversized() => {}
             Err(error) => return Err(error_reply(&error)),
         }
     }

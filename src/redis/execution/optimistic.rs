@@ -12,9 +12,8 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::{Commit, CommitError, Only, Session, Transaction, TransactionAttempts};
+use tandem_client::{Commit, Error, Only, Session, Transaction, TransactionAttempts};
 use tandem_os::clock;
-use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
@@ -63,9 +62,6 @@ pub async fn run_calls(
         for key in cluster.stored_keys(call) {
             is_read.entry(key).or_insert(!call.spec.has(CommandFlag::Overwrites));
         }
-    }
-    if is_read.len() > TRANSACTION_KEYS_MAX && !cluster.fetch_format_2().await? {
-        return Err(error_reply(&session.transaction_too_large()));
     }
     let mut held =
         HeldKeys::lock(cluster, is_read.keys().take(LOCKED_KEYS_MAX + 1).cloned().collect())
@@ -138,22 +134,14 @@ impl<'a> HeldKeys<'a> {
         let mut conflicts = 0;
         let cache = &cluster.shared.key_cache;
         let mut contention = cache.contention(self.locks.iter().map(KeyLock::key));
-        let first_key = self.locks.first().map(|lock| lock.key().clone());
         loop {
             let evaluate = async {
-                // Hints and reservations are used only once format 3 is known.
-                if let Some(key) = first_key.as_ref().filter(|_| conflicts == 0) {
-                    session.supports_format_3(key).await.map_err(|error| error_reply(&error))?;
-                }
                 if conflicts == 0 && may_write && contention.is_expected() {
                     attempts.expect_contention().await.map_err(|error| error_reply(&error))?;
                 }
-                // A retry queues for its keys at their primaries (rules 37 and 62).
-                // Without that queue, a backoff would only let another sidecar win every race.
-                let mut transaction = guarded(match cluster.is_format_2() {
-                    true => attempts.begin().await.map_err(|error| error_reply(&error))?,
-                    false => session.transaction(),
-                });
+                // A retry reserves its keys at their primaries (rule 62).
+                let mut transaction =
+                    guarded(attempts.begin().await.map_err(|error| error_reply(&error))?);
                 match apply(&mut transaction).await {
                     // The commit of a stale transaction reports the conflict.
                     Err(_) if transaction.is_stale() => Ok((transaction, Ok(Vec::new()))),
@@ -180,15 +168,17 @@ impl<'a> HeldKeys<'a> {
             let outcome;
             (outcome, attempts) =
                 self.release_on_stall(Box::pin(commit(attempts, transaction, is_large))).await;
-            // At format 1, a script's undeclared keys could replace its error by `CROSSSLOT`.
-            let has_committed = is_committed(outcome)
-                .map_err(|error| results.as_ref().err().cloned().unwrap_or(error))?;
+            // A script's own error says more than that of the commit which validates its reads.
+            let has_committed = outcome
+                .map(|commit| commit != Commit::Conflict)
+                .map_err(|error| results.as_ref().err().cloned().unwrap_or(error_reply(&error)))?;
             cluster.shared.key_locks.clear_suspicion(&self.sets);
             if has_committed {
                 return results.map(Some);
             }
             let check_guards = Box::pin(guarded(session.transaction()).commit());
-            if !is_committed(self.release_on_stall(check_guards).await)? {
+            let checked = self.release_on_stall(check_guards).await;
+            if checked.map_err(|error| commit_failed(&error))? == Commit::Conflict {
                 return Ok(None);
             }
             (conflicts, contention) = (conflicts + 1, Contention::AFTER_CONFLICT);
@@ -203,7 +193,6 @@ impl<'a> HeldKeys<'a> {
                 self.locks.clear();
                 *self = HeldKeys::lock_by(cluster, keys, self.deadline).await?;
             }
-            cluster.refresh_format();
         }
     }
 
@@ -226,15 +215,10 @@ async fn commit(
     mut attempts: TransactionAttempts,
     transaction: Transaction,
     is_large: bool,
-) -> (Result<Commit, CommitError>, TransactionAttempts) {
+) -> (Result<Commit, Error>, TransactionAttempts) {
     let commit = async move { (attempts.commit(transaction).await, attempts) };
     if !is_large || clock::is_virtual() {
         return commit.await;
     }
     offload(move || tokio::runtime::Handle::current().block_on(commit)).await
-}
-
-/// Whether the transaction was committed; false after a conflict.
-fn is_committed(result: Result<Commit, CommitError>) -> Result<bool, RespReply> {
-    Ok(result.map_err(|error| commit_failed(&error))? != Commit::Conflict)
 }

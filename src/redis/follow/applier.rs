@@ -147,10 +147,7 @@ impl StreamApplier {
     /// The import has ended.
     pub async fn delete_all(&mut self) -> Result<(), FollowEnd> {
         let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
-        let session = self.writer.session().clone();
-        let has_format_3 =
-            async || session.supports_format_3(&key).await.map_err(|it| error_reply(&it));
-        if self.writer.options.scope.database.is_none() && self.writer.retry(has_format_3).await? {
+        if self.writer.options.scope.database.is_none() {
             let delete =
                 |planner: &mut BatchPlanner<'_>| planner.add_operation(key.clone(), KeyOp::Delete);
             self.writer.write(&FollowPhase::Loading, delete).await?;

@@ -113,7 +113,7 @@ impl CheckpointWriter {
         };
         let index = KeyIndex::default();
         let mut writer = CheckpointWriter { executor, options, checkpoint, index, margin_ms: 0 };
-        writer.retry(async || cluster.fetch_format_2().await).await?;
+        writer.retry(async || cluster.partitioner().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
         writer.check_ownership().await?;
         writer.read_journal().await?;
@@ -457,7 +457,6 @@ fn execution_options(timeout: Duration) -> SidecarOptions {
         may_flush: false,
         flushable_databases: Vec::new(),
         has_users: false,
-        allow_split: false,
         is_unordered: false,
         reply_bytes_max: TRANSACTION_BYTES_MAX,
         script_time_max: DEFAULT_SCRIPT_TIME,

@@ -256,8 +256,7 @@ async fn poll(
             due.extend(feed.on_reply(&pubsub, polled, result).map(|next| (set, next)));
         }
         for (set, after) in due.drain(..) {
-            let (tag, prefix) =
-                (u64::from(set.0), feed.scope.watched_prefix(pubsub.cluster.is_format_2()));
+            let (tag, prefix) = (u64::from(set.0), feed.scope.watched_prefix());
             positions.insert(tag, (set, after));
             let command =
                 Command::Watch { set, prefix, after: Some(after), bytes_max: PAGE_BYTES_MAX };

@@ -106,7 +106,6 @@ impl PreparedSubscription {
                 "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
             )));
         }
-        pubsub.cluster.fetch_format_2().await?;
         let mut starts = Vec::new();
         let channels = pubsub.cluster.user().channel_database();
         // Every user may receive its invalidations, which do not come from the cluster.
@@ -164,13 +163,13 @@ impl PreparedSubscription {
 
 impl Subscription {
     /// Waits for the messages that are already published to reach the inboxes of `subscriptions`.
-    pub async fn catch_up(pubsub: &PubSub, session: &Session, subscriptions: &[&Subscription]) {
+    pub async fn catch_up(session: &Session, subscriptions: &[&Subscription]) {
         let mut polls: BTreeMap<(*const Feed, KeySet), &Rc<Feed>> = BTreeMap::new();
         for (feed, listener) in subscriptions.iter().flat_map(|it| &it.listeners) {
             polls.extend(listener.key_sets().map(|set| ((Rc::as_ptr(feed), set), feed)));
         }
         let polls = polls.into_iter();
-        join_all(polls.map(|((_, set), feed)| catch_up_poll(pubsub, session, feed, set))).await;
+        join_all(polls.map(|((_, set), feed)| catch_up_poll(session, feed, set))).await;
     }
 }
 
@@ -241,7 +240,7 @@ async fn start_of(
     session: &Session,
     source: &TopicSource,
 ) -> Result<(FeedScope, Vec<(KeySet, Position)>), Error> {
-    let start = positions(pubsub, session, &source.scope, &source.sets).await?;
+    let start = positions(session, &source.scope, &source.sets).await?;
     if let Some(scope) = pubsub.covering_scope(&source.scope) {
         return Ok((scope, start));
     }
@@ -253,7 +252,7 @@ async fn start_of(
     let (mut denied_below, mut allowed) = (0, source.scope.prefix.len());
     while denied_below < allowed {
         let length = if denied_below == 0 { 0 } else { denied_below.midpoint(allowed) };
-        match positions(pubsub, session, &source.scope.truncated(length), &source.sets[..1]).await {
+        match positions(session, &source.scope.truncated(length), &source.sets[..1]).await {
             Ok(_) => allowed = length,
             Err(error) if is_denied(&error) => denied_below = length + 1,
             Err(error) => return Err(error),
@@ -267,12 +266,12 @@ async fn start_of(
 /// A primary answers no poll that lacks messages, so a read of the position serves as a barrier: a
 /// poll that was sent before the read and has messages is answered first. A failover can reorder
 /// the two.
-async fn catch_up_poll(pubsub: &PubSub, session: &Session, feed: &Feed, set: KeySet) {
+async fn catch_up_poll(session: &Session, feed: &Feed, set: KeySet) {
     let mut target = None;
     loop {
         let before = feed.reached(set);
         // An unavailable key set must not keep a client subscribed.
-        let Ok(current) = positions(pubsub, session, &feed.scope, &[set]).await else { return };
+        let Ok(current) = positions(session, &feed.scope, &[set]).await else { return };
         target = target.or(Some(current[0].1.revision()));
         // Both replies may have arrived together, and the feed has its own task.
         tokio::task::yield_now().await;
@@ -284,12 +283,11 @@ async fn catch_up_poll(pubsub: &PubSub, session: &Session, feed: &Feed, set: Key
 }
 
 async fn positions(
-    pubsub: &PubSub,
     session: &Session,
     scope: &FeedScope,
     sets: &[KeySet],
 ) -> Result<Vec<(KeySet, Position)>, Error> {
-    let prefix = scope.watched_prefix(pubsub.cluster.is_format_2());
+    let prefix = scope.watched_prefix();
     let read = |&set| Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
     let replies = session.execute_all(sets.iter().map(read).collect()).await;
     let positions = replies.into_iter().map(|it| Ok(it?.position().unwrap_or_default()));

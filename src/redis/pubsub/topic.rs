@@ -51,12 +51,9 @@ impl FeedScope {
         FeedScope { kind: self.kind, prefix: self.prefix.slice(..length) }
     }
 
-    /// The prefix for `Command::Watch`. At format 1, a server may report only the changes of keys.
+    /// The prefix for `Command::Watch`.
     #[must_use]
-    pub fn watched_prefix(&self, is_format_2: bool) -> Key {
-        if self.has_key_events() && !is_format_2 {
-            return self.prefix.clone();
-        }
+    pub fn watched_prefix(&self) -> Key {
         self.kind.row_key(&self.prefix)
     }
 }

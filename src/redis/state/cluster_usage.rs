@@ -207,10 +207,8 @@ enum DatabaseCount {
 
 async fn count_keys(cluster: &ClusterAccess, database: Database) -> Result<DatabaseCount, Error> {
     let (session, restriction) = (&cluster.session, cluster.user().restriction());
-    if restriction.as_ref().is_none_or(|restriction| restriction.grant.reads(database.prefix()))
-        && let Some(keys) = session.count_keys_without_scan(Some(database)).await?
-    {
-        return Ok(DatabaseCount::Exact(keys));
+    if restriction.as_ref().is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
+        return session.count_keys_in(Some(database)).await.map(DatabaseCount::Exact);
     }
     let mut scan =
         DatabaseRange::new(session, database, b"").await?.restricted(restriction.as_deref()).scan();

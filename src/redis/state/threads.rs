@@ -88,7 +88,7 @@ impl SidecarThreads {
 impl RespServer {
     /// Serves the connections and the calls that arrive in this thread's inbox, forever.
     pub async fn run(self: &Rc<RespServer>, SidecarThreadInbox(mut calls): SidecarThreadInbox) {
-        self.cluster.refresh_format();
+        self.cluster.prefetch_partitioner();
         while let Some(call) = calls.recv().await {
             call(self);
         }

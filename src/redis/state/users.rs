@@ -195,7 +195,7 @@ impl RespServer {
         let client = (identity.ok_or("the user was removed")?.connect)()?;
         let default = self.default_server();
         let server = RespServer::of_user(self.shared.clone(), user.clone(), client, Some(&default));
-        server.cluster.refresh_format();
+        server.cluster.prefetch_partitioner();
         default.others.borrow_mut().push(server.clone());
         Ok(server)
     }

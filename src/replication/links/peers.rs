@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::FEATURE_TRANSACTIONS;
 use tandem_protocol::types::{LinkId, Member, WorkerId};
 
 use crate::effect::{WorkerEffect, WorkerEvent};
@@ -51,10 +50,6 @@ impl PeerLinks {
         let is_current = |links: &BTreeMap<Member, LinkId>| links.get(&member) == Some(&link);
         (is_current(&self.outbound) || is_current(&self.inbound))
             .then_some(PeerMessageSource { member, link })
-    }
-
-    pub fn supports_transactions(&self, peer: Member) -> bool {
-        self.supports(peer, FEATURE_TRANSACTIONS)
     }
 
     pub fn supports(&self, peer: Member, feature: u64) -> bool {

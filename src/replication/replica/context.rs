@@ -6,7 +6,6 @@ use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{FreeSpace, SpaceLevel};
 use tandem_protocol::time::{Span, Time};
@@ -60,7 +59,8 @@ pub struct KeyValueRules {
     pub sizes: SizeLimits,
     pub key_rules: KeyRules,
     pub caches: CacheRules,
-    pub format: FormatVersion,
+    /// See `WorkerInput::HadFormat1`.
+    pub had_format_1: bool,
 }
 
 /// A reading of the TTL clock (rule 30).
@@ -211,7 +211,7 @@ impl ReplicaContext<'_> {
 
     /// Whether values that exceed a row are stored in pages (rule 63).
     pub fn pages_long_values(&self) -> bool {
-        self.limits.paged_bytes_max > 0 && self.policy.format >= FormatVersion::V3
+        self.limits.paged_bytes_max > 0
     }
 
     /// The limit on a string, an element or a message.

@@ -1,8 +1,8 @@
 //! Read-only queries about a replica, for its worker, the metaserver, metrics and the simulator.
 
 use tandem_protocol::message::{
-    KeySetSeal, KeyTtls, LogEnd, ProbeReport, ReplicaActivity, ReplicaHeartbeat,
-    ReplicaStateReport, ToMeta, WriteStatus,
+    KeySetSeal, LogEnd, ProbeReport, ReplicaActivity, ReplicaHeartbeat, ReplicaStateReport, ToMeta,
+    WriteStatus,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -12,8 +12,8 @@ use tandem_protocol::types::{
 
 use super::context::MemoryUsage;
 use super::primary::Primary;
+use super::state::WatchHistoryPart;
 use super::state::log::ReplicaLog;
-use super::state::{WatchHistoryPart, remaining_ttl_ms};
 use super::{Replica, ReplicaRole};
 use crate::dedup::DedupTable;
 use crate::recovered_replica::RecoveredReplica;
@@ -244,14 +244,6 @@ impl Replica {
 
     pub(crate) fn is_resyncing_learner(&self) -> bool {
         self.role.as_primary().is_some_and(Primary::is_resyncing_learner)
-    }
-
-    /// The remaining TTL at `now` of every key that has one.
-    pub(crate) fn remaining_ttls(&self, now: Expiry) -> Option<KeyTtls> {
-        let as_of = self.base()?;
-        let remaining = |(key, expiry)| (key, remaining_ttl_ms(expiry, now));
-        let keys = self.state.expiries.snapshot().into_iter().map(remaining).collect();
-        Some(KeyTtls { as_of, keys })
     }
 
     /// The status of the write that was acknowledged at position `write`. This is a read, so the

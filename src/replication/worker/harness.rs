@@ -195,11 +195,6 @@ impl WorkerHarness {
     /// Connects to a peer of this version.
     pub fn up(&mut self, peer: u16, link: u64) {
         self.input(WorkerInput::PeerFeatures { peer: member(peer), features: FEATURES });
-        self.up_to_older(peer, link);
-    }
-
-    /// Connects to a peer of version 0.1.0.
-    pub fn up_to_older(&mut self, peer: u16, link: u64) {
         self.input(WorkerInput::PeerUp { peer: member(peer), link: LinkId(link) });
     }
 

@@ -47,9 +47,8 @@ mod write_window;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
+    DiskIdentity, KeyRules, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Time;
@@ -158,7 +157,7 @@ impl Worker {
                 sizes: limits.sizes(),
                 key_rules: KeyRules::default(),
                 caches: CacheRules::default(),
-                format: FormatVersion::V1,
+                had_format_1: false,
             },
             me: None,
             startup: WorkerStartupState::new(
@@ -271,13 +270,6 @@ impl Worker {
     #[must_use]
     pub fn bases(&self) -> Vec<(KeySet, Revision)> {
         self.replicas.iter().filter_map(|it| Some((it.set(), it.base()?))).collect()
-    }
-
-    /// The remaining TTLs of the keys of `set`, if this worker has its open primary and a clock.
-    #[must_use]
-    pub fn ttls(&self, now: Time, set: KeySet) -> Option<KeyTtls> {
-        let reading = self.clock.read(now, self.me?)?;
-        self.replica(set)?.remaining_ttls(reading.time)
     }
 
     /// The statistics of the transactions, leases and expiries at this worker's primaries.
@@ -519,7 +511,7 @@ impl Machine for Worker {
                     it.on_executor_message(ctx, run, message);
                 });
             }
-            WorkerInput::Format(format) => self.policy.format = self.policy.format.max(format),
+            WorkerInput::HadFormat1 => self.policy.had_format_1 = true,
             WorkerInput::Caches(caches) => self.policy.caches = caches,
             WorkerInput::Evict(requests) => {
                 for request in &requests {

@@ -193,12 +193,6 @@ impl Authorizer {
         is_admitted
     }
 
-    /// Whether the client may read every key.
-    pub fn reads_everything(&mut self) -> bool {
-        self.refresh();
-        self.grant.as_ref().is_none_or(|it| it.reads(b""))
-    }
-
     fn refresh(&mut self) {
         // The sender lives as long as the process.
         if !self.rules.has_changed().unwrap_or(false) {

@@ -14,6 +14,7 @@ use tandem_protocol::identity::Identity;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{DiskIdentity, ProcessLocation, Registration, SizeLimits};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::SettingsCache;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
@@ -21,7 +22,6 @@ use tandem_protocol::types::{Epoch, ServerId};
 
 use super::access::AccessControl;
 use super::client_usage::ClientLabels;
-use super::format::SharedFormat;
 use super::links::calls::CallInbox;
 use super::metrics::WorkerMetrics;
 use super::redundancy::RedundancyMonitor;
@@ -71,7 +71,9 @@ pub struct ServerContext {
     pub settings: Mutex<SettingsCache>,
     /// This server accepts no metaserver with earlier voters (rule 67).
     pub voters: Mutex<Option<VotersVersion>>,
-    pub format: SharedFormat,
+    /// The format that the state directory had at the start.
+    pub stored_format: FormatVersion,
+    pub had_format_1: bool,
     /// Watches the workers' loops.
     pub watchdog: Watchdog,
     /// The address of the metrics endpoint, if it is enabled.
@@ -157,7 +159,8 @@ impl ServerContext {
                 tracing::warn!("{error}; accepting the voters of the next metaserver");
                 None
             })),
-            format: SharedFormat::default(),
+            stored_format: known.map(|it| it.format).unwrap_or_default(),
+            had_format_1: state.had_format_1()?,
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas().into(),
             redundancy: Arc::default(),
@@ -168,7 +171,6 @@ impl ServerContext {
             slow_request: config.slow_request(),
             slow_log: SlowRequestLog::default(),
         };
-        context.format.raise(known.map(|it| it.format).unwrap_or_default());
         settings::load(&context, state);
         Ok(context)
     }

@@ -19,7 +19,6 @@ mod eviction;
 mod executors;
 mod failovers;
 mod files;
-mod format;
 mod in_flight;
 mod inheritance;
 mod links;
@@ -66,6 +65,7 @@ pub(crate) use self::context::check_restart;
 use self::inheritance::{Inheritance, WorkerData};
 use self::redundancy::RedundancyMonitor;
 pub use self::runtime::ANSWERS_BYTES_MAX;
+use crate::older_cluster::older_cluster_message;
 use crate::process::notify::Watchdog;
 use crate::process::{
     self, KnownCluster, StateDir, StateDirError, StoredIdentity, inherited, notify, open_files,
@@ -115,11 +115,9 @@ pub(super) enum WorkerReport {
     /// Worker 0 has learned of later voters.
     Voters(VotersVersion),
     /// Worker 0 has accepted these cluster settings.
-    Settings {
-        current: Box<VersionedSettings>,
-        /// The metaserver knows only of a lower format on this server.
-        needs_confirmation: bool,
-    },
+    Settings(Box<VersionedSettings>),
+    /// The metaserver is older than version 0.2.0, or else runs the cluster at this old format.
+    OlderCluster(Option<FormatVersion>),
     /// Asks the main thread to verify the small files of the state directory, and to rewrite the
     /// damaged ones. `repaired` receives their names.
     CheckStateFiles {
@@ -203,8 +201,6 @@ struct MainThread {
     state: StateDir,
     /// The generation of the server's disk.
     generation: DiskGeneration,
-    /// The highest format version that the workers have reported.
-    format: FormatVersion,
     workers: WorkerChannels,
     /// The data of the workers that have reported it.
     found: BTreeMap<WorkerId, WorkerData>,
@@ -259,7 +255,6 @@ impl MainThread {
             id,
             state,
             generation,
-            format: context.format.get(),
             workers,
             found,
             inheritance: Inheritance::default(),
@@ -286,6 +281,7 @@ impl MainThread {
                 }
             }
             WorkerReport::Registered { member, cluster, view, clock } => {
+                self.state.remember_format_1()?;
                 self.store_cluster(cluster, Epoch(0))?;
                 let memory = self.inheritance.oldest.unwrap_or(member.incarnation);
                 self.state.store_identity(StoredIdentity { member, memory })?;
@@ -319,12 +315,8 @@ impl MainThread {
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
                  forces an immediate exit and may lose their data"
             ),
-            WorkerReport::Settings { current, needs_confirmation } => {
-                self.store_settings(&current);
-                if needs_confirmation {
-                    self.workers.send(WorkerId(0), thread::WorkerCommand::FormatStored);
-                }
-            }
+            WorkerReport::Settings(current) => settings::store(&self.state, &current),
+            WorkerReport::OlderCluster(format) => bail!(older_cluster_message("server", format)),
             WorkerReport::Voters(version) => {
                 if let Err(error) = self.state.store_voters(version) {
                     tracing::warn!("cannot store the version of the metaservers' voters: {error}");
@@ -368,27 +360,11 @@ impl MainThread {
         Ok(self.waiting == 0)
     }
 
+    /// A server is admitted only at the latest format. Its line in the file makes the versions
+    /// before 0.2.0 refuse the directory (rule 35).
     fn store_cluster(&self, cluster: ClusterId, highest_epoch: Epoch) -> Result<(), StateDirError> {
-        self.state.store_cluster(KnownCluster { cluster, highest_epoch, format: self.format })
-    }
-
-    /// Stores the cluster settings. A higher format also goes into the `cluster` file, which makes
-    /// older versions refuse the directory (rule 35).
-    fn store_settings(&mut self, current: &VersionedSettings) {
-        self.format = self.format.max(current.format);
-        // A directory without that file gets it at the registration.
-        let marked = self.state.cluster().and_then(|known| match known {
-            Some(it) if it.format < self.format => self.store_cluster(it.cluster, it.highest_epoch),
-            Some(_) | None => Ok(()),
-        });
-        if let Err(error) = marked {
-            tracing::warn!(
-                "format {} is in effect, but this server cannot record it: {error}; retrying when \
-                 it next connects to the metaserver",
-                self.format
-            );
-        }
-        settings::store(&self.state, current);
+        let format = FormatVersion::LATEST;
+        self.state.store_cluster(KnownCluster { cluster, highest_epoch, format })
     }
 
     /// Gives worker 0 its final generation if all other workers have exited.
@@ -622,7 +598,6 @@ mod tests {
             id: ServerId(1),
             state: StateDir::lock(directory.path()).expect("no process has it"),
             generation: DiskGeneration(5),
-            format: FormatVersion::V1,
             workers,
             found: BTreeMap::new(),
             inheritance: Inheritance::default(),

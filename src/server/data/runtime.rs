@@ -294,23 +294,14 @@ impl WorkerRuntime {
     }
 
     fn send_peer(&mut self, link: LinkId, lane: PeerChannel, message: &PeerMessage) {
-        let sent = match lane {
-            PeerChannel::Bulk(set) => return self.send_bulk(link, set, message),
-            PeerChannel::Datagram => {
-                let Some(connection) = self.peers.get(&link) else { return };
-                let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
-                else {
-                    return;
-                };
-                connection
-                    .send_datagram(|buffer, limits| wire::encode_peer(buffer, limits, message))
-            }
-            PeerChannel::Set(set) => {
-                let Some(connection) = self.peers.get(&link) else { return };
-                let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
-                else {
-                    return;
-                };
+        let understands =
+            |peer: &&QuicConnection| wire::compat::is_for_peer(peer.ack().features, message);
+        let sent = match (lane, self.peers.get(&link).filter(understands)) {
+            (PeerChannel::Bulk(set), _) => return self.send_bulk(link, set, message),
+            (_, None) => return,
+            (PeerChannel::Datagram, Some(connection)) => connection
+                .send_datagram(|buffer, limits| wire::encode_peer(buffer, limits, message)),
+            (PeerChannel::Set(set), Some(connection)) => {
                 queue(connection, lane_of(connection, set), message)
             }
         };
@@ -602,6 +593,11 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             let message = "deleted the damaged keys at an administrator's request";
             summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
         }
+        WorkerEvent::ReservedKeyRenamed { set, to } => tracing::warn!(
+            %set,
+            "renamed a key with a reserved prefix to {}",
+            tandem_protocol::text::in_quotes(&to)
+        ),
         WorkerEvent::ReplicaDiverged { set, rows } => {
             let message = "rows differ from the primary's although their checksums are valid; \
                 replacing them. Check this host's memory, and report this as a bug";

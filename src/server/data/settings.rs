@@ -61,24 +61,23 @@ pub fn report(driver: &WorkerDriver) {
 
 /// Enforces and stores the metaserver's settings, unless they are older than this server's.
 pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
-    let format = driver.with(|_, runtime| {
+    let is_new_format = driver.with(|_, runtime| {
         let context = runtime.context();
         let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
-        let reported = cache(context).get().map(|it| it.format).unwrap_or_default();
+        let is_new_format = cache(context).get().is_none_or(|it| it.format < offered.format);
         if !cache(context).accept(registered.or(context.registration.cluster), &offered) {
-            return None;
+            return false;
         }
         enforce(context, &offered);
-        let format = context.format.get();
-        if offered.version > 0 {
-            let needs_confirmation = reported < offered.format;
-            runtime.report(WorkerReport::Settings { current: offered, needs_confirmation });
+        let is_final = offered.version > 0;
+        if is_final {
+            runtime.report(WorkerReport::Settings(offered));
         }
-        Some(format)
+        is_final && is_new_format
     });
-    // The metaserver's next message may open a key set, before the worker's own task has run.
-    if let Some(format) = format {
-        driver.input(WorkerInput::Format(format));
+    // At a metaserver of version 0.2.0, `admin finalize-format` waits for this report.
+    if is_new_format {
+        report(driver);
     }
 }
 
@@ -101,7 +100,6 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
 }
 
 fn enforce(context: &ServerContext, current: &VersionedSettings) {
-    context.format.raise(current.format);
     context.credentials.set_revocations(&current.revocations);
     context.access.set_caches(&current.settings.caches);
     context.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));

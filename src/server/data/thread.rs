@@ -72,8 +72,6 @@ pub enum WorkerStartSignal {
 #[derive(Clone, Copy, Debug)]
 pub enum WorkerCommand {
     Stop,
-    /// The state directory has a higher format version, which worker 0 confirms to the metaserver.
-    FormatStored,
     /// The disk has a new generation. `asked` is true if this worker requested it.
     DiskGenerationSynced {
         generation: DiskGeneration,
@@ -193,7 +191,6 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
             biased;
             Some(command) = commands.recv() => match command {
                 WorkerCommand::Stop => driver.submit(WorkerInput::Stop),
-                WorkerCommand::FormatStored => settings::report(&driver),
                 WorkerCommand::DiskGenerationSynced { generation, asked } => {
                     driver.submit(WorkerInput::DiskGenerationSynced { generation, asked });
                 }
@@ -217,7 +214,9 @@ fn spawn_tasks(
     worker: WorkerId,
     disk_events: Option<queue::UnboundedReceiver<DiskEvent>>,
 ) {
-    context.format.follow(driver);
+    if context.had_format_1 {
+        driver.input(WorkerInput::HadFormat1);
+    }
     driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
     driver.input(WorkerInput::MayIdle { after: context.idle_after });
     driver.inputs(driver.with(|_, runtime| runtime.engine.changed_resync_capacity()));

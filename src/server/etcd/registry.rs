@@ -1,4 +1,4 @@
-//! The registry of running standbys, for monitoring and for `admin finalize-format`. The election
+//! The registry of running standbys, for monitoring. The election
 //! does not depend on it.
 //!
 //! A standby keeps the key `PREFIX/CLUSTER/rows/255.ID` under a lease, with its value in an
@@ -24,8 +24,6 @@ pub struct StandbyRegistration {
     pub id: u16,
     /// The process ID on the standby's machine.
     pub process: u32,
-    /// The latest format that the standby supports.
-    pub format: FormatVersion,
 }
 
 /// A connection to the registry.
@@ -61,9 +59,9 @@ impl StandbyRegistry {
             }
             _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
         };
-        let value = envelope::wrap(
-            json!({ "process": own.process, "format": own.format.number() }).to_string().as_bytes(),
-        );
+        // At a metaserver of version 0.2.0, `admin finalize-format` checks the format.
+        let value = json!({ "process": own.process, "format": FormatVersion::LATEST.number() });
+        let value = envelope::wrap(value.to_string().as_bytes());
         let put = TxnPut { key: &key, value: &value, lease: Some(lease) };
         self.api.transact(&[], &[put]).map(drop)
     }
@@ -95,10 +93,7 @@ impl StandbyRegistry {
             let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
             let value: Value = serde_json::from_slice(envelope::unwrap(&it.value)?).ok()?;
             let process = value["process"].as_u64()?.try_into().ok()?;
-            // Version 0.1.2 names no format, and a later version may name an unknown one.
-            let number = value["format"].as_u64().unwrap_or(2);
-            let format = FormatVersion::from_number(number).unwrap_or(FormatVersion::LATEST);
-            Some(StandbyRegistration { id, process, format })
+            Some(StandbyRegistration { id, process })
         });
         Ok(parsed.collect())
     }

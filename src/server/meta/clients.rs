@@ -98,7 +98,6 @@ impl MetaStatusSources {
         overview.sidecars = self.sidecars.status();
         overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
-        overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
         self.activity.add_to(clock::now(), overview);
         if let Some(cluster) = &mut overview.cluster_details {
             cluster.last_backup = self.backups.newest();
@@ -274,11 +273,6 @@ impl FrameHandler for ClusterRequestReader {
             answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));
             return Ok(());
         }
-        // The state machine does not know the standbys. While one blocks, only ask for the status.
-        let is_blocked = self.admin
-            && matches!(request, ClusterRequest::FinalizeFormat | ClusterRequest::RaiseFormat(_))
-            && !self.facts.standbys.format_blockers().is_empty();
-        let request = if is_blocked { ClusterRequest::Overview } else { request };
         let (reply, answered) = oneshot::channel();
         let pending = PendingClusterRequest { request, admin: self.admin, reply };
         // A closed queue drops the reply, as happens when the metaserver stops.
@@ -294,10 +288,6 @@ impl FrameHandler for ClusterRequestReader {
                     facts.add_to(overview);
                     if admin {
                         overview.integrity = facts.integrity.by_server(true);
-                    }
-                    if is_blocked {
-                        let busy = ClusterAnswer::Refused(ClusterRefusal::Busy);
-                        response = overview.format.take().map_or(busy, ClusterAnswer::Format);
                     }
                 }
                 answer(&connection, id, response);

@@ -19,13 +19,12 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RAISE, Hello, HelloAck, LinkPurpose,
-    SizeLimits, ToMeta, ToServer,
+    ClusterRequest, FEATURE_AUTOMATIC_FORMAT, Hello, HelloAck, LinkPurpose, SizeLimits, ToMeta,
+    ToServer,
 };
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{LinkId, ServerId, WorkerId};
+use tandem_protocol::types::{ClusterId, LinkId, ServerId, WorkerId};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -47,6 +46,7 @@ use crate::meta::servers::{port_probe, supervisor};
 use crate::meta::settings::file_watcher::ConfigFileWatcher;
 use crate::meta::settings::quotas::QuotaMetrics;
 use crate::meta::state::writer::{JournalEvent, JournalThreadHandle};
+use crate::older_cluster::older_cluster_message;
 use crate::process::notify::Watchdog;
 use crate::process::{inherited, notify};
 
@@ -146,6 +146,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     };
     let (spawns, spawn_requests) = mpsc::unbounded_channel();
     let (ends, mut ended) = mpsc::unbounded_channel();
+    let (older_cluster, mut found_older_cluster) = mpsc::unbounded_channel();
     let (lists, listed) = mpsc::unbounded_channel();
     let known = !records.is_empty();
     let heartbeat = settings.timing.heartbeat;
@@ -190,6 +191,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         transactions: control.transactions,
         integrity: control.integrity,
         activity: control.activity,
+        older_cluster,
     });
     if let Some(node) = &majority {
         let (driver, mut voters) = (driver.clone(), node.voters.clone());
@@ -222,6 +224,10 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
                     node.stop_standbys().await;
                 }
                 return end_with_all(&endpoint, &left).await;
+            }
+            Some(message) = found_older_cluster.recv() => {
+                endpoint.shutdown().await;
+                bail!(message);
             }
             error = &mut migration => {
                 endpoint.shutdown().await;
@@ -293,15 +299,6 @@ fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
         let _ = pending.reply.send(driver.with(|_, runtime| runtime.forward_scrub(request)));
         return;
     }
-    // An older secondary is never sealed, so its key sets would stall until they fail over.
-    if pending.admin
-        && matches!(pending.request, ClusterRequest::RaiseRevisions { .. })
-        && let Some(server) = driver.with(|_, runtime| runtime.server_without(FEATURE_RAISE))
-    {
-        // The client may be gone.
-        let _ = pending.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
-        return;
-    }
     let handle = driver.with(|_, runtime| {
         let handle = RequestHandle { link: runtime.next_link(), request: 0 };
         runtime.waiting.insert(handle, pending.reply);
@@ -320,6 +317,8 @@ struct ServerAcceptor {
     transactions: TransactionReports,
     integrity: IntegrityReports,
     activity: ActivityTracker,
+    /// Ends the process with this message.
+    older_cluster: mpsc::UnboundedSender<String>,
 }
 
 impl ConnectionHandler for ServerAcceptor {
@@ -334,7 +333,16 @@ impl ConnectionHandler for ServerAcceptor {
             LinkPurpose::FencedControl(seen) if runtime.voters < Some(seen) => {
                 Err(HelloRefusal::OutdatedVoters)
             }
-            _ => runtime.older_servers.check(machine.format(), hello),
+            _ if machine.has_outdated_format()
+                && hello.features & FEATURE_AUTOMATIC_FORMAT == 0
+                && [ClusterId::default(), cluster].contains(&hello.cluster) =>
+            {
+                let format = wire::check_version(hello.features).ok().map(|()| machine.format());
+                // The receiver is gone if the process is exiting already.
+                let _ = self.older_cluster.send(older_cluster_message("metaserver", format));
+                Err(HelloRefusal::NotReady)
+            }
+            _ => runtime.older_servers.check(hello),
         })?;
         // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
@@ -354,23 +362,12 @@ impl ConnectionHandler for ServerAcceptor {
         let (transactions, activity) = (self.transactions.clone(), self.activity.clone());
         let integrity = self.integrity.clone();
         spawn_local(async move {
-            // The format may have been raised since the handshake.
-            let hello = connection.hello();
-            let checked = driver
-                .with(|machine, runtime| runtime.older_servers.check(machine.format(), hello));
-            if let Err(refusal) = checked {
-                return connection.close(CloseReason::Refused(refusal));
-            }
             let link = driver.with(|_, runtime| {
                 let link = runtime.next_link();
                 runtime.servers.insert(link, connection.clone());
                 runtime.send_rules(link);
                 link
             });
-            let format = wire::latest_format(hello.features);
-            if format < FormatVersion::LATEST {
-                driver.input(MetaInput::OlderServer { link, server: member.server, format });
-            }
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;
             if worker == WorkerId(0) {

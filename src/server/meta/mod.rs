@@ -51,6 +51,7 @@ use tandem_net::LiveCredentials;
 use tandem_os::clock;
 use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ClusterId;
 use tandem_protocol::view::View;
 
@@ -362,7 +363,6 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaOptions {
         thresholds: config.thresholds(),
         replace_after: config.replace_after(),
         new_cluster,
-        new_format: config.initial_format(),
         crash_backoff: crash_backoff(),
         wall_ahead_ms: clock::wall_ahead_ms(),
     }
@@ -382,6 +382,13 @@ fn crash_backoff() -> tandem_protocol::time::Span {
 /// The file has a different `key_sets` or `hash_tags`, with which no server could work.
 fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<()> {
     let path = config.path().display();
+    if config.initial_format() < FormatVersion::LATEST {
+        tracing::warn!(
+            "ignoring initial_format = {} in {path}: every cluster has format {}",
+            config.initial_format(),
+            FormatVersion::LATEST
+        );
+    }
     for record in records {
         if let MetaRecord::Replication(row) = record
             && let Some(floor) = row.write_floor.map(|it| usize::from(it.current))

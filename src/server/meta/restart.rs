@@ -8,9 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RESTART, ToServer,
-};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToServer};
 use tandem_protocol::types::{Member, WorkerId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_local;
@@ -150,9 +148,6 @@ fn restart(driver: &MetaDriver, member: Member) -> ClusterAnswer {
         });
         match link {
             None => ClusterAnswer::Refused(ClusterRefusal::UnknownMember(member)),
-            Some((_, connection)) if connection.hello().features & FEATURE_RESTART == 0 => {
-                ClusterAnswer::Refused(ClusterRefusal::Older)
-            }
             Some((&link, _)) => {
                 tracing::info!(%member, "requesting a server restart");
                 runtime.send(link, &ToServer::Restart, false);

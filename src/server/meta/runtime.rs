@@ -11,8 +11,7 @@ use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{
-    Access, ClusterAnswer, ClusterRefusal, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SCRUB,
-    FEATURE_SETTINGS, KeyRules, ScrubRequest, ToServer,
+    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, ScrubRequest, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::VersionedSettings;
@@ -44,12 +43,10 @@ pub struct MetaRuntime {
     pub older_servers: OlderServerFilter,
     pub size_limits: SizeLimitNegotiator,
     credentials: LiveCredentials,
-    /// `[access]` of the cluster settings, for quotas and for older servers.
+    /// `[access]` of the cluster settings, for quotas.
     access: Access,
     pub quotas: QuotaTracker,
     pub sidecars: SidecarRegistry,
-    /// `[[keys]]` of the cluster settings, for older servers.
-    key_rules: KeyRules,
     /// The replication factor, for the probes of servers.
     pub replicas: u16,
     /// The committed version of the voters, if the rows are in the majority store.
@@ -86,7 +83,6 @@ impl MetaRuntime {
             sidecars: SidecarRegistry::default(),
             credentials,
             access: Access::default(),
-            key_rules: KeyRules::default(),
             replicas: 0,
             voters: None,
             cluster: ClusterId::default(),
@@ -97,42 +93,19 @@ impl MetaRuntime {
         }
     }
 
-    /// Puts the cluster settings into effect in this process, and on servers of older versions.
+    /// Puts the cluster settings into effect in this process.
     pub fn enforce(&mut self, current: &VersionedSettings) {
         self.credentials.set_revocations(&current.revocations);
         self.sidecars.on_settings(current);
         self.access = current.settings.access.clone();
-        self.key_rules = current.settings.key_rules();
         self.quotas.evaluate(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.send_rules(*link));
-        // An outdated metaserver may have admitted older servers before it learned the format.
-        for connection in self.servers.values() {
-            if let Err(refusal) = self.older_servers.check(current.format, connection.hello()) {
-                connection.close(CloseReason::Refused(refusal));
-            }
-        }
     }
 
-    /// Sends the replication factor, the quota state, and the parts of the settings that an older
-    /// server knows. The state machine sends the settings to current servers.
+    /// Sends the replication factor, the version of the voters, and the quota state.
     pub fn send_rules(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
-        let has = |feature: u64| hello.features & feature != 0;
-        let is_first_worker = hello.from_worker == WorkerId(0);
-        if !has(FEATURE_SETTINGS) {
-            if has(FEATURE_KEY_RULES) {
-                self.send(link, &ToServer::Keys(self.key_rules.clone()), false);
-            }
-            if is_first_worker && has(FEATURE_ACCESS) {
-                self.send(link, &ToServer::Access(self.access.clone()), false);
-            } else if let Some(server) = hello.from.filter(|_| is_first_worker)
-                && self.access.grants.is_some()
-            {
-                tracing::warn!(%server, "server runs an older version that does not enforce \
-                    [access]");
-            }
-        }
-        if is_first_worker {
+        if hello.from_worker == WorkerId(0) {
             self.send(link, &ToServer::Replicas(self.replicas), false);
             // A metaserver that has lost its state must not fence the one that has it.
             let is_own = [ClusterId::default(), self.cluster].contains(&hello.cluster);
@@ -163,7 +136,7 @@ impl MetaRuntime {
     /// Sends a server the list of clients that are over quota.
     fn send_quotas(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
-        let listens = hello.from_worker == WorkerId(0) && hello.features & FEATURE_ACCESS != 0;
+        let listens = hello.from_worker == WorkerId(0);
         if let Some(over) = self.quotas.over().filter(|_| listens) {
             self.send(link, &ToServer::OverQuota(over.clone()), false);
         }
@@ -200,9 +173,6 @@ impl MetaRuntime {
 
     pub fn send(&self, link: LinkId, message: &ToServer, datagram: bool) {
         let Some(connection) = self.servers.get(&link) else { return };
-        if !wire::compat::is_for_server(connection.hello().features, message) {
-            return;
-        }
         let sent = if datagram {
             connection
                 .send_datagram(|buffer, limits| wire::encode_to_server(buffer, limits, message))

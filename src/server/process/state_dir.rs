@@ -4,6 +4,7 @@
 //!   lock       the lock file, with the boot ID, device and inode that its last holder saw
 //!   process    the lock holder: PID, start time, boot ID
 //!   cluster    the cluster's UUID, the highest epoch seen in it, and its format if above 1
+//!   format-1   an empty file: the directory has data of format 1, in which any key was allowed
 //!   identity   the server ID, its latest incarnation, and the oldest incarnation whose data any
 //!              of its workers had at that time
 //!   age        the disk generation, which grows during writes, so that a stale copy has
@@ -53,6 +54,7 @@ const PRIVATE_MODE: u32 = 0o700;
 pub(super) const LOCK: &str = "lock";
 const AGE: &str = "age";
 const CLUSTER: &str = "cluster";
+const FORMAT_1: &str = "format-1";
 pub(super) const IDENTITY: &str = "identity";
 pub(super) const RESET_SEED: &str = "reset-seed";
 pub(super) const SETTINGS: &str = "settings";
@@ -303,6 +305,22 @@ impl StateDir {
             let _ = writeln!(text, "format {format}");
         }
         self.write(CLUSTER, &text)
+    }
+
+    /// Whether this directory is at format 1, or was before an upgrade.
+    pub fn had_format_1(&self) -> Result<bool, StateDirError> {
+        let is_at_format_1 = self.cluster()?.is_some_and(|it| it.format == FormatVersion::V1);
+        Ok(is_at_format_1 || self.path.join(FORMAT_1).exists())
+    }
+
+    /// Makes `had_format_1` outlast the next `store_cluster`.
+    pub fn remember_format_1(&self) -> Result<(), StateDirError> {
+        let path = self.path.join(FORMAT_1);
+        if path.exists() || !self.had_format_1()? {
+            return Ok(());
+        }
+        let created = File::create(&path).and_then(|_| persist::sync_directory(&self.path));
+        created.map_err(|error| failed(&path, error))
     }
 
     /// The identity with which this directory's last process was registered, if it was.

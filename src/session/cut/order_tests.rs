@@ -89,20 +89,6 @@ fn slow_rounds_hold_commits_for_a_tenth_of_the_time() {
     assert!((10_000..=10_270).contains(&(rounds * 20)), "{rounds}");
 }
 
-#[test]
-fn an_older_server_is_read_without_a_hold() {
-    let mut reader = CommitPointReader::new(1, HoldPolicy::ARCHIVE);
-    reader.try_start(at(0));
-    queries(&mut reader);
-    reader.on_unsupported(at(0), KeySet(0));
-    let outcomes = [1, 2].map(|ms| {
-        assert_eq!(queries(&mut reader), [(0, None)]);
-        reply(&mut reader, ms, 0, 7)
-    });
-    let instant = Some(Cut::from_iter([revision(7)]));
-    assert_eq!(outcomes, [None, Some(RoundOutcome { instant, lacks_holds: true })]);
-}
-
 /// The ordered cuts of changes, each given by its entry and its bounds, and of readings, each given
 /// by its commit point and the times of its request and its reply.
 fn ordered(

@@ -8,8 +8,8 @@
 //!
 //! A round is a double collect: it reads every commit point twice, and sends the second reads after
 //! the last reply to the first. If each key set gives the same answer twice, the answers are the
-//! state of an instant in between. The holds only make that likely under load. So an expired hold,
-//! a failover or a server without holds can fail a round, but cannot make its result wrong.
+//! state of an instant in between. The holds only make that likely under load. So an expired hold
+//! or a failover can fail a round, but cannot make its result wrong.
 
 use std::collections::VecDeque;
 
@@ -59,8 +59,6 @@ pub struct CommitPointReading {
 pub struct RoundOutcome {
     /// The commit points of one instant; none if the round has failed.
     pub instant: Option<Cut>,
-    /// Some server is too old to hold its commits, so rounds succeed only without load.
-    pub lacks_holds: bool,
 }
 
 /// The host submits the commands of `next_query`, at most one for each key set at a time.
@@ -91,7 +89,6 @@ struct KeySetReads {
     request: Option<ReadRequest>,
     /// The key set takes part in the round. An unavailable one is left out until it has answered.
     is_asked: bool,
-    lacks_holds: bool,
     /// The readings that the round has received in time.
     first: Option<Revision>,
     second: Option<Revision>,
@@ -159,20 +156,7 @@ impl CommitPointReader {
         let set = self.unsent.pop_front()?;
         let reads = &self.sets[usize::from(set.0)];
         let hold_ms = if reads.request?.is_release { 0 } else { self.hold.as_millis() as u32 };
-        let command = match reads.lacks_holds {
-            true => Command::WatchRows { set, after: None, bytes_max: 1 },
-            false => Command::HoldCommits { set, hold_ms },
-        };
-        Some((set, command))
-    }
-
-    /// The primary of `set` does not support holds. It is read without one.
-    pub fn on_unsupported(&mut self, now: Time, set: KeySet) {
-        if std::mem::replace(&mut self.sets[usize::from(set.0)].lacks_holds, true) {
-            self.on_reply(now, set, None);
-        } else {
-            self.unsent.push_back(set);
-        }
+        Some((set, Command::HoldCommits { set, hold_ms }))
     }
 
     /// Takes the commit point in a reply, or none for a failed request.
@@ -188,7 +172,11 @@ impl CommitPointReader {
             Some(round) if is_awaited => {
                 round.awaited -= 1;
                 reads.is_asked = revision.is_some();
-                *if is_release { &mut reads.second } else { &mut reads.first } = revision;
+                if is_release {
+                    reads.second = revision;
+                } else {
+                    reads.first = revision;
+                }
             }
             // This hold is too late for its round.
             _ if !is_release && revision.is_some() => {
@@ -229,9 +217,6 @@ impl CommitPointReader {
             true => self.hold.scaled(1, 2).max(self.policy.timeout_min),
             false => self.hold.scaled(2, 1).min(HOLD_MAX),
         };
-        Some(RoundOutcome {
-            instant: self.sets.iter().map(stable).collect(),
-            lacks_holds: self.sets.iter().any(|it| it.lacks_holds),
-        })
+        Some(RoundOutcome { instant: self.sets.iter().map(stable).collect() })
     }
 }

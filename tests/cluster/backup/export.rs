@@ -71,30 +71,27 @@ fn a_state_directory_is_exported_offline() {
 fn an_offline_export_has_ttls_but_no_system_rows() {
     const TTL_MS: u64 = 3_600_000;
     let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 2, ..ClusterSpec::default() };
-    for plan in [plan.clone().at_format_1(), plan] {
-        let mut cluster = TestCluster::start(&plan);
-        let client = client(&cluster);
-        until_healthy(&client);
-        let (session, ttl) = (client.session(), Duration::from_millis(TTL_MS));
-        block_on(async {
-            session.put_with_ttl("expiring", "1", ttl).await?;
-            session.put_with_ttl("plain", "1", ttl).await?;
-            session.put("plain", "2").await
-        })
-        .unwrap_or_else(|error| panic!("{error}"));
-        cluster.kill_all().expect("all are killed");
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
+    let (session, ttl) = (client.session(), Duration::from_millis(TTL_MS));
+    block_on(async {
+        session.put_with_ttl("expiring", "1", ttl).await?;
+        session.put_with_ttl("plain", "1", ttl).await?;
+        session.put("plain", "2").await
+    })
+    .unwrap_or_else(|error| panic!("{error}"));
+    cluster.kill_all().expect("all are killed");
 
-        let state = &cluster.config().server(ServerId(1)).expect("it is listed").state;
-        let ttl_of = |line: &String| {
-            let object: serde_json::Value = serde_json::from_str(line).expect("a JSON line");
-            (object["key"].as_str().expect("a key").to_owned(), object["ttl_ms"].as_u64())
-        };
-        let ttls: BTreeMap<_, _> =
-            lines(&export(state, &["-o", "json"])).iter().map(ttl_of).collect();
-        assert!(ttls.keys().eq(["expiring", "plain"]) && ttls["plain"].is_none(), "{ttls:?}");
-        assert!(ttls["expiring"].is_some_and(|it| it.abs_diff(TTL_MS) < TTL_MS / 2), "{ttls:?}");
-        let table = export(state, &["expiring"]);
-        assert_eq!(lines(&table), ["expiring\t1"]);
-        assert!(String::from_utf8_lossy(&table.stderr).contains("omitted the TTLs of 1 keys"));
-    }
+    let state = &cluster.config().server(ServerId(1)).expect("it is listed").state;
+    let ttl_of = |line: &String| {
+        let object: serde_json::Value = serde_json::from_str(line).expect("a JSON line");
+        (object["key"].as_str().expect("a key").to_owned(), object["ttl_ms"].as_u64())
+    };
+    let ttls: BTreeMap<_, _> = lines(&export(state, &["-o", "json"])).iter().map(ttl_of).collect();
+    assert!(ttls.keys().eq(["expiring", "plain"]) && ttls["plain"].is_none(), "{ttls:?}");
+    assert!(ttls["expiring"].is_some_and(|it| it.abs_diff(TTL_MS) < TTL_MS / 2), "{ttls:?}");
+    let table = export(state, &["expiring"]);
+    assert_eq!(lines(&table), ["expiring\t1"]);
+    assert!(String::from_utf8_lossy(&table.stderr).contains("omitted the TTLs of 1 keys"));
 }

@@ -159,13 +159,12 @@ fn a_corrupt_or_incomplete_backup_is_rejected() {
 /// Takes backups of one key set while threads repeat `write(session, thread, round)`. Restores each
 /// backup into an empty cluster, and calls `check` with a session on that cluster.
 fn restored_under_writes(
-    plan: ClusterSpec,
     threads: u64,
     rounds_max: u64,
     write: impl Fn(&Session, u64, u64) + Sync,
     check: impl Fn(&Session),
 ) {
-    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..plan };
+    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..ClusterSpec::default() };
     let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
     let [writer, reader] = [&source, &target].map(client);
     until_healthy(&writer);
@@ -203,11 +202,6 @@ fn restored_under_writes(
 
 #[test]
 fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
-    check_changing_ttls(ClusterSpec::default());
-    check_changing_ttls(ClusterSpec::default().at_format_1());
-}
-
-fn check_changing_ttls(plan: ClusterSpec) {
     let write = |session: &Session, thread, round: u64| {
         let key = format!("hot/{thread}");
         let written = match round % 2 {
@@ -216,7 +210,7 @@ fn check_changing_ttls(plan: ClusterSpec) {
         };
         written.expect("the cluster serves");
     };
-    restored_under_writes(plan, 8, u64::MAX, write, |session| {
+    restored_under_writes(8, u64::MAX, write, |session| {
         for thread in 0..8 {
             let found =
                 block_on(session.look(format!("hot/{thread}"))).expect("the cluster serves");
@@ -228,11 +222,6 @@ fn check_changing_ttls(plan: ClusterSpec) {
 
 #[test]
 fn large_transactions_during_a_backup_are_restored_atomically() {
-    check_large_transactions(ClusterSpec::default());
-    check_large_transactions(ClusterSpec::default().at_format_1());
-}
-
-fn check_large_transactions(plan: ClusterSpec) {
     // Large values; more keys than fit in one page of changes; more key bytes than the trail
     // retains.
     let shapes = [(3, 10, 300_000), (100, 10, 8), (200, 900, 8)];
@@ -252,7 +241,7 @@ fn check_large_transactions(plan: ClusterSpec) {
         assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
     };
     // These rounds fit in the watch history, so the result does not depend on timing.
-    restored_under_writes(plan, 3, 20, write, |session| {
+    restored_under_writes(3, 20, write, |session| {
         for (shape, (count, ..)) in shapes.into_iter().enumerate() {
             let item = |number| {
                 block_on(session.get(key(shape, number))).expect("the cluster serves").item

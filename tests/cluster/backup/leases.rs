@@ -1,4 +1,4 @@
-//! Leases and locks in backups of format 2.
+//! Leases and locks in backups.
 //!
 //! Goal: a restore recreates named leases with their keys in a cluster of any size, omits locks and
 //! revoked leases, and never leaves a leased key without an expiration.
@@ -90,11 +90,6 @@ fn named_leases_are_restored_with_their_keys() {
     done(&target, &["delete", "--prefix", "late/"]);
     done(&target, &["admin", "restore", text(&backup), "--prefix", "late/"]);
     revoke(&target, "late");
-
-    let old = TestCluster::start(&plan.at_format_1());
-    let there = session(&old);
-    assert_eq!(done(&old, &["admin", "restore", text(&backup)])["keys"], keys);
-    has_ttl(&there);
 }
 
 #[test]

@@ -100,25 +100,22 @@ fn a_held_lock_is_never_overwritten() {
 }
 
 #[test]
-fn a_lock_of_format_1_is_overwritten_only_on_request() {
-    let (cluster, session) = start_from(ClusterSpec::default().at_format_1(), &[]);
-    let lock = |holder| {
-        let taken = block_on(session.try_lock("lock", holder, HOUR));
-        taken.expect("the cluster serves").expect("the lock is free")
-    };
-    let first = lock("one");
+fn a_key_with_a_ttl_is_overwritten_only_on_request() {
+    let (cluster, session) = start_from(ClusterSpec::default(), &[]);
+    // Clients of version 0.1.1 keep a lock in such a key.
+    let lock =
+        |holder| block_on(session.put_for("lock", holder, HOUR)).expect("the cluster serves");
+    lock("one");
     put(&session, &["data"], "old");
     block_on(session.put_for("cache", "same", HOUR)).expect("the cluster serves");
     let backup = back_up(&cluster);
-    block_on(first.release()).expect("the cluster serves");
-    let mut second = lock("two");
+    lock("two");
     put(&session, &["data"], "new");
 
     let counts = done(&cluster, &["admin", "restore", &backup, "--over"]);
     assert_eq!(counts["skipped_keys"], json!([{ "key": "lock", "reason": "has_ttl" }]));
     assert_eq!((&counts["keys"], &counts["unchanged"]["keys"]), (&json!(2), &json!(1)));
     assert_eq!(values(&session, &["lock", "data"]), "two old");
-    assert!(block_on(second.renew()).expect("the cluster serves"));
 
     done(&cluster, &["admin", "restore", &backup, "--over-ttl"]);
     assert_eq!(values(&session, &["lock"]), "one");

@@ -1,7 +1,7 @@
 //! Backups and archives of a cluster that runs transactions over several key sets (rule 42).
 //!
 //! Goal: every backup and every restorable time has each transaction entirely or not at all, even
-//! if coordinators die or send invalid revisions, and while the cluster is finalized.
+//! if coordinators die or send invalid revisions.
 //! Method: concurrent transfers between the accounts of a bank, whose total must never change. One
 //! coordinator never resolves its intents, so most instants have a half-applied transaction.
 
@@ -22,9 +22,7 @@ use tandem_protocol::types::{Key, KeySet, Op, Revision};
 
 use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
 use super::full_backups::{done, text};
-use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, finalize_format, until_healthy, wait,
-};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const KEY_SETS: u16 = 6;
 const ACCOUNTS: u64 = 48;
@@ -110,9 +108,7 @@ impl Bank {
 fn transfer(session: &Session, first: u64) {
     let steps = [(0, -3), (7, 1), (20, 2)].map(|(it, amount)| add(&account(first + it), amount));
     let batch = Batch { conditions: Vec::new(), steps: steps.into() };
-    if let Err(error) = block_on(session.execute_batch(batch)) {
-        assert!(error.needs_format_2(), "{error}");
-    }
+    block_on(session.execute_batch(batch)).expect("the cluster serves");
 }
 
 /// Acts as a coordinator that is killed after its commit. In some rounds it also claims an intent
@@ -131,7 +127,6 @@ fn transfer_and_die(session: &Session, round: u64) -> bool {
                 Some(position.revision())
             }
             Ok(_) => None,
-            Err(error) if error.needs_format_2() => None,
             Err(error) => panic!("{error}"),
         }
     };
@@ -197,24 +192,4 @@ fn every_backup_and_every_point_in_time_has_the_total_of_the_bank() {
     let mut states = audit_times(&target, &archive, &ranges[0], 16);
     states.dedup();
     assert!(states.len() > 4, "invalid revisions have frozen the archive: {states:?}");
-}
-
-#[test]
-fn an_archiver_switches_to_format_2_without_a_torn_transaction() {
-    let (bank, target) = (Bank::open(ClusterSpec::default().at_format_1()), small_cluster());
-    let archive = bank.cluster.directory().join("archive");
-    let archiver = archiving_until(&bank.cluster, &archive, "000001");
-    bank.during_transfers(|| {
-        finalize_format(&bank.cluster);
-        wait::until("a segment of format 2", RECOVERY_TIMEOUT, || {
-            archive.join("000002/based.json").metadata().map_err(|error| error.to_string())
-        });
-        bank.until_more_transfers();
-        let (code, log) = stop(archiver);
-        assert!(code == Some(0) && log.contains("was finalized"), "{log}");
-    });
-    let ranges = run(&target, &["admin", "verify-backup", text(&archive)]).expect("intact");
-    let before = audit_times(&target, &archive, &ranges[0], 2);
-    assert_eq!(before[1], [BALANCE; ACCOUNTS as usize]);
-    assert_ne!(audit_times(&target, &archive, &ranges[1], 4)[3], before[1]);
 }

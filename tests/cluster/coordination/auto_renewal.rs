@@ -11,7 +11,6 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tandem::client::{Client, Session, block_on};
 use tandem_local::{CLIENT, Role};
-use tandem_protocol::row::FormatVersion::{self, V1, V2};
 use tandem_protocol::types::ServerId;
 
 use super::{HOUR, TIMEOUT, attach, revision, start, until_absent};
@@ -29,17 +28,8 @@ async fn outlast_ttl(session: &Session) {
 }
 
 #[test]
-fn handles_are_renewed_until_they_are_lost_at_format_1() {
-    renews_until_lost(V1);
-}
-
-#[test]
-fn handles_are_renewed_until_they_are_lost_at_format_2() {
-    renews_until_lost(V2);
-}
-
-fn renews_until_lost(format: FormatVersion) {
-    let (cluster, session) = start(1, format);
+fn handles_are_renewed_until_they_are_lost() {
+    let (cluster, session) = start();
     let lock = |key: &'static str, ttl| {
         let mut lock = block_on(session.lock(key, "me", ttl)).expect("the cluster serves");
         assert_eq!(block_on(lock.auto_renew()), Ok(true));
@@ -78,7 +68,7 @@ fn renews_until_lost(format: FormatVersion) {
 /// The application may have only four operations in flight.
 #[test]
 fn many_leases_are_renewed_on_the_runtime_of_the_caller() {
-    let (cluster, _) = start(1, V2);
+    let (cluster, _) = start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let test = async {
         let builder = Client::builder(cluster.config(), CLIENT).expect("the client is listed");

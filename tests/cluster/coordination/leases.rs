@@ -2,7 +2,7 @@
 //!
 //! Goal: a lease renews and deletes exactly the keys that it still owns, a renewal is one write,
 //! and a rejected request changes nothing.
-//! Method: leases have long TTLs. What both formats promise is tested at both.
+//! Method: leases have long TTLs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,10 +11,9 @@ use tandem::client::{
     AttachAnswer, Error, KeySet, NotDone, Only, Refusal, Ttl, WatchEvent, WatchFrom, block_on,
 };
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, key_in};
-use tandem_protocol::row::FormatVersion::{self, V1, V2};
 
 use super::{
-    FORMATS, HOUR, TIMEOUT, attach, entries, find, grant, keys, revision, start, ttl, until_absent,
+    HOUR, TIMEOUT, attach, entries, find, grant, keys, revision, start, ttl, until_absent,
 };
 use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
@@ -22,11 +21,7 @@ const TTL: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
-    FORMATS.into_iter().for_each(leaves_keys_alone);
-}
-
-fn leaves_keys_alone(format: FormatVersion) {
-    let (_made, session) = start(1, format);
+    let (_made, session) = start();
     let taken = ["moved", "with ttl", "lock", "recreated"];
     for renews_first in [false, true] {
         let (mut old, mut new) = (grant(&session, "old"), grant(&session, "new"));
@@ -47,7 +42,7 @@ fn leaves_keys_alone(format: FormatVersion) {
         if renews_first {
             let own = revision(&session, "own");
             assert_eq!(block_on(old.keep_alive()), Ok(true));
-            assert_eq!(revision(&session, "own") > own, format == V1);
+            assert_eq!(revision(&session, "own"), own);
             assert_eq!(keys(&find(&session, "old")), ["own"]);
         }
         block_on(find(&session, "old").revoke()).expect("the cluster serves");
@@ -60,11 +55,7 @@ fn leaves_keys_alone(format: FormatVersion) {
 
 #[test]
 fn a_handle_does_not_act_on_a_later_lease_of_the_same_name() {
-    FORMATS.into_iter().for_each(ignores_a_later_lease);
-}
-
-fn ignores_a_later_lease(format: FormatVersion) {
-    let (_made, session) = start(1, format);
+    let (_made, session) = start();
     let mut former = grant(&session, "web");
     block_on(find(&session, "web").revoke()).expect("the cluster serves");
     attach(&mut grant(&session, "web"), "key");
@@ -78,11 +69,7 @@ fn ignores_a_later_lease(format: FormatVersion) {
 
 #[test]
 fn rejected_requests_change_nothing() {
-    FORMATS.into_iter().for_each(changes_nothing_when_rejected);
-}
-
-fn changes_nothing_when_rejected(format: FormatVersion) {
-    let (mut cluster, session) = start(1, format);
+    let (mut cluster, session) = start();
     let run = |cluster: &TestCluster, name: &str, arguments: &[&str]| {
         let output = cluster.client(name).args(arguments).output().expect("the process runs");
         (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
@@ -117,11 +104,6 @@ fn changes_nothing_when_rejected(format: FormatVersion) {
     assert_eq!(run(&cluster, CLIENT, &["lease", "revoke", "app/foreign"]).0, Some(5));
     assert_eq!(state(), before);
 
-    if format == V1 {
-        // A key that cannot be renewed is reported, and stays attached like the others.
-        assert!(block_on(foreign.keep_alive()).is_err_and(|it| it.is_forbidden()));
-        assert!(revision(&session, "app/shared") > before[1]);
-    }
     assert_eq!(run(&cluster, ADMIN, &["lease", "revoke", "app/foreign"]).0, Some(0));
     assert_eq!(
         run(&cluster, ADMIN, &["get", "app/shared", "other/secret"]),
@@ -131,11 +113,7 @@ fn changes_nothing_when_rejected(format: FormatVersion) {
 
 #[test]
 fn concurrent_puts_and_renewals_lose_no_key() {
-    FORMATS.into_iter().for_each(loses_no_key);
-}
-
-fn loses_no_key(format: FormatVersion) {
-    let (_made, session) = start(1, format);
+    let (_made, session) = start();
     grant(&session, "web");
     let is_done = AtomicBool::new(false);
     let name = |writer: usize, number: usize| format!("key/{writer}/{}", number % 10);
@@ -167,7 +145,7 @@ fn loses_no_key(format: FormatVersion) {
 
 #[test]
 fn a_renewal_is_one_write_and_wakes_no_watcher() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let mut lease = grant(&session, "web");
     let names: Vec<String> = (0..200).map(|number| format!("key/{number:03}")).collect();
     assert_eq!(block_on(lease.put_all(names.iter().map(|key| (key.clone(), "1")))), Ok(true));
@@ -217,7 +195,7 @@ fn a_large_lease_is_listed_and_revoked_completely() {
 
 #[test]
 fn an_oversized_attach_reports_the_limit_in_the_released_field() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let mut lease = grant(&session, "web");
     let key = |index| key_in(KeySet(1), ClusterSpec::default().key_sets, &format!("key/{index}"));
     let items = (0..10).map(|index| (key(index), vec![b'v'; 1 << 20]));
@@ -229,7 +207,7 @@ fn an_oversized_attach_reports_the_limit_in_the_released_field() {
 
 #[test]
 fn updates_in_place_keep_a_key_attached_and_the_name_key_ends_the_lease() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let mut lease = grant(&session, "web");
     let names = ["counted", "kept", "overwritten", "z"];
     assert_eq!(block_on(lease.put_all(names.map(|key| (key, "1")))), Ok(true));
@@ -252,22 +230,20 @@ fn updates_in_place_keep_a_key_attached_and_the_name_key_ends_the_lease() {
 
 #[test]
 fn only_one_lease_claims_an_absent_key() {
-    for format in FORMATS {
-        let (_made, session) = start(1, format);
-        let (mut first, mut second) = (grant(&session, "first"), grant(&session, "second"));
-        let claim = |lease: &mut tandem::client::Lease| {
-            let name = lease.name().clone();
-            block_on(lease.put_if("slot", Only::Absent, name)).expect("the cluster serves")
-        };
-        assert_eq!(claim(&mut first), AttachAnswer::Attached);
-        assert_eq!(claim(&mut second), AttachAnswer::Unmet);
-        assert_eq!(keys(&second), [""; 0]);
-        block_on(find(&session, "first").revoke()).expect("the cluster serves");
-        assert_eq!(claim(&mut first), AttachAnswer::LeaseEnded);
-        assert_eq!(claim(&mut second), AttachAnswer::Attached);
-        let item = block_on(session.get("slot")).expect("the cluster serves").item;
-        assert_eq!(item.expect("it is claimed").value, "second");
-    }
+    let (_made, session) = start();
+    let (mut first, mut second) = (grant(&session, "first"), grant(&session, "second"));
+    let claim = |lease: &mut tandem::client::Lease| {
+        let name = lease.name().clone();
+        block_on(lease.put_if("slot", Only::Absent, name)).expect("the cluster serves")
+    };
+    assert_eq!(claim(&mut first), AttachAnswer::Attached);
+    assert_eq!(claim(&mut second), AttachAnswer::Unmet);
+    assert_eq!(keys(&second), [""; 0]);
+    block_on(find(&session, "first").revoke()).expect("the cluster serves");
+    assert_eq!(claim(&mut first), AttachAnswer::LeaseEnded);
+    assert_eq!(claim(&mut second), AttachAnswer::Attached);
+    let item = block_on(session.get("slot")).expect("the cluster serves").item;
+    assert_eq!(item.expect("it is claimed").value, "second");
 }
 
 #[test]

@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tandem::client::{Lock, LockContender, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
-use tandem_protocol::row::FormatVersion::V2;
 
 use super::{HOUR, TIMEOUT, entries, start, until_unanswered};
 use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
@@ -65,7 +64,7 @@ fn waiters_are_served_in_order_across_a_failover() {
 
 #[test]
 fn a_dropped_waiter_leaves_the_queue() {
-    let (cluster, session) = start(1, V2);
+    let (cluster, session) = start();
     let holder = take(&session);
     let mut waiting = Box::pin(session.lock("job", "dropped", HOUR));
     assert!(until_logged(&session, || (&mut waiting).now_or_never()).is_none());
@@ -96,7 +95,7 @@ fn a_dropped_waiter_leaves_the_queue() {
 /// The paused server applies the acquisition after its caller has timed out.
 #[test]
 fn an_acquisition_with_an_unknown_outcome_does_not_block_the_lock() {
-    let (cluster, session) = start(1, V2);
+    let (cluster, session) = start();
     block_on(take(&session).release()).expect("the cluster serves");
     let hasty = session.with_timeout(Duration::from_millis(100));
     until_logged(&session, || {
@@ -108,7 +107,7 @@ fn an_acquisition_with_an_unknown_outcome_does_not_block_the_lock() {
 /// The first waiter does not renew its place, as during an outage.
 #[test]
 fn a_waiter_whose_lease_has_expired_queues_again() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let holder = take(&session);
     let contender = |ttl| LockContender::new(&session, "job".into(), "same".into(), ttl, true);
     let attempt = |it: &mut LockContender| block_on(it.attempt()).expect("the cluster serves");

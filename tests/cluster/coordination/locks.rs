@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use tandem::client::{Client, Commit, Lock, Ttl, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Hosts, Role};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 
-use super::{FORMATS, HOUR, TIMEOUT, entries, start, until_unanswered};
+use super::{HOUR, TIMEOUT, entries, start, until_unanswered};
 use crate::cluster::harness::network::{Network, Node, isolated};
 use crate::cluster::harness::{TestCluster, busiest, client, pause, preload, until_healthy, wait};
 
@@ -191,11 +190,7 @@ fn commands_run_one_at_a_time() {
 
 #[test]
 fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
-    FORMATS.into_iter().for_each(ignores_a_former_holder);
-}
-
-fn ignores_a_former_holder(format: FormatVersion) {
-    let (_made, session) = start(1, format);
+    let (_made, session) = start();
     let take = || {
         block_on(session.delete("leader")).expect("the cluster serves");
         block_on(session.try_lock("leader", "primary", HOUR))
@@ -215,11 +210,7 @@ fn ignores_a_former_holder(format: FormatVersion) {
 /// The paused server applies each renewal after its caller has timed out.
 #[test]
 fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
-    FORMATS.into_iter().for_each(survives_an_unanswered_renewal);
-}
-
-fn survives_an_unanswered_renewal(format: FormatVersion) {
-    let (cluster, session) = start(1, format);
+    let (cluster, session) = start();
     let hasty = session.with_timeout(Duration::from_millis(200));
     let item = || block_on(session.get("job")).expect("the cluster serves").item;
     let mut lock = wait::until("the lock", TIMEOUT, || {
@@ -248,7 +239,7 @@ fn survives_an_unanswered_renewal(format: FormatVersion) {
 
 #[test]
 fn a_fenced_transaction_commits_only_while_its_lock_is_held() {
-    let (_made, session) = start(1, FormatVersion::V2);
+    let (_made, session) = start();
     let mut lock = block_on(session.lock("job", "me", HOUR)).expect("the cluster serves");
     let begin = |lock: &Lock, value: &'static str| {
         let mut transaction = session.transaction();

@@ -2,18 +2,16 @@
 
 mod auto_renewal;
 mod elections;
-mod finalization;
 mod leases;
-mod leases_format_1;
 mod lock_command;
 mod lock_queue;
 mod locks;
+mod released_leases;
 
 use std::time::Duration;
 
 use tandem::client::{Error, Lease, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Revision, ServerId};
 
 use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
@@ -21,16 +19,14 @@ use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-const FORMATS: [FormatVersion; 2] = [FormatVersion::V1, FormatVersion::V2];
+fn start() -> (TestCluster, Session) {
+    start_servers(1)
+}
 
 /// Starts a cluster with one replica of each key set.
-fn start(servers: u16, format: FormatVersion) -> (TestCluster, Session) {
+fn start_servers(servers: u16) -> (TestCluster, Session) {
     let spec = ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&match format {
-        FormatVersion::V1 => spec.at_format_1(),
-        FormatVersion::V2 => spec.at_format_2(),
-        FormatVersion::V3 => spec,
-    });
+    let cluster = TestCluster::start(&spec);
     let client = client(&cluster);
     until_healthy(&client);
     (cluster, client.session().with_timeout(TIMEOUT))

@@ -1,6 +1,6 @@
 //! Data that released versions stored.
 //!
-//! Goal: every later version opens it without loss, and keeps it through a finalization.
+//! Goal: every later version opens it without loss, although a server is down at the first start.
 //! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
 //! the state of the metaservers and three durable servers after a graceful stop, a backup, and
 //! since 0.1.1 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed
@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 use tandem::client::{Commit, Ttl, block_on};
 use tandem_local::resp::OwnedFrame;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
+use tandem_protocol::types::ServerId;
 
 use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{TestCluster, client, finalize_format, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
 const D42ED80_SETTINGS: &[&str] = &["checkpoint_log = \"256KiB\"", "hash_tags = true"];
 
@@ -58,14 +59,25 @@ fn scan(cluster: &TestCluster) -> Vec<Value> {
     json_lines(&output(cluster.client(CLIENT).args(["scan", "", "-o", "json"])))
 }
 
+/// Starts server 3 only after the others serve.
+fn start_with_a_server_down(cluster: &mut TestCluster) {
+    cluster.start_meta().expect("the binary starts");
+    for server in [1, 2] {
+        cluster.start_server(ServerId(server)).expect("the binary starts");
+    }
+    output(cluster.client(CLIENT).args(["--timeout", "2m", "count", ""]));
+    cluster.start_server(ServerId(3)).expect("the binary starts");
+}
+
 /// Starts a cluster on the state of `version`, and verifies the version's backup.
 fn open(version: &str, settings: &[&str]) -> TestCluster {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let plan = ClusterSpec { name: "kept".to_owned(), settings, ..ClusterSpec::default() };
+    let plan =
+        ClusterSpec { name: "kept".to_owned(), settings, spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let directory = cluster.directory().to_owned();
     unpack(version, &directory, &["state", "backup"]);
-    cluster.start_all().expect("the binary starts");
+    start_with_a_server_down(&mut cluster);
     until_healthy(&client(&cluster));
     output(cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(directory.join("backup")));
     cluster
@@ -88,21 +100,21 @@ fn ttl_days(cluster: &TestCluster, keys: &[&str]) -> Vec<Option<u64>> {
     keys.iter().map(days).collect()
 }
 
-/// Finalizes the cluster and restarts it. All keys keep their revisions, and `expiring` their TTLs.
-fn finalize_and_verify(cluster: &mut TestCluster, expiring: &[&str]) {
+/// Writes to every key set, and restarts the cluster. All keys keep their revisions, and
+/// `expiring` their TTLs.
+fn write_and_verify(cluster: &mut TestCluster, expiring: &[&str]) {
     let (keys, before) = (scan(cluster), ttl_days(cluster, expiring));
     assert!(before.iter().all(Option::is_some), "{before:?}");
     let status = json_lines(&output(cluster.client(CLIENT).args(["status", "-o", "json"])));
-    assert_eq!(status[0]["format"]["version"], 1);
-    finalize_format(cluster);
-    // The first write of format 2 goes to every key set, next to the released version's rows.
+    assert_eq!(status[0]["format"]["version"], 3);
+    // These are the first system rows next to the released version's keys.
     let session = client(cluster).session();
     let mut transaction = session.transaction();
     for number in 0..200 {
         let put = transaction.put(format!("~new/{number}"), "1", Ttl::Milliseconds(3_600_000));
         block_on(put).expect("the cluster serves");
     }
-    let commit = block_on(transaction.commit()).expect("format 2 has such transactions");
+    let commit = block_on(transaction.commit()).expect("the cluster serves");
     assert!(matches!(commit, Commit::Done { .. }), "{commit:?}");
 
     cluster.kill_all().expect("the processes run");
@@ -138,18 +150,18 @@ fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
 }
 
 #[test]
-fn state_stored_by_5dd34ea_is_finalized_without_loss() {
+fn state_stored_by_5dd34ea_takes_new_writes_without_loss() {
     let mut cluster = open_and_verify("5dd34ea", &["checkpoint_log = \"1MiB\""]);
-    finalize_and_verify(&mut cluster, &["forever-lock"]);
+    write_and_verify(&mut cluster, &["forever-lock"]);
     let session = client(&cluster).session();
     let lock = block_on(session.try_lock("forever-lock", "another", Duration::from_secs(60)));
     assert!(lock.expect("the cluster serves").is_none(), "the lock is still held");
 }
 
 #[test]
-fn state_stored_by_d42ed80_is_finalized_without_loss() {
+fn state_stored_by_d42ed80_takes_new_writes_without_loss() {
     let mut cluster = open_and_verify("d42ed80", D42ED80_SETTINGS);
-    finalize_and_verify(&mut cluster, &["year/1", "lease/worker", "leased/a", "leased/b"]);
+    write_and_verify(&mut cluster, &["year/1", "lease/worker", "leased/a", "leased/b"]);
     let session = client(&cluster).session();
     let lease = block_on(session.lease("worker")).expect("the cluster serves");
     let mut lease = lease.expect("the lease exists");

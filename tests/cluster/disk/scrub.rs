@@ -238,22 +238,6 @@ fn the_recovery_steps_restore_only_the_damaged_keys() {
 }
 
 #[test]
-fn a_failed_backup_at_format_1_names_what_works() {
-    let mut cluster = TestCluster::start(&plan("").at_format_1());
-    let client = client(&cluster);
-    until_healthy(&client);
-    put_keys(&client.session());
-    until_in_tables(&cluster, &client.session());
-    damage_every_replica(&mut cluster);
-
-    let failure = run(&cluster, ADMIN, "admin backup first", 5);
-    assert!(failure.contains("export -o json") && failure.contains("finalize-format"), "{failure}");
-    assert!(run(&cluster, CLIENT, "export -o json", 5).contains("\"key-199\""));
-    run(&cluster, ADMIN, "admin finalize-format", 0);
-    assert!(run(&cluster, ADMIN, "admin backup second", 5).contains("omits 1 key range, which"));
-}
-
-#[test]
 fn keys_that_are_damaged_on_every_replica_fail_until_they_are_discarded() {
     let (mut cluster, port) = metrics::start(plan(""));
     let client = client(&cluster);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, CLIENT, Load, Process, status};
+use tandem_local::{CLIENT, Load, Process, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
@@ -35,13 +35,6 @@ pub fn until_healthy(client: &Client) -> Status {
             None => Err(format!("{:?}", status.sets)),
         }
     })
-}
-
-/// Finalizes a healthy cluster, and waits until all its servers are at format 2.
-pub fn finalize_format(cluster: &TestCluster) {
-    let output = cluster.client(ADMIN).args(["admin", "finalize-format"]).output();
-    let output = output.expect("the binary starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Waits until `load` has at least `more` further writes acknowledged.

@@ -15,7 +15,7 @@ mod test_cluster;
 pub mod wait;
 
 pub use conditions::{
-    RECOVERY_TIMEOUT, busiest, client, finalize_format, finish_without_failures, pause,
-    until_healthy, until_progress,
+    RECOVERY_TIMEOUT, busiest, client, finish_without_failures, pause, until_healthy,
+    until_progress,
 };
 pub use test_cluster::{BINARY, TestCluster};

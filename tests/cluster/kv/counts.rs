@@ -82,8 +82,6 @@ fn count_despite_failures(durable: bool) {
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     block_on(write_round(&session, 0)).expect("the writes succeed");
     assert_counts(&session, KEYS_PER_ROUND);
-    let without_scan = block_on(session.count_keys_without_scan(None)).expect("a count");
-    assert_eq!(without_scan, Some(KEYS_PER_ROUND));
 
     // Each failover promotes replicas that the earlier rounds have resynced.
     let mut expected = KEYS_PER_ROUND;
@@ -125,16 +123,4 @@ fn counts_equal_scans_in_memory() {
 #[test]
 fn counts_equal_scans_on_disk() {
     count_despite_failures(true);
-}
-
-#[test]
-fn a_count_scans_at_format_1() {
-    let spec = ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec.at_format_1());
-    let client = client(&cluster);
-    until_healthy(&client);
-    let session = client.session();
-    block_on(write_strings(&session, 0)).expect("the writes succeed");
-    assert_eq!(block_on(session.count_keys_without_scan(None)).expect("a refusal"), None);
-    assert_counts(&session, 2 * STRINGS);
 }

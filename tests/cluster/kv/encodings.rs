@@ -21,7 +21,7 @@ use tandem_protocol::message::{
     AckLevel, Command, FEATURE_COMMANDS, FEATURES, Hello, Reply, Request,
 };
 use tandem_protocol::types::{Origin, RequestNumber, Revision, SessionId, Written};
-use tandem_protocol::wire::compat::{self, StrictUpdateFallback};
+use tandem_protocol::wire::compat;
 use tandem_protocol::wire::{self, Frame, FrameBuf};
 use tokio::sync::mpsc;
 
@@ -120,8 +120,7 @@ async fn attempt(cluster: &TestCluster, features: u64, request: &Request) -> any
         endpoint.dial(server.advertise[0], &config.server_identity(server.id), hello).await?;
     let (sender, mut frames) = mpsc::channel(1);
     tokio::task::spawn_local(connection.clone().run(Forward(sender)));
-    let old = compat::downgrade_request(request, features, StrictUpdateFallback::Refuse)
-        .expect("it is supported");
+    let old = compat::downgrade_request(request).expect("it is supported");
     connection.send(StreamLane::Control, |buffer, limits| {
         if is_typed {
             wire::encode_command(buffer, limits, 1, request)

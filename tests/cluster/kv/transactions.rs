@@ -10,18 +10,16 @@ use std::thread;
 
 use futures_util::future::join_all;
 use tandem::client::{
-    Client, Commit, CommitError, Error, ErrorKind, Key, KeySet, NotDone, Only, Refusal, Session,
-    Ttl, Value, WatchEvent, WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
+    Client, Commit, Error, ErrorKind, Key, KeySet, Only, Session, Ttl, Value, WatchEvent,
+    WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role};
-use tandem_protocol::message::{
-    BATCH_STEPS_MAX, ClusterAnswer, ClusterRequest, Command, SetRevision,
-};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Command, SetRevision};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::Revision;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, finalize_format, until_healthy, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
 };
 
 fn start() -> (TestCluster, Client, Session) {
@@ -271,43 +269,6 @@ fn a_large_transaction_needs_space_on_every_replica() {
 }
 
 #[test]
-fn at_format_2_an_oversized_transaction_is_refused_and_changes_nothing() {
-    let (cluster, _client, session) = start_with(ClusterSpec::default().at_format_2());
-    let [small] = keys(&session, "small/");
-    let large: Vec<Key> = keys_in(&session, "large/", KeySet(1)).take(10).collect();
-    let value = Value::from(vec![b'v'; 1 << 20]);
-    let too_many = vec![large[0].clone(); BATCH_STEPS_MAX + 1];
-    for (batch, limit) in
-        [(puts(&large, value.clone()), "bytes"), (puts(&too_many, ""), "operations")]
-    {
-        let batch = batch.put(small.clone(), "1", Ttl::Endless);
-        let error = block_on(session.write_many(batch)).expect_err("it is too large");
-        assert!(error.kind() == ErrorKind::ValueTooLarge && error.is_surely_not_done(), "{error}");
-        let message = error.to_string();
-        assert!(message.contains(limit) && message.ends_with("too large; split it"), "{message}");
-        if let Some(limit) = error.size_limit() {
-            let released = NotDone::Refused(Refusal::ValueTooLarge { bytes_max: limit });
-            assert!(matches!(&error, Error::NotDone { why, .. } if *why == released), "{error:?}");
-        }
-    }
-    assert_eq!(values(&session, &[small.clone(), large[0].clone()]), [None, None]);
-
-    // A read may be larger than one reply.
-    for key in &large[..5] {
-        block_on(session.put(key.clone(), value.clone())).expect("one value fits");
-    }
-    assert!(values(&session, &large[..5]).iter().all(|it| it.as_ref() == Some(&value)));
-    block_on(session.transaction().prefetch(&large)).expect("it continues after each reply");
-
-    // A transaction on all key sets is one operation.
-    let builder = Client::builder(cluster.config(), CLIENT).expect("the client is listed");
-    let narrow = builder.outstanding_max(1).connect().expect("the options are valid").session();
-    let everywhere: [Key; 16] = keys(&session, "wide/");
-    assert_eq!(block_on(narrow.write_many(puts(&everywhere, "1"))), Ok(WriteBatchAnswer::Done));
-    assert_eq!(values(&narrow, &everywhere), vec![Some(Value::from("1")); 16]);
-}
-
-#[test]
 fn access_rules_apply_to_every_key_of_a_transaction() {
     let (mut cluster, _client, session) = start();
     let lease = LeaseId { set: KeySet(0), nonce: 1 };
@@ -360,31 +321,4 @@ fn the_cli_commits_one_branch_on_any_keys() {
     assert_eq!(code, Some(1));
     assert_ne!(txn(&format!("incr {b}, incr {a}")).0, Some(0), "x is not a number");
     assert_eq!(values(&session, &keys), ["x", "5", "2"].map(|it| Some(Value::from(it))));
-}
-
-#[test]
-fn format_1_has_transactions_on_one_key_set_until_it_is_finalized() {
-    let plan = ClusterSpec { durable: false, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan.at_format_1());
-    let client = client(&cluster);
-    until_healthy(&client);
-    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
-    let together: Vec<Key> = keys_in(&session, "together/", KeySet(0)).take(2).collect();
-    let transfers = (0..8).map(|_| transfer(&session, &together[0], &together[1]));
-    block_on(join_all(transfers)).into_iter().for_each(|it| it.expect("it commits"));
-    block_on(audit(&session, &together)).expect("the total is zero");
-
-    let [a, b] = keys(&session, "apart/");
-    let error = block_on(transfer(&session, &a, &b)).expect_err("the keys are apart");
-    assert!(error.kind() == ErrorKind::FormatNotFinalized && error.is_surely_not_done(), "{error}");
-    let mut transaction = session.transaction();
-    [&a, &b].into_iter().for_each(|key| transaction.put_blind(key.clone(), "0", Ttl::Endless));
-    let apart =
-        CommitError::Apart { one: a.clone().min(b.clone()), other: a.clone().max(b.clone()) };
-    assert_eq!(block_on(transaction.clone().commit()), Err(apart));
-
-    finalize_format(&cluster);
-    assert!(matches!(block_on(transaction.commit()), Ok(Commit::Done { .. })));
-    assert_eq!(block_on(session.supports_format_2()), Ok(true));
-    assert_eq!(values(&session, &together), ["-8", "8"].map(|it| Some(Value::from(it))));
 }

@@ -70,16 +70,7 @@ fn until_gone(client: &Client) {
 
 #[test]
 fn keys_expire_despite_server_failures() {
-    expire_despite_server_failures(ClusterSpec::default());
-}
-
-#[test]
-fn keys_expire_despite_server_failures_at_format_1() {
-    expire_despite_server_failures(ClusterSpec::default().at_format_1());
-}
-
-fn expire_despite_server_failures(plan: ClusterSpec) {
-    let plan = ClusterSpec { spawn: false, ..plan };
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

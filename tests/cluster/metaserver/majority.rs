@@ -133,8 +133,7 @@ fn lost_hosts_are_replaced_and_the_cluster_stops_with_its_standbys() {
 
 #[test]
 fn a_journal_migrates_online_and_its_copy_gets_no_server() {
-    // Below format 3, the metaserver asks the servers for their versions first.
-    let mut cluster = TestCluster::create(&plan().at_format_2());
+    let mut cluster = TestCluster::create(&plan());
     let text = file_text(&cluster);
     cluster.rewrite(&with_journal(&text)).expect("a valid configuration");
     cluster.start_all().expect("the processes start");

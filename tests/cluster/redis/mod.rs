@@ -11,7 +11,6 @@ mod databases;
 mod dumps;
 mod eviction;
 mod executors;
-mod format1;
 mod functions;
 mod groups;
 mod import;

@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::Resp2Frame;
 use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
-use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
+use super::{Sidecar, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::{TestCluster, busiest, client, pause, until_healthy};
 
 #[test]
@@ -98,25 +98,6 @@ fn a_reader_sees_pipelined_writes_in_order() {
 
 #[test]
 fn nothing_overtakes_a_failed_write() {
-    with_a_dead_key_set(
-        |plan| plan,
-        |redis, dead, live| {
-            assert_error(&redis.ask(&["MSET", dead, "2", live, "2"]), "TRYAGAIN");
-            assert_eq!(redis.ask(&["GET", live]), Null);
-        },
-    );
-}
-
-#[test]
-fn at_format_1_nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
-    with_a_dead_key_set(ClusterSpec::at_format_1, |redis, dead, live| {
-        assert_error(&redis.ask(&["MSET", dead, "2", live, "2"]), "UNCERTAIN");
-        assert_error(&redis.ask(&["DEL", dead, live]), "UNCERTAIN");
-    });
-}
-
-/// Checks the order of pipelines. `check` gets a key of the dead key set, and an absent live key.
-fn with_a_dead_key_set(format: fn(ClusterSpec) -> ClusterSpec, check: fn(&mut Redis, &str, &str)) {
     let plan = ClusterSpec {
         servers: 2,
         replicas: 1,
@@ -124,7 +105,7 @@ fn with_a_dead_key_set(format: fn(ClusterSpec) -> ClusterSpec, check: fn(&mut Re
         spawn: false,
         ..ClusterSpec::default()
     };
-    let mut cluster = TestCluster::start(&format(plan));
+    let mut cluster = TestCluster::start(&plan);
     let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
     let (live, dead) = (key(0).remove(0), key(1).remove(0));
@@ -144,7 +125,8 @@ fn with_a_dead_key_set(format: fn(ClusterSpec) -> ClusterSpec, check: fn(&mut Re
     assert_eq!(replies[2], Integer(1));
     // A cancelled write is a failed write too.
     assert_error(&redis.pipeline(&[&get_dead, &set_dead, &set_live])[2], "TRYAGAIN not executed");
-    check(&mut redis, &dead, &live);
+    assert_error(&redis.ask(&["MSET", &dead, "2", &live, "2"]), "TRYAGAIN");
+    assert_eq!(redis.ask(&["GET", &live]), Null);
     // A transaction does not run without the WATCH that failed.
     assert_error(&redis.ask(&["WATCH", &dead]), "TRYAGAIN");
     assert_eq!(redis.pipeline(&["MULTI", &set_live, "EXEC"])[2], Null);

@@ -56,33 +56,6 @@ pub(super) fn ask_all(redis: &mut Redis, arguments: &[String]) -> OwnedFrame {
 }
 
 #[test]
-fn at_format_2_an_oversized_transaction_changes_nothing_unless_it_may_be_split() {
-    const OVERSIZED: &str = "ERR the transaction was not applied: it exceeds the limit of";
-    let cluster = super::started(&super::small_spec(1).at_format_2());
-    let large = "v".repeat(900_000);
-    let keys = ["a", "b", "c", "d", "e"];
-    let mset: Vec<&str> =
-        std::iter::once("MSET").chain(keys.iter().flat_map(|it| [*it, &large])).collect();
-    let exec = |redis: &mut Redis| {
-        redis.ask(&["MULTI"]);
-        keys.iter().for_each(|key| drop(redis.ask(&["SET", key, &large])));
-        redis.ask(&["EXEC"])
-    };
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
-    let mut redis = sidecar.connect();
-    assert_error(&redis.ask(&mset), OVERSIZED);
-    assert_error(&exec(&mut redis), OVERSIZED);
-    assert_error(&ask_all(&mut redis, &with_keys("MSET", 20_000, 2)), OVERSIZED);
-    assert_eq!(redis.ask(&["DBSIZE"]), Integer(0));
-    drop(sidecar);
-
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s", "--resp-split"]);
-    let mut redis = sidecar.connect();
-    assert_eq!((redis.ask(&mset), exec(&mut redis)), (ok(), Array(vec![ok(); 5])));
-    assert_eq!(redis.ask(&["DBSIZE"]), Integer(5));
-}
-
-#[test]
 fn multi_key_commands_may_be_larger_than_a_group() {
     let cluster = small_cluster(2);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);

@@ -43,7 +43,7 @@ fn list_reply(reply: Reply) -> Option<ListReply> {
 /// A node whose list has the numbers below `LEN`.
 fn node_with_list(limits: ServerLimits) -> Node {
     let limits = ServerLimits { collection_page_entries_max: 4, ..limits };
-    let mut node = Node::with(limits, FormatVersion::V2);
+    let mut node = Node::with(limits);
     let reply = node.call(on_list(ListOperation::push(ListEnd::Right, elements(0..LEN))));
     assert_eq!(list_reply(reply), Some(ListReply::Count(LEN)));
     node

@@ -46,12 +46,6 @@ fn a_count_waits_for_the_intents_of_its_database() {
 }
 
 #[test]
-fn a_count_is_refused_at_format_1() {
-    let mut node = Node::with(ServerLimits::default(), FormatVersion::V1);
-    assert_eq!(node.call(count(KeySet(0), None)), Reply::Refused(Refusal::FormatNotFinalized));
-}
-
-#[test]
 fn the_counts_that_wait_for_a_slow_store_are_limited() {
     let mut node = Node::new();
     node.held_reads = Some(Vec::new());

@@ -133,7 +133,7 @@ fn the_keys_of_a_lease_that_was_lost_are_deleted() {
 #[test]
 fn the_memory_of_leases_is_bounded() {
     let limits = ServerLimits { leases_bytes_max: 2_000, ..ServerLimits::default() };
-    let mut node = Node::with(limits, FormatVersion::V2);
+    let mut node = Node::with(limits);
     let replies = Vec::from_iter((0..5).map(|nonce| node.call(acquire(nonce, 99_000, true))));
     assert_eq!(replies[4], Reply::Refused(Refusal::TooManyLeases { bytes_max: 2_000 }));
     node.call(command(1, LeaseAction::Revoke));

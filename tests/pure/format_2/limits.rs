@@ -2,7 +2,6 @@
 //! Method: requests at and beyond each limit.
 
 use tandem_protocol::message::{BATCH_STEPS_MAX, Refusal, StepResult};
-use tandem_protocol::system::SYSTEM_PREFIX;
 
 use super::*;
 
@@ -14,18 +13,13 @@ fn refusal(outcome: TransactionOutcome) -> Refusal {
 }
 
 #[test]
-fn format_1_refuses_new_commands_and_the_creation_of_reserved_keys() {
-    let mut node = Node::with(ServerLimits::default(), FormatVersion::V1);
-    assert_eq!(refusal(node.transact(batch([put(&key(0, 0), "")]))), Refusal::FormatNotFinalized);
-    let (reserved, refused) = (Key::from("\0tandem{x"), Reply::Refused(Refusal::ReservedKey));
-    assert_eq!(node.call(Command::Put { key: reserved.clone(), value: Value::new() }), refused);
-    assert!(matches!(node.call(Command::Delete { key: reserved.clone() }), Reply::Absent { .. }));
-    node.call(Command::PutWithTtl { key: key(0, 0), value: Value::new(), ttl_ms: 50 });
-    assert_eq!(node.count_rows(0, SYSTEM_PREFIX), 0);
-
-    node.input(WorkerInput::Format(FormatVersion::V2));
-    assert_eq!(node.call(Command::Get { key: reserved }), refused);
-    node.run_until(|it| it.stored(&key(0, 0)).is_none());
+fn system_rows_can_be_neither_read_nor_written() {
+    let mut node = Node::new();
+    let (key, refused) =
+        (Key::from([SYSTEM_PREFIX, b"x"].concat()), Reply::Refused(Refusal::ReservedKey));
+    assert_eq!(node.call(Command::Put { key: key.clone(), value: Value::new() }), refused);
+    assert_eq!(node.call(Command::Delete { key: key.clone() }), refused);
+    assert_eq!(node.call(Command::Get { key }), refused);
 }
 
 #[test]

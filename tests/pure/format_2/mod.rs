@@ -9,6 +9,7 @@ mod key_polls;
 mod leases;
 mod limits;
 mod locking;
+mod reserved_keys;
 mod slices;
 mod ttls;
 
@@ -22,11 +23,10 @@ use tandem_protocol::message::{
     TransactionNonce, Ttl, Update,
 };
 use tandem_protocol::placement::key_set;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Configuration, Epoch, Key, KeySet, LossEpoch, Origin, RequestHandle, RequestNumber, Revision,
-    SessionId, Value,
+    Configuration, Epoch, Key, KeySet, LossEpoch, Member, Origin, RequestHandle, RequestNumber,
+    Revision, SessionId, Value,
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState, ViewUpdate};
 use tandem_replication::effect::{
@@ -94,10 +94,16 @@ pub fn outcome(reply: Reply) -> Outcome {
 
 impl Node {
     pub fn new() -> Node {
-        Node::with(ServerLimits::default(), FormatVersion::V2)
+        Node::with(ServerLimits::default())
     }
 
-    pub fn with(limits: ServerLimits, format: FormatVersion) -> Node {
+    pub fn with(limits: ServerLimits) -> Node {
+        let mut node = Node::without_key_sets(limits);
+        (0..SETS).for_each(|set| node.configure(set, 0));
+        node
+    }
+
+    fn without_key_sets(limits: ServerLimits) -> Node {
         let now = Time(1_000_000_000);
         let mut node = Node {
             worker: Worker::new(settings(limits, SETS), now),
@@ -112,8 +118,6 @@ impl Node {
             are_timers_paused: false,
         };
         node.input(WorkerInput::WallClock { ahead_ms: 1 << 40 });
-        node.input(WorkerInput::Format(format));
-        (0..SETS).for_each(|set| node.configure(set, 0));
         node
     }
 
@@ -126,15 +130,20 @@ impl Node {
             primary,
             secondaries: Vec::new(),
         };
+        self.learn(KeySet(set), configuration, Vec::new());
+    }
+
+    fn learn(&mut self, set: KeySet, configuration: Configuration, dead: Vec<Member>) {
         let workers = vec![([127, 0, 0, 1], 1).into()];
         self.input(WorkerInput::FromMeta(ToServer::Update(ViewUpdate {
+            dead,
             servers: vec![ServerEntry {
-                id: primary.server,
-                incarnation: primary.incarnation,
+                id: member(1).server,
+                incarnation: member(1).incarnation,
                 workers,
             }],
             sets: vec![SetEntry {
-                set: KeySet(set),
+                set,
                 configuration: Some(configuration),
                 state: SetState::Available,
             }],

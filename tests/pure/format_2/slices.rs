@@ -17,7 +17,7 @@ const MEMBERS: u64 = 2_000;
 const SLICE_WORK_MAX: u64 = 6 * SLICE;
 
 fn node() -> Node {
-    Node::with(ServerLimits { slice_work_max: SLICE, ..ServerLimits::default() }, FormatVersion::V2)
+    Node::with(ServerLimits { slice_work_max: SLICE, ..ServerLimits::default() })
 }
 
 fn add(key: &Key, numbers: std::ops::Range<u64>) -> Step {

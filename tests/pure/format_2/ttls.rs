@@ -53,7 +53,7 @@ fn a_locked_key_expires_late_without_delaying_others() {
 #[test]
 fn refreshes_and_overwrites_do_not_leak_index_rows() {
     let limits = ServerLimits { index_page_rows_max: 8, ..ServerLimits::default() };
-    let (mut node, a) = (Node::with(limits, FormatVersion::V2), key(0, 0));
+    let (mut node, a) = (Node::with(limits), key(0, 0));
     for ttl_ms in 1_000_000..1_000_100 {
         node.call(put_with_ttl(&a, ttl_ms));
     }

@@ -27,8 +27,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Cluster {
         let quiet = WorldSettings::quiet(3, 2, 1);
-        let settings =
-            WorldSettings { format: FormatVersion::V3, limits: tiny(quiet.limits), ..quiet };
+        let settings = WorldSettings { limits: tiny(quiet.limits), ..quiet };
         let mut world = World::new(settings, 1, Trace::new(false, false));
         world.start_all();
         let id = TransactionId {

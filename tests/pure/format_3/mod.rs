@@ -14,7 +14,6 @@ use tandem_protocol::message::{
     Batch, BatchRole, Command, Decision, Outcome, Refusal, Reply, Resolution, ResolveCommand,
     SetRevision, Step, TransactionId, TransactionNonce,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet};
 
@@ -28,7 +27,7 @@ fn tiny(limits: ServerLimits) -> ServerLimits {
 }
 
 fn node() -> Node {
-    Node::with(tiny(ServerLimits::default()), FormatVersion::V3)
+    Node::with(tiny(ServerLimits::default()))
 }
 
 fn standalone(batch: Batch) -> Command {

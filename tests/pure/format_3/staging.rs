@@ -110,17 +110,3 @@ fn an_intent_that_ends_before_its_last_part_is_discarded() {
     node.run_until(|node| held_bytes(node) == 0);
     assert_eq!(stored_keys(&node), 0);
 }
-
-#[test]
-fn format_2_refuses_each_request_as_unsupported() {
-    let mut node = Node::new();
-    let id = TransactionId { record_set: SET, ..node.begin() };
-    for request in [
-        keep_alive(id.nonce),
-        upload(id, 0, appends(0..1)),
-        stage(id, 0, 0, appends(0..1)),
-        commit(id, last_part(&node)),
-    ] {
-        assert_eq!(node.call(request), Reply::Refused(Refusal::Unsupported));
-    }
-}

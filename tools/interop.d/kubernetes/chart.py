@@ -285,7 +285,7 @@ def check_upgrades(api):
 
 def check_existing_release(api, old_chart):
     """Upgrades a release that has one metaserver and no memory limit."""
-    settings = [] if old_chart else ["meta.count=1", "server.autoMemoryLimit=false"]
+    settings = ["meta.count=1", "server.autoMemoryLimit=false"]
     options = install_without_pods(api, "old", old_chart or CHART, *settings)
 
     def upgrade(*arguments):

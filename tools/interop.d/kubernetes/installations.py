@@ -358,11 +358,6 @@ def with_migration(kubelet, say, overrides, old_chart):
     release.until_voters(3)
     release.check_replaced(old, addresses)
     assert servers_limit() == limit
-    if old_chart:
-        assert not any(b"majority" in it.projected["config"]["cluster.toml"] for it in old), "an old pod could not restart"
-        release.apply()
-        maps = release.api.items("/api/v1/namespaces/migration/configmaps")
-        assert maps["migration", "tandem-config"]["data"] == maps["migration", "tandem-cluster"]["data"]
     # The application, which knows only the earlier endpoints, must work with another active metaserver.
     release.replace_volumes([release.active_metaserver()])
     release.until_voters(3)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from launcher import Cluster
 
-# The cluster has servers of both versions after the first step, and the new format after the last.
-STEPS = ["restart 1", "restart 2", "restart --rolling", "finalize-format"]
+# The cluster has servers of both versions from the first step until the last.
+STEPS = ["restart 1", "restart 2", "restart --rolling"]
 
 
 def install(build: Path, directory: Path) -> None:

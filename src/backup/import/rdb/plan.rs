@@ -31,7 +31,6 @@ pub struct RdbImportOptions {
     /// The keys of other slots are ignored, because another shard serves them.
     pub slots: Option<HashSlots>,
     pub limits: SizeLimits,
-    pub allows_empty_key: bool,
     /// The clock of the file's expiry times.
     pub clock: ServerClock,
     /// The current Unix time in milliseconds.
@@ -93,8 +92,6 @@ impl<R: Read> RdbItemReader<R> {
                  with FUNCTION LOAD"
                     .to_owned()
             });
-        } else if !self.options.allows_empty_key {
-            out.push(ImportItem::Missing("the function libraries: they need format 3".to_owned()));
         } else {
             out.note_once("functions", || {
                 "the functions replace the shared ones; a restricted client must load its own"
@@ -171,9 +168,6 @@ impl<R: Read> RdbItemReader<R> {
             return Err(format!("is in a database above {}", Database::COUNT - 1));
         };
         let name = Bytes::from([&self.options.prefix[..], &source.name].concat());
-        if name.is_empty() && !self.options.allows_empty_key {
-            return Err("is the empty key, which needs format 3".to_owned());
-        }
         if database == Database::DEFAULT && name.starts_with(RESERVED_PREFIX) {
             return Err("has a reserved prefix".to_owned());
         }

@@ -20,7 +20,6 @@ fn read(file: &[u8]) -> Vec<String> {
         prefix: Bytes::new(),
         database: None,
         slots: None,
-        allows_empty_key: false,
         limits,
         clock: Default::default(),
         now_ms: || NOW_MS,
@@ -47,7 +46,6 @@ fn the_encodings_of_valkey_are_read() {
         prefix: "p/".into(),
         database: Some(3),
         slots: None,
-        allows_empty_key: false,
         limits,
         clock: Default::default(),
         now_ms: || 0,
@@ -106,10 +104,7 @@ fn the_encodings_of_other_versions_are_read() {
         (&[b"\x63\x01k"], "the key 'k' in database 0 has the unknown type 99"),
         (&[b"\x6b\x05\x79\x07\x00\x01k\x01v"], "k=v"),
         (&[b"\x13\x01k\0\0\x01\0\0\0\x05\0\x01\0"], "'last_id':'1-0','max_deleted_id':'1-0'"),
-        (
-            &[b"\xfe\x01\x00\x00\x01v"],
-            "'' in database 1: it is the empty key, which needs format 3",
-        ),
+        (&[b"\xfe\x01\x00\x00\x01v"], r"$'\x00tandem{db1}/'=v"),
         (&[b"\xf4\x01\x01\x00"], "note: the file has only one shard"),
         (&[b"\xfa\x09slot-info\x051,1,0"], "note: the file has only one shard"),
     ];
@@ -124,8 +119,8 @@ fn what_cannot_be_imported_is_named() {
         &read(include_bytes!("fixtures/unsupported.rdb")),
         &[
             "fine=value",
-            "missing: the function libraries: they need format 3",
-            "'' in database 0: it is the empty key, which needs format 3",
+            "#!lua name=library",
+            r"$'\x00tandem{db0}/'=value",
             "'high' in database 16: it is in a database above 15",
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",

@@ -1,4 +1,5 @@
-//! `tandem admin finalize-format`: raises the cluster to the latest format version (rule 35).
+//! `tandem admin finalize-format`: raises a cluster of version 0.2.0 to the latest format
+//! (rule 35). A metaserver of this version does that by itself.
 //!
 //! The order of the steps matters. Only once every server is known to be upgraded does the scan for
 //! reserved keys prove anything, because older servers can still create such keys.
@@ -25,13 +26,11 @@ use crate::status::format::listed;
 /// The most reserved keys that the error message names.
 const KEYS_NAMED_MAX: usize = 10;
 
-/// Finish an upgrade by switching to the latest data format.
+/// Switch a cluster of version 0.2.0 to the latest data format.
 ///
-/// Format 2 enables transactions across key sets, unlimited TTLs, and leases and locks that the
-/// servers manage. Format 3 enables transactions of any size, and scripts that cannot starve.
-/// This cannot be undone: older versions can no longer run the cluster or back it
-/// up. All servers and standby metaservers must be running and upgraded. Client requests do not
-/// fail during the change.
+/// A rolling upgrade from 0.2.0 needs this first, and `admin restart` includes it. It cannot be
+/// undone: versions before 0.2.0 can no longer run the cluster or back it up. All servers and
+/// standby metaservers must be running. Client requests do not fail during the change.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -51,28 +50,32 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (dry_run, latest) = (self.dry_run, FormatVersion::LATEST);
-        let before = current_status(context)?;
-        let is_change = before.version < latest;
-        if is_change {
-            check_blockers(&before)?;
-        }
-        if before.version == FormatVersion::V1 {
-            check_reserved_keys(context)?;
-        }
-        if !dry_run {
-            finalize(context)?;
-        }
+        let before = raise(context, dry_run)?;
+        let is_change = before < latest;
         let text = match (is_change, dry_run) {
             (false, _) => format!("the cluster is already at format {latest}"),
             (true, true) => format!("dry run: the cluster can be finalized to format {latest}"),
             (true, false) => format!("finalized: the cluster is at format {latest}"),
         };
-        let version = if dry_run { before.version } else { latest };
+        let version = if dry_run { before } else { latest };
         let changed = is_change && !dry_run;
         let json = || json!({ "format": version.number(), "changed": changed, "dry_run": dry_run });
         context.print(json, &text)?;
         Ok(Exit::Success)
     }
+}
+
+/// Raises the format, or with `dry_run` only checks that it can. Returns the previous format.
+pub fn raise(context: &CommandContext, dry_run: bool) -> Result<FormatVersion, CommandError> {
+    let before = current_status(context)?;
+    check_blockers(&before)?;
+    if before.version == FormatVersion::V1 {
+        check_reserved_keys(context)?;
+    }
+    if !dry_run {
+        finalize(context)?;
+    }
+    Ok(before.version)
 }
 
 /// Waits while a new metaserver collects the servers' versions.
@@ -100,7 +103,7 @@ fn check_blockers(status: &FormatStatus) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(refused(&format!(
-        "{}. Start each of them with the current version, or remove it from the cluster",
+        "{}. Start each of them with version 0.2.0, or remove it from the cluster",
         listed(&status.blockers)
     )))
 }
@@ -119,8 +122,8 @@ fn check_reserved_keys(context: &CommandContext) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(refused(&format!(
-        "format {} reserves the key prefix {}. Copy the values of these keys elsewhere, and delete \
-         the keys: {}",
+        "format {} reserves the key prefix {}. Stop the whole cluster and start it with this \
+         version, or copy the values of these keys elsewhere and delete the keys: {}",
         FormatVersion::V2,
         in_quotes(RESERVED_PREFIX),
         named.join(", ")

@@ -10,12 +10,14 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::status::{ServerState, ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Member, ServerId};
 use tandem_server::status::server_state;
 use tandem_server::{Exit, print_stderr, safety};
 
+use super::finalize_format;
 use super::moves;
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
@@ -37,7 +39,8 @@ const QUIET_MAX: Duration = Duration::from_secs(2);
 /// Restart servers one at a time, using the installed binary.
 ///
 /// Waits until all key sets are fully replicated again. Client requests do not fail during the
-/// restart. The default timeout is 1h.
+/// restart. A cluster of version 0.2.0 is finalized to the latest format first. The default
+/// timeout is 1h.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "tandem admin restart [OPTIONS] <SERVER>...\n       \
@@ -78,6 +81,7 @@ impl ClientTask for Args {
         if has_meta && let Some(reason) = missing_voters(context)? {
             return Err(CommandError::refused(format!("nothing was restarted: {reason}")));
         }
+        finalize_old_format(context, dry_run)?;
         if dry_run {
             let metaservers =
                 has_meta.then(|| choose_metaservers(context, deadline)).transpose()?;
@@ -113,6 +117,23 @@ impl ClientTask for Args {
         )?;
         print_result(context, &chosen, metaservers, false)
     }
+}
+
+/// A process of this version cannot join a running cluster below the latest format (rule 35).
+fn finalize_old_format(context: &CommandContext, dry_run: bool) -> Result<(), CommandError> {
+    let format = block_on(fetch(context, REQUEST_TIMEOUT))?.format;
+    if format.is_some_and(|status| status.version == FormatVersion::LATEST) {
+        return Ok(());
+    }
+    let before = finalize_format::raise(context, dry_run)?;
+    if before < FormatVersion::LATEST {
+        let verb = if dry_run { "would finalize" } else { "finalized" };
+        print_stderr(format_args!(
+            "{verb} the format from {before} to {}, which ends rollbacks to versions before 0.2.0",
+            FormatVersion::LATEST
+        ));
+    }
+    Ok(())
 }
 
 /// The servers to restart: `servers`, or all running servers if that list is empty.
@@ -160,7 +181,6 @@ fn check_writable(context: &CommandContext, deadline: Time) -> Result<(), Comman
                 };
                 Err(CommandError::refused(safety::cannot_write(config.is_meta_in_etcd())))
             }
-            Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),
             answer => metaserver::check_reply(answer).map(|_| Some(())),
         }
     })

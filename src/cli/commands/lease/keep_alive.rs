@@ -56,15 +56,14 @@ impl ClientTask for LeaseKeepAliveTask {
     }
 }
 
-/// Renews a lease until a signal arrives or the lease expires. A signal does not interrupt a
-/// renewal, which at format 1 has to record the new revisions of the keys.
+/// Renews a lease until a signal arrives or the lease expires.
 fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, CommandError> {
     let runtime = signals::runtime()?;
     runtime.block_on(async {
         let mut signals = ShutdownSignals::listen()?;
         let period = (lease.ttl() / 4).max(Duration::from_millis(1));
         if !once {
-            // At format 1, a key set that does not answer must not delay the other keys.
+            // A renewal must leave time for another one before the lease expires.
             lease.set_timeout(timeout.min(lease.ttl() / 2)).await;
         }
         let name = text::in_quotes(lease.name()).to_string();

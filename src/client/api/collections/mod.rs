@@ -24,8 +24,7 @@
 //! # Errors
 //!
 //! See [`Error`](crate::Error). The kind is [`WrongType`](crate::ErrorKind::WrongType) if the key
-//! holds another type, and [`FormatNotFinalized`](crate::ErrorKind::FormatNotFinalized) if the
-//! cluster is at format 1.
+//! holds another type.
 
 mod hash;
 mod list;

@@ -15,7 +15,7 @@ use crate::api::handle::Session;
 const RETRY_DIVISOR: u64 = 20;
 const RETRY_DELAY_MIN: Span = Span::from_millis(10);
 
-/// A lease or a lock in either format.
+/// A lease or a lock.
 pub(crate) trait Renewable: Send + Sync + 'static {
     fn renew(&self) -> impl Future<Output = Renewal> + Send;
 }
@@ -54,7 +54,7 @@ async fn run(
         if !is_running || validity.left().is_zero() {
             return;
         }
-        // A stop does not interrupt a renewal, which at format 1 has to record new revisions. The
+        // A stop does not interrupt a renewal, which may have to record new revisions. The
         // future is boxed, so that a sleeping task stays small.
         due = match Box::pin(lease.renew()).await {
             Ok(sent_at) if validity.record_in_time(sent_at) => validity.renewal_due(),

@@ -1,7 +1,7 @@
 //! Creates, finds and lists named leases.
 //!
-//! A lease of either format has the key `lease/NAME`, so the two formats exclude each other. The
-//! key itself shows the format: at format 2 it is attached to its lease, and its value is empty.
+//! A lease has the key `lease/NAME`, which is attached to it and has an empty value. A client-side
+//! lease has that key too, so the two kinds exclude each other.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::api::answers::ErrorContext;
 use crate::api::error::Result;
 use crate::api::handle::Session;
 use crate::api::scan::ScanOptions;
-use crate::compat::format1::Format1Lease;
+use crate::compat::client_side::ClientSideLease;
 
 /// The prefix of the name keys of all named leases.
 const NAME_PREFIX: &str = "lease/";
@@ -46,9 +46,9 @@ impl Session {
                 let held = info.and_then(|info| lease.take_if_held(&info));
                 Ok(held.map(|held| Lease::new(name, held, sent_at, ttl)))
             }
-            Err(error) if error.is_refused_by_format() => {
-                let lease = Format1Lease::grant(self, name, ttl).await?;
-                Ok(lease.map(|lease| Lease::of_format_1(lease, sent_at, ttl)))
+            Err(error) if error.lacks_server_leases() => {
+                let lease = ClientSideLease::grant(self, name, ttl).await?;
+                Ok(lease.map(|lease| Lease::of_client_side(lease, sent_at, ttl)))
             }
             Err(error) => Err(error),
         }
@@ -60,8 +60,8 @@ impl Session {
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn lease(&self, name: impl Into<Key>) -> Result<Option<Lease>> {
         let Some(mut lease) = self.lease_without_keys(name).await? else { return Ok(None) };
-        // A record of format 1 contains its keys.
-        let is_complete = matches!(lease.backend, LeaseBackend::Format1(_));
+        // A client-side lease contains its keys.
+        let is_complete = matches!(lease.backend, LeaseBackend::ClientSide(_));
         Ok((is_complete || lease.refresh_keys().await?).then_some(lease))
     }
 
@@ -80,8 +80,8 @@ impl Session {
             }
             Reply::FoundWithTtl { value, ttl_ms, .. } => {
                 let remaining = ttl_ms.map_or(Duration::MAX, Duration::from_millis);
-                let lease = Format1Lease::parse(&session, name, &value);
-                lease.map(|lease| Lease::of_format_1(lease, sent_at, remaining))
+                let lease = ClientSideLease::parse(&session, name, &value);
+                lease.map(|lease| Lease::of_client_side(lease, sent_at, remaining))
             }
             _ => None,
         })
@@ -95,18 +95,19 @@ impl Session {
     pub async fn leases(&self) -> Result<Vec<Lease>> {
         let session = strongly_consistent(self);
         let mut scan = session.scan(NAME_PREFIX, ScanOptions::default());
-        let (mut format1, mut name_keys) = (Vec::new(), Vec::new());
+        let (mut client_side, mut name_keys) = (Vec::new(), Vec::new());
         while let Some(found) = scan.next().await? {
-            match Format1Lease::parse(&session, name_of(&found.key), &found.value) {
-                Some(lease) => format1.push(lease),
+            match ClientSideLease::parse(&session, name_of(&found.key), &found.value) {
+                Some(lease) => client_side.push(lease),
                 None => name_keys.push(found.key),
             }
         }
         let mut leases = find_all(&session, name_keys).await?;
-        Format1Lease::retain_visible_keys(&session, &mut format1).await?;
+        ClientSideLease::retain_visible_keys(&session, &mut client_side).await?;
         // A scan does not return the remaining TTL.
-        leases
-            .extend(format1.into_iter().map(|it| Lease::of_format_1(it, Time(0), Duration::ZERO)));
+        leases.extend(
+            client_side.into_iter().map(|it| Lease::of_client_side(it, Time(0), Duration::ZERO)),
+        );
         leases.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(leases)
     }

@@ -8,8 +8,7 @@
 //! | `validity.rs` | how long a holder may rely on its lease |
 //! | `auto_renewal.rs` | renewals in the background |
 //!
-//! Locks share the last three. A lease that was granted at format 1 keeps its client-side algorithm
-//! (`compat::format1`) for life.
+//! Locks share the last three. `compat::client_side` has the leases of earlier versions.
 
 pub(crate) mod auto_renewal;
 pub(crate) mod keys;
@@ -33,7 +32,7 @@ use self::requests::HeldLease;
 use self::validity::{Renewal, Validity};
 use super::error::{Error, Result, describe};
 use super::handle::Session;
-use crate::compat::format1::Format1Lease;
+use crate::compat::client_side::ClientSideLease;
 use crate::compat::{NotDone, Unknown};
 
 /// A handle to a lease: a group of keys that expire unless the lease is renewed. See
@@ -67,14 +66,14 @@ pub enum AttachAnswer {
 #[derive(Clone)]
 enum LeaseBackend {
     Server(HeldLease),
-    Format1(Arc<Mutex<Format1Lease>>),
+    ClientSide(Arc<Mutex<ClientSideLease>>),
 }
 
 impl Renewable for LeaseBackend {
     async fn renew(&self) -> Renewal {
         match self {
             LeaseBackend::Server(lease) => lease.renew().await,
-            LeaseBackend::Format1(lease) => {
+            LeaseBackend::ClientSide(lease) => {
                 let sent_at = clock::now();
                 Ok(Box::pin(lease.lock().await.keep_alive()).await?.then_some(sent_at))
             }
@@ -96,13 +95,13 @@ impl Lease {
         }
     }
 
-    fn of_format_1(lease: Format1Lease, since: Time, remaining: Duration) -> Lease {
+    fn of_client_side(lease: ClientSideLease, since: Time, remaining: Duration) -> Lease {
         Lease {
             session: lease.session().clone(),
             name: lease.name().clone(),
             keys: lease.keys(),
             validity: Validity::new(lease.ttl(), since, remaining),
-            backend: LeaseBackend::Format1(Arc::new(Mutex::new(lease))),
+            backend: LeaseBackend::ClientSide(Arc::new(Mutex::new(lease))),
             renewed_at: clock::now(),
             auto_renewal: None,
         }
@@ -139,7 +138,7 @@ impl Lease {
                 }
                 _ => None,
             },
-            LeaseBackend::Format1(lease) => lease.lock().await.read_keys().await?,
+            LeaseBackend::ClientSide(lease) => lease.lock().await.read_keys().await?,
         };
         let exists = keys.is_some();
         self.keys = keys.unwrap_or_default();
@@ -161,7 +160,7 @@ impl Lease {
         self.session = self.session.with_timeout(timeout);
         match &mut self.backend {
             LeaseBackend::Server(lease) => lease.requests.session = self.session.clone(),
-            LeaseBackend::Format1(lease) => lease.lock().await.set_timeout(timeout),
+            LeaseBackend::ClientSide(lease) => lease.lock().await.set_timeout(timeout),
         }
     }
 
@@ -176,7 +175,7 @@ impl Lease {
         self.put_all([(key.into(), value.into())]).await
     }
 
-    /// Like [`Lease::put`] for several keys, in one transaction. At format 1 the keys are written
+    /// Like [`Lease::put`] for several keys, in one transaction. A client-side lease writes them
     /// one at a time.
     ///
     /// # Errors
@@ -221,7 +220,7 @@ impl Lease {
                 }
                 answer
             }
-            LeaseBackend::Format1(lease) => {
+            LeaseBackend::ClientSide(lease) => {
                 let mut lease = lease.lock().await;
                 let answer = lease.put_all(items, only).await;
                 self.keys = lease.keys();
@@ -243,7 +242,7 @@ impl Lease {
     /// The request timed out or was refused. Call `keep_alive` again on the same handle.
     pub async fn keep_alive(&mut self) -> Result<bool> {
         let renewal = self.backend.renew().await;
-        if let LeaseBackend::Format1(lease) = &self.backend {
+        if let LeaseBackend::ClientSide(lease) = &self.backend {
             let lease = lease.lock().await;
             (self.keys, self.renewed_at) = (lease.keys(), lease.renewed_at());
         } else if renewal.is_ok() {
@@ -265,7 +264,7 @@ impl Lease {
         }
         let backend = match &self.backend {
             LeaseBackend::Server(lease) => LeaseBackend::Server(lease.in_background()),
-            LeaseBackend::Format1(_) => self.backend.clone(),
+            LeaseBackend::ClientSide(_) => self.backend.clone(),
         };
         self.auto_renewal = Some(AutoRenewal::start(&self.session, backend, &self.validity));
         Ok(true)
@@ -293,7 +292,7 @@ impl Lease {
         self.validity.end();
         match &self.backend {
             LeaseBackend::Server(lease) => revoke(lease).await,
-            LeaseBackend::Format1(lease) => lease.lock().await.revoke().await,
+            LeaseBackend::ClientSide(lease) => lease.lock().await.revoke().await,
         }
     }
 }

@@ -160,7 +160,7 @@ impl UnownedLease {
         let result = self.requests.send(LeaseAction::Acquire { kind, value, ttl_ms, waits }).await;
         self.may_exist = match &result {
             Ok(info) => info.is_some(),
-            Err(error) if error.is_refused_by_format() => existed,
+            Err(error) if error.lacks_server_leases() => existed,
             Err(error) => existed || !error.had_no_effect(),
         };
         result

@@ -23,7 +23,7 @@ use crate::api::error::{Error, Result};
 use crate::api::handle::Session;
 use crate::api::lease::requests::{LeaseRequests, UnownedLease};
 use crate::api::lease::validity::renewal_interval;
-use crate::compat::format1::{Format1Lock, Format1Waiter};
+use crate::compat::client_side::{ClientSideLock, ClientSideWaiter};
 
 /// The time between attempts that failed, or that did not keep a place in the queue.
 const RETRY_INTERVAL: Span = Span::from_millis(50);
@@ -44,8 +44,8 @@ enum QueuePlace {
     Queued {
         renew_at: Time,
     },
-    /// The cluster is at format 1, which has no queue.
-    Format1(Box<Format1Waiter>),
+    /// A client-side lock has no queue.
+    ClientSide(Box<ClientSideWaiter>),
 }
 
 impl LockContender {
@@ -80,7 +80,7 @@ impl LockContender {
                 Some(info) => return self.on_ttl_set(&info).await,
                 None => self.attempted_at = clock::now(),
             },
-            QueuePlace::Format1(watching) => waiter = Some(watching),
+            QueuePlace::ClientSide(watching) => waiter = Some(watching),
         }
         let is_retry = self.lease.may_exist();
         match self.lease.acquire(LeaseKind::Lock, self.holder.clone(), self.waits).await {
@@ -91,7 +91,7 @@ impl LockContender {
                 None => Ok(None),
             },
             Ok(None) => Ok(None),
-            Err(error) if error.is_refused_by_format() => self.attempt_at_format_1(waiter).await,
+            Err(error) if error.lacks_server_leases() => self.attempt_on_client_side(waiter).await,
             Err(error) => Err(error),
         }
     }
@@ -106,7 +106,7 @@ impl LockContender {
             QueuePlace::Queued { renew_at } if clock::now() < *renew_at => {
                 requests.wait(*renew_at).await.map(drop)
             }
-            QueuePlace::Format1(waiter) => waiter.wait(&requests.session, &requests.key).await,
+            QueuePlace::ClientSide(waiter) => waiter.wait(&requests.session, &requests.key).await,
             QueuePlace::Queued { .. } | QueuePlace::Outside => {
                 requests.session.sleep_until(self.attempted_at + RETRY_INTERVAL).await;
                 Ok(())
@@ -147,15 +147,15 @@ impl LockContender {
         Lock::new(self, LockBackend::Server(held), since, self.attempted_at).await.map(Some)
     }
 
-    async fn attempt_at_format_1(
+    async fn attempt_on_client_side(
         &mut self,
-        waiter: Option<Box<Format1Waiter>>,
+        waiter: Option<Box<ClientSideWaiter>>,
     ) -> Result<Option<Lock>> {
         let LeaseRequests { session, key, ttl, .. } = &self.lease.requests;
         let (holder, sent_at) = (self.holder.clone(), clock::now());
-        let exists = match Format1Lock::acquire(session, key.clone(), holder, *ttl).await {
+        let exists = match ClientSideLock::acquire(session, key.clone(), holder, *ttl).await {
             Ok(Some((lock, since))) => {
-                let backend = LockBackend::Format1(Arc::new(Mutex::new(lock)));
+                let backend = LockBackend::ClientSide(Arc::new(Mutex::new(lock)));
                 return Lock::new(self, backend, since, sent_at).await.map(Some);
             }
             Ok(None) => true,
@@ -166,7 +166,7 @@ impl LockContender {
             Err(error) => return Err(error),
         };
         if exists {
-            self.place = QueuePlace::Format1(waiter.unwrap_or_default());
+            self.place = QueuePlace::ClientSide(waiter.unwrap_or_default());
         }
         Ok(None)
     }

@@ -1,7 +1,7 @@
 //! Locks: leases whose name key is the lock's key (rule 46).
 //!
-//! A holder is identified by its lease, never by its value. A lock that was acquired at format 1
-//! keeps its client-side algorithm (`compat::format1`) until it is released.
+//! A holder is identified by its lease, never by its value. A custom transport uses
+//! `compat::client_side` instead.
 
 pub(crate) mod contender;
 
@@ -22,7 +22,7 @@ use super::lease::auto_renewal::{AutoRenewal, Renewable};
 use super::lease::requests::{HeldLease, UnownedLease, is_transient};
 use super::lease::validity::{Renewal, Validity};
 use super::transaction::Transaction;
-use crate::compat::format1::Format1Lock;
+use crate::compat::client_side::ClientSideLock;
 
 /// A distributed lock held by this process. See [`Session::lock`].
 ///
@@ -41,14 +41,14 @@ pub struct Lock {
 #[derive(Clone)]
 enum LockBackend {
     Server(HeldLease),
-    Format1(Arc<Mutex<Format1Lock>>),
+    ClientSide(Arc<Mutex<ClientSideLock>>),
 }
 
 impl Renewable for LockBackend {
     async fn renew(&self) -> Renewal {
         match self {
             LockBackend::Server(lease) => lease.renew().await,
-            LockBackend::Format1(lock) => lock.lock().await.renew().await,
+            LockBackend::ClientSide(lock) => lock.lock().await.renew().await,
         }
     }
 }
@@ -57,7 +57,7 @@ impl LockBackend {
     async fn release(&self) -> Result<()> {
         match self {
             LockBackend::Server(it) => UnownedLease::existing(it.requests.clone()).revoke().await,
-            LockBackend::Format1(lock) => lock.lock().await.release().await,
+            LockBackend::ClientSide(lock) => lock.lock().await.release().await,
         }
     }
 }
@@ -199,7 +199,7 @@ impl Lock {
         }
         let backend = match &self.backend {
             LockBackend::Server(lease) => LockBackend::Server(lease.in_background()),
-            LockBackend::Format1(_) => self.backend.clone(),
+            LockBackend::ClientSide(_) => self.backend.clone(),
         };
         self.auto_renewal = Some(AutoRenewal::start(&self.session, backend, &self.validity));
         Ok(true)
@@ -227,7 +227,7 @@ impl Lock {
     pub async fn fence(&self, transaction: &mut Transaction) -> Result<bool> {
         let revision = match &self.backend {
             LockBackend::Server(lease) => held_revision(lease).await?,
-            LockBackend::Format1(lock) => lock.lock().await.held_revision().await?,
+            LockBackend::ClientSide(lock) => lock.lock().await.held_revision().await?,
         };
         match revision {
             Some(revision) => transaction.guard(self.key.clone(), Only::Revision(revision)),

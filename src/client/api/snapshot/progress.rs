@@ -27,7 +27,6 @@ use tandem_protocol::types::{Key, Op, Position, Record, Revision};
 use super::Piece;
 use crate::api::error::{Error, Result};
 use crate::compat::NotDone;
-use crate::compat::Refusal;
 
 /// How often a key set is read from the start because changes were dropped.
 const ATTEMPTS_MAX: u32 = 10;
@@ -39,9 +38,7 @@ pub(super) enum SnapshotRequest {
         after: Option<Key>,
     },
     /// A short page, of which only the position is used.
-    Position {
-        after: Option<Key>,
-    },
+    Position,
     Trail {
         after: Revision,
     },
@@ -102,25 +99,13 @@ pub(super) struct SnapshotProgress {
     after: Option<Key>,
     /// The last page was read.
     scanned: bool,
-    /// False once a server has refused a watch because it predates watches.
-    has_log: bool,
-    /// At format 2, entries that change only system rows have no events.
-    allows_ops_without_changes: bool,
     attempts: u32,
 }
 
 impl SnapshotProgress {
     pub(super) fn new() -> SnapshotProgress {
         let phase = SnapshotPhase::Scan;
-        SnapshotProgress {
-            phase,
-            cursor: None,
-            after: None,
-            scanned: false,
-            has_log: true,
-            allows_ops_without_changes: false,
-            attempts: 1,
-        }
+        SnapshotProgress { phase, cursor: None, after: None, scanned: false, attempts: 1 }
     }
 
     /// The next request, or a piece that needs none.
@@ -154,16 +139,12 @@ impl SnapshotProgress {
                     return Continue(SnapshotRequest::Page { after: self.after.clone() });
                 }
                 (SnapshotPhase::Verify, _) => {
-                    return Continue(SnapshotRequest::Position { after: None });
+                    return Continue(SnapshotRequest::Position);
                 }
                 // The position of a watch is never within a large transaction (rule 24).
-                (SnapshotPhase::Bound, _) if self.allows_ops_without_changes => {
+                (SnapshotPhase::Bound | SnapshotPhase::OpenLog, _) => {
                     return Continue(SnapshotRequest::OpenLog);
                 }
-                (SnapshotPhase::Bound, _) => {
-                    return Continue(SnapshotRequest::Position { after: self.after.clone() });
-                }
-                (SnapshotPhase::OpenLog, _) => return Continue(SnapshotRequest::OpenLog),
                 (_, SnapshotChangeCursor::Trail(after)) => {
                     return Continue(SnapshotRequest::Trail { after });
                 }
@@ -172,11 +153,6 @@ impl SnapshotProgress {
                 }
             };
         }
-    }
-
-    /// Trusts the log to be complete, as that of every server of format 2 is.
-    pub(super) fn allow_ops_without_changes(&mut self) {
-        self.allows_ops_without_changes = true;
     }
 
     /// See `Snapshot::advance_to`.
@@ -238,20 +214,17 @@ impl SnapshotProgress {
                 self.cursor =
                     Some(SnapshotChangeCursor::Trail(Revision { op: ends, ..position.revision() }));
                 match phase {
-                    SnapshotPhase::Settle if after.op == position.op && self.has_log => {
+                    SnapshotPhase::Settle if after.op == position.op => {
                         self.phase = SnapshotPhase::Verify
                     }
                     // Values that wait for the disk may be newer than the reply's position.
-                    SnapshotPhase::Settle if self.has_log => self.phase = SnapshotPhase::OpenLog,
-                    SnapshotPhase::Settle if ends == position.op || after.op == position.op => {
-                        self.phase = SnapshotPhase::Done
-                    }
+                    SnapshotPhase::Settle => self.phase = SnapshotPhase::OpenLog,
                     _ => {}
                 }
                 return Ok(Some(Piece::Changes { records, deleted }));
             }
-            (_, Some(SnapshotChangeCursor::Log(after)), Reply::Events { events, .. }) => {
-                return self.on_log(after, position, events);
+            (_, Some(SnapshotChangeCursor::Log(_)), Reply::Events { events, .. }) => {
+                return Ok(Some(self.on_log(position, events)));
             }
             _ => return Err(unexpected_reply()),
         }
@@ -260,43 +233,20 @@ impl SnapshotProgress {
 
     fn on_error(&mut self, error: Error) -> Result<Option<Piece>> {
         match error {
-            Error::NotDone { why: NotDone::Refused(Refusal::Unsupported), .. }
-                if matches!(self.phase, SnapshotPhase::OpenLog) && self.has_log =>
-            {
-                self.has_log = false;
-                self.phase = if self.scanned { SnapshotPhase::Settle } else { SnapshotPhase::Scan };
-                Ok(None)
-            }
             Error::Rejected { why: Rejection::ChangesForgotten, .. }
                 if self.attempts < ATTEMPTS_MAX =>
             {
                 self.attempts += 1;
                 let was_trail = matches!(self.cursor, Some(SnapshotChangeCursor::Trail(_)));
-                let phase = if was_trail && self.has_log {
-                    SnapshotPhase::OpenLog
-                } else {
-                    SnapshotPhase::Scan
-                };
+                let phase = if was_trail { SnapshotPhase::OpenLog } else { SnapshotPhase::Scan };
                 Ok(Some(self.restart(phase)))
             }
             error => Err(error),
         }
     }
 
-    /// Takes a page of the log, which has the writes above `after` and up to `position`.
-    fn on_log(
-        &mut self,
-        after: Position,
-        position: Position,
-        changes: Vec<ChangeEvent>,
-    ) -> Result<Option<Piece>> {
-        // A server of an earlier version may skip ops that it has dropped. The no-op entries of a
-        // new primary look the same; they cost one restart.
-        let ops = changes.chunk_by(|one, next| one.revision == next.revision).count() as u64;
-        if after.op.0 + ops != position.op.0 && !self.allows_ops_without_changes {
-            let (what, why) = (what(), Rejection::ChangesForgotten);
-            return self.on_error(Error::Rejected { what, position, why });
-        }
+    /// Takes the page of the log that ends at `position`.
+    fn on_log(&mut self, position: Position, changes: Vec<ChangeEvent>) -> Piece {
         let through = match self.phase {
             SnapshotPhase::Replay { to } => to.min(position.op),
             _ => position.op,
@@ -311,12 +261,11 @@ impl SnapshotProgress {
                 None => deleted.push(key),
             }
         }
-        Ok(Some(Piece::Changes { records, deleted }))
+        Piece::Changes { records, deleted }
     }
 
     fn restart(&mut self, phase: SnapshotPhase) -> Piece {
-        let SnapshotProgress { has_log, attempts, .. } = *self;
-        *self = SnapshotProgress { phase, has_log, attempts, ..SnapshotProgress::new() };
+        *self = SnapshotProgress { phase, attempts: self.attempts, ..SnapshotProgress::new() };
         Piece::Again
     }
 }

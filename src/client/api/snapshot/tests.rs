@@ -13,8 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Piece;
 use super::progress::{SnapshotProgress, SnapshotRequest};
-use crate::compat::Refusal;
-use crate::{Error, NotDone, Result};
+use crate::{Error, Result};
 
 const KEYS: u64 = 40;
 const PAGE_KEYS: usize = 5;
@@ -31,8 +30,7 @@ struct Primary {
     transaction_keys_max: u64,
     /// The maximum number of keys in a reply from the trail.
     trail_keys_max: usize,
-    refuses_watches: bool,
-    /// Some entries change no key, as at format 2.
+    /// Some entries change no key, but only system rows.
     has_system_entries: bool,
     /// The keys of each op; false = deleted.
     history: Vec<BTreeMap<Key, bool>>,
@@ -87,12 +85,13 @@ impl Primary {
 
     fn answer(&mut self, read: SnapshotRequest) -> Result<Reply> {
         self.write(self.load);
-        if matches!(read, SnapshotRequest::Position { after: None } | SnapshotRequest::OpenLog) {
+        if matches!(read, SnapshotRequest::Position | SnapshotRequest::OpenLog) {
             self.history.extend(self.unapplied.take());
         }
         let now = position(self.committed());
         match read {
-            SnapshotRequest::Page { after } | SnapshotRequest::Position { after } => {
+            SnapshotRequest::Page { .. } | SnapshotRequest::Position => {
+                let after = if let SnapshotRequest::Page { after } = read { after } else { None };
                 // The page is read some writes after the position that it names.
                 self.write(self.load / 2);
                 let state = self.state_at(self.committed()).into_iter();
@@ -107,10 +106,6 @@ impl Primary {
                 })
             }
             SnapshotRequest::Trail { after } => self.trail(after.op.0),
-            SnapshotRequest::OpenLog if self.refuses_watches => Err(Error::NotDone {
-                what: String::new(),
-                why: NotDone::Refused(Refusal::Unsupported),
-            }),
             SnapshotRequest::OpenLog => {
                 self.log_start.get_or_insert(now.op.0);
                 Ok(Reply::events(now, Vec::new()))
@@ -134,10 +129,8 @@ impl Primary {
             let why = Rejection::ChangesForgotten;
             return Err(Error::Rejected { what: String::new(), position: now, why });
         }
-        if !self.refuses_watches {
-            // The values are read some writes after the position too.
-            self.write(self.load / 2);
-        }
+        // The values are read some writes after the position too.
+        self.write(self.load / 2);
         let mut state = self.state_at(self.committed());
         let (mut records, mut deleted) = (Vec::new(), Vec::new());
         for key in keys {
@@ -225,13 +218,12 @@ fn a_snapshot_is_exact_and_terminates_under_constant_writes() {
 }
 
 #[test]
-fn entries_without_changes_do_not_restart_a_snapshot_at_format_2() {
+fn entries_without_changes_do_not_restart_a_snapshot() {
     for seed in 0..20 {
         let primary = Primary { seed, load: 2, transaction_keys_max: 2, ..Primary::default() };
         let mut primary =
             filled(Primary { trail_keys_max: 16, has_system_entries: true, ..primary });
         let mut progress = SnapshotProgress::new();
-        progress.allow_ops_without_changes();
         read_to_end(&mut primary, &mut progress, &mut State::new());
         assert!(primary.log_start.is_some());
     }
@@ -251,17 +243,7 @@ fn a_snapshot_does_not_end_within_a_large_transaction() {
         let primary = Primary { load, transaction_keys_max: 1, unapplied, ..Primary::default() };
         let mut primary = filled(Primary { trail_keys_max: 16, ..primary });
         let mut progress = SnapshotProgress::new();
-        progress.allow_ops_without_changes();
         read_to_end(&mut primary, &mut progress, &mut State::new());
         assert_eq!(primary.unapplied, None);
-    }
-}
-
-#[test]
-fn a_server_without_watches_is_read_through_the_trail() {
-    for seed in 0..20 {
-        let primary = Primary { seed, load: 2, transaction_keys_max: 4, ..Primary::default() };
-        let mut primary = filled(Primary { trail_keys_max: 8, refuses_watches: true, ..primary });
-        read_to_end(&mut primary, &mut SnapshotProgress::new(), &mut State::new());
     }
 }

@@ -24,8 +24,8 @@ use std::fmt;
 
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
-    Action, Batch, Command, Condition, Only, Refusal, Requirement, Step, StepResult,
-    TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome,
+    Action, Batch, Condition, Only, Refusal, Requirement, Step, StepResult, TRANSACTION_KEYS_MAX,
+    Ttl, Update, UpdateOutcome,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::text;
@@ -73,7 +73,7 @@ pub struct Transaction {
     /// The moves of collections, each after the earlier steps on its two keys. Each step has the
     /// number of its merged transaction.
     moves: Vec<(u32, Step)>,
-    /// Set for a retry at format 3, and for a first attempt on contended keys.
+    /// Set for a retry, and for a first attempt on contended keys.
     reservation: Option<KeyReservation>,
     /// The memory of what `steps` has read, and of what it has written.
     read_bytes: usize,
@@ -102,8 +102,7 @@ pub enum Commit {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// The keys `one` and `other` are in different key sets, and the cluster is at format 1.
-    /// Nothing was written.
+    /// The keys `one` and `other` are in different key sets. This version never returns this error.
     Apart { one: Key, other: Key },
     /// The commit request failed. The inner error says whether the outcome is unknown.
     Failed(Error),
@@ -153,8 +152,7 @@ enum Attempt {
     /// honours the session's acknowledgement mode.
     Manual,
     /// The first of `TransactionAttempts`. Without a reservation, it yields to the transactions
-    /// that queue for its keys. Its commit is a batch if the cluster supports it, whose reply names
-    /// the key that conflicts.
+    /// that have reserved its keys. Its commit is a batch, whose reply names a conflicting key.
     First,
     /// A later one, whose commit is a batch too.
     Retry,
@@ -205,7 +203,7 @@ impl Session {
     }
 
     /// Returns true if all `keys` are in one key set. A transaction on them then commits in one
-    /// round trip, and also works at format 1.
+    /// round trip.
     ///
     /// # Errors
     /// Neither a server nor the metaserver responded within the timeout.
@@ -361,12 +359,6 @@ impl Transaction {
         Ok(self.read(key).await?.update(update, operand, bytes_max))
     }
 
-    /// Whether the cluster is known to have format 2.
-    #[doc(hidden)]
-    pub fn is_format_2(&self) -> bool {
-        self.session.format().is_format_2()
-    }
-
     /// The keys that the transaction has read or written.
     #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -398,8 +390,7 @@ impl Transaction {
         if self.reservation.is_some() {
             self.prefetch(std::slice::from_ref(key)).await?;
         } else if !self.adopt(key) {
-            let command = Command::GetWithTtl { key: key.clone() };
-            let read = reads::read_one(&self.session, command).await?;
+            let read = reads::read_one(&self.session, key).await?;
             self.keys.insert(key.clone(), read.into());
         }
         Ok(self.keys.get_mut(key).expect("it was just read"))
@@ -414,16 +405,11 @@ impl Transaction {
         match self.try_commit(Attempt::Manual, &mut false).await {
             Ok(CommitOutcome::Done { position }) => Ok(Commit::Done { position }),
             Ok(CommitOutcome::Conflict { .. }) => Ok(Commit::Conflict),
-            Err(CommitError::Failed(error)) => Err(error.into_released().into()),
-            Err(error) => Err(error),
+            Err(error) => Err(error.into_released().into()),
         }
     }
 
-    async fn try_commit(
-        &self,
-        attempt: Attempt,
-        is_large: &mut bool,
-    ) -> std::result::Result<CommitOutcome, CommitError> {
+    async fn try_commit(&self, attempt: Attempt, is_large: &mut bool) -> Result<CommitOutcome> {
         if !self.is_oversized {
             return self.send_commit(attempt, is_large).await;
         }
@@ -437,70 +423,59 @@ impl Transaction {
         }
         let bytes_max = u32::try_from(self.session.value_bytes_max()).unwrap_or(u32::MAX);
         let why = NotDoneReason::Refused(Refusal::ValueTooLarge { bytes_max }).into();
-        Err(Error::NotDone { what: "the transaction".to_owned(), why }.into())
+        Err(Error::NotDone { what: "the transaction".to_owned(), why })
     }
 
-    async fn send_commit(
-        &self,
-        attempt: Attempt,
-        is_large: &mut bool,
-    ) -> std::result::Result<CommitOutcome, CommitError> {
+    async fn send_commit(&self, attempt: Attempt, is_large: &mut bool) -> Result<CommitOutcome> {
         if self.stale.is_some() || !self.guesses.is_empty() {
             return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
         }
         let session = &self.session;
-        let apart = self.keys_apart().await?;
-        if self.is_snapshot(apart.is_none()) {
+        let has_one_key_set = self.has_one_key_set().await?;
+        if self.is_snapshot(has_one_key_set) {
             return Ok(CommitOutcome::Done { position: None });
         }
-        let is_batch = attempt != Attempt::Manual && session.format().is_format_2();
-        let mut batch = match self.batch(apart.is_none(), is_batch) {
+        let is_batch = attempt != Attempt::Manual;
+        let mut batch = match self.batch(has_one_key_set, is_batch) {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
         let needs_batch = is_batch
             || self.keys.values().any(BufferedKey::needs_batch)
             || !self.messages.is_empty();
-        let is_small = apart.is_none()
+        let is_small = has_one_key_set
             && !needs_batch
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
             && batch.bytes() <= session.inline_bytes_max();
-        if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
-            match &self.reservation {
-                Some(reservation) => {
-                    reservation.end_with(&mut batch);
-                    if attempt == Attempt::First {
-                        reservation.release_unused(&batch);
-                    }
-                }
-                None if attempt == Attempt::First => self.yield_to_retries(&mut batch),
-                None => {}
-            }
-            let mut outcome = self.execute(&batch, is_large).await;
-            if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
-                && let Some(draining) = Box::pin(self.as_draining(&batch)).await
-            {
-                outcome = Box::pin(self.execute(&draining, is_large)).await;
-            }
-            match outcome {
-                Ok(BatchOutcome::Committed { position, .. }) => {
-                    self.reservation.iter().for_each(|it| it.on_committed(&batch));
-                    let position = position.filter(|_| !batch.steps.is_empty());
-                    return Ok(CommitOutcome::Done { position });
-                }
-                Ok(BatchOutcome::ConditionFailed { index }) => {
-                    let key = batch.conditions.get(index).map(|it| it.key.clone());
-                    return Ok(CommitOutcome::Conflict { key });
-                }
-                Err(error) if error.needs_format_2() && !needs_batch => {
-                    session.format().on_format_1()
-                }
-                Err(error) => return Err(error.into()),
-            }
+        if is_small {
+            return session.commit_updates(single_set::updates_of(&batch)).await.map(Into::into);
         }
-        match apart {
-            Some((one, other)) => Err(CommitError::Apart { one, other }),
-            None => session.commit_updates(single_set::updates_of(&batch)).await.map(Into::into),
+        match &self.reservation {
+            Some(reservation) => {
+                reservation.end_with(&mut batch);
+                if attempt == Attempt::First {
+                    reservation.release_unused(&batch);
+                }
+            }
+            None if attempt == Attempt::First => self.yield_to_retries(&mut batch),
+            None => {}
+        }
+        let mut outcome = self.execute(&batch, is_large).await;
+        if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+            && let Some(draining) = self.as_draining(&batch)
+        {
+            outcome = Box::pin(self.execute(&draining, is_large)).await;
+        }
+        match outcome? {
+            BatchOutcome::Committed { position, .. } => {
+                self.reservation.iter().for_each(|it| it.on_committed(&batch));
+                let position = position.filter(|_| !batch.steps.is_empty());
+                Ok(CommitOutcome::Done { position })
+            }
+            BatchOutcome::ConditionFailed { index } => {
+                let key = batch.conditions.get(index).map(|it| it.key.clone());
+                Ok(CommitOutcome::Conflict { key })
+            }
         }
     }
 
@@ -513,7 +488,7 @@ impl Transaction {
         if !batch.steps.is_empty() || self.has_reserved_all() {
             return session.execute_writes(batch, is_large).await;
         }
-        if !staged::is_large(batch) || !session.format().is_format_2() {
+        if !staged::is_large(batch) {
             match session.execute_batch(batch.clone()).await {
                 Err(error) if error.transaction_limit().is_some() => {}
                 outcome => return outcome,
@@ -534,11 +509,10 @@ impl Transaction {
 
     /// The form of `batch` that a full server accepts, if the transaction takes elements from a
     /// queue (rule 16). A producer must not pass with the consumers whose commit it shares.
-    async fn as_draining(&self, batch: &Batch) -> Option<Batch> {
+    fn as_draining(&self, batch: &Batch) -> Option<Batch> {
         if self.merged > 0 || !self.keys.values().any(|key| key.events.has_taken_elements) {
             return None;
         }
-        self.session.supports_format_3(&batch.steps.first()?.key).await.ok()?.then_some(())?;
         let stored =
             BTreeSet::from_iter(batch.steps.iter().filter(|it| it.stores()).map(|it| &it.key));
         let mut batch = batch.clone();
@@ -551,7 +525,7 @@ impl Transaction {
         self.reservation.as_ref().is_some_and(KeyReservation::is_complete)
     }
 
-    /// Makes `batch` also conflict if other transactions queue for a key that it has read and
+    /// Makes `batch` also conflict if other transactions have reserved a key that it has read and
     /// writes.
     fn yield_to_retries(&self, batch: &mut Batch) {
         for Condition { key, requires } in &mut batch.conditions {
@@ -563,16 +537,14 @@ impl Transaction {
         }
     }
 
-    /// Returns two keys of different key sets, if there are any.
-    async fn keys_apart(&self) -> Result<Option<(Key, Key)>> {
+    async fn has_one_key_set(&self) -> Result<bool> {
         if self.keys.len() + self.guards.len() <= 1 {
-            return Ok(None);
+            return Ok(true);
         }
         let partitioner = self.session.spread().await?;
-        let mut keys = self.keys.keys().chain(self.guards.keys());
-        let one = keys.next().expect("there are several keys");
-        let set = partitioner.key_set(one);
-        Ok(keys.find(|it| partitioner.key_set(it) != set).map(|it| (one.clone(), it.clone())))
+        let mut sets = self.keys.keys().chain(self.guards.keys()).map(|it| partitioner.key_set(it));
+        let first = sets.next();
+        Ok(sets.all(|set| Some(set) == first))
     }
 
     /// Whether the transaction only read committed values, all at one instant. Such reads need no

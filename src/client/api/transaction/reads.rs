@@ -60,13 +60,13 @@ impl ReadTally {
     }
 }
 
-/// Executes a `GetWithTtl` or a `GetForUpdate`. A collection or a paged string takes a second
-/// request.
-pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyRead> {
-    let (subject, key) = (ErrorContext::of(&command), command.key().cloned());
+/// Reads one key. A collection or a paged string takes a second request.
+pub(super) async fn read_one(session: &Session, key: &Key) -> Result<KeyRead> {
+    let command = Command::GetWithTtl { key: key.clone() };
+    let subject = ErrorContext::of(&command);
     let reply = match subject.answer(session.submit(command).await) {
         Err(error) if error.kind() == ErrorKind::WrongType || error.is_oversized() => {
-            let read = KeyReader::plain(session).fetch(key.as_slice()).await?.pop();
+            let read = KeyReader::plain(session).fetch(std::slice::from_ref(key)).await?.pop();
             return read.map_or_else(|| subject.unexpected_reply(), |(_, read)| Ok(read));
         }
         reply => reply?,
@@ -86,14 +86,14 @@ impl<'a> KeyReader<'a> {
         KeyReader { session, transaction: None }
     }
 
-    /// Reads distinct keys in parallel: one batch per key set, or at format 1 one request per key.
+    /// Reads distinct keys in parallel, with one batch per key set.
     pub(super) async fn read_in_parallel(
         self,
         keys: Vec<Key>,
         tally: &ReadTally,
     ) -> Result<KeyReads> {
         let session = self.session;
-        let requests: Vec<Vec<Key>> = if keys.len() > 1 && session.supports_format_2().await? {
+        let requests: Vec<Vec<Key>> = if keys.len() > 1 {
             let partitioner = session.spread().await?;
             let mut by_set: BTreeMap<KeySet, Vec<Key>> = BTreeMap::new();
             keys.into_iter()
@@ -114,13 +114,8 @@ impl<'a> KeyReader<'a> {
     /// Reads keys of one key set. Large values take several replies.
     async fn read_key_set(self, keys: Vec<Key>, tally: &ReadTally) -> Result<KeyReads> {
         let mut reads = Vec::with_capacity(keys.len());
-        while let rest @ [first, others @ ..] = &keys[reads.len()..] {
-            let mut next = if others.is_empty() && !self.session.format().is_format_2() {
-                let read = read_one(self.session, Command::GetWithTtl { key: first.clone() });
-                vec![(first.clone(), read.await?)]
-            } else {
-                self.fetch(rest).await?
-            };
+        while reads.len() < keys.len() {
+            let mut next = self.fetch(&keys[reads.len()..]).await?;
             let bytes = tally.add(&mut next);
             if let Some(transaction) = self.transaction {
                 transaction.admit_reads(bytes).await?;
@@ -130,7 +125,7 @@ impl<'a> KeyReader<'a> {
         Ok(reads)
     }
 
-    /// Reads at least the first of some keys of one key set, whatever their types. Needs format 2.
+    /// Reads at least the first of some keys of one key set, whatever their types.
     async fn fetch(self, keys: &[Key]) -> Result<KeyReads> {
         let mut batch = fetches(keys);
         let subject = ErrorContext::of_batch(&batch);
@@ -158,10 +153,9 @@ impl<'a> KeyReader<'a> {
 
     /// The steps for the keys that have hints, each with the index of its key.
     fn rehearsals(self, keys: &[Key]) -> impl Iterator<Item = (usize, Step)> {
-        let transaction = self.transaction.filter(|_| self.session.format().is_format_3());
         let mut bytes = 0;
         keys.iter().enumerate().filter_map(move |(index, key)| {
-            let step = transaction?.hint(key)?.step(key);
+            let step = self.transaction?.hint(key)?.step(key);
             bytes += step.bytes();
             (bytes <= REQUEST_HINT_BYTES_MAX).then_some((index, step))
         })
@@ -209,7 +203,7 @@ async fn check(session: &Session, conditions: &[Condition]) -> Result<Option<Key
     }
 }
 
-/// Reads distinct keys atomically (rule 41). Needs format 2.
+/// Reads distinct keys atomically (rule 41).
 pub(super) async fn read_atomically(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
     let batch = fetches(&keys);
     let subject = ErrorContext::of_batch(&batch);

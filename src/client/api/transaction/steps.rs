@@ -226,7 +226,7 @@ impl Transaction {
     #[doc(hidden)]
     pub async fn check_reads(&mut self) -> Result<()> {
         let is_reserved = self.reservation.as_ref().is_some_and(|it| !it.is_first_attempt());
-        if !is_reserved && self.is_format_2() && !self.is_stale() {
+        if !is_reserved && !self.is_stale() {
             let condition = |(key, buffered): (&Key, &BufferedKey)| {
                 let only = buffered.condition(false).filter(|_| !self.has_guessed(key))?;
                 Some(Condition::new(key.clone(), only))
@@ -241,8 +241,7 @@ impl Transaction {
     #[doc(hidden)]
     pub async fn can_move(&self, from: &Key, to: &Key) -> Result<bool> {
         let partitioner = self.session.spread().await?;
-        Ok(partitioner.key_set(from) == partitioner.key_set(to)
-            && self.session.supports_format_3(from).await?)
+        Ok(partitioner.key_set(from) == partitioner.key_set(to))
     }
 
     /// Replaces `to` by the collection at `from` in constant time, and without its TTL.
@@ -363,7 +362,7 @@ async fn read_pages(
 ) -> Result<Option<Vec<(PageNumber, Value)>>> {
     let (session, reservation) = (&transaction.session, transaction.reservation.as_ref());
     let (mut pages, mut count) = (Vec::with_capacity(numbers.len()), numbers.len());
-    let has_hint = !hint.is_empty() && session.format().is_format_3();
+    let has_hint = !hint.is_empty();
     while !numbers.is_empty() {
         count = count.min(numbers.len());
         let (next, rest) = numbers.split_at(count);

@@ -1,6 +1,6 @@
 //! Compatibility with peers of older versions. No other module knows their encodings.
 //!
-//! A peer without `FEATURE_COMMANDS` speaks the types of version 0.1.0 (`released`). Those types
+//! A client without `FEATURE_COMMANDS` speaks the types of version 0.1.0 (`released`). Those types
 //! are frozen, so version 0.1.1 encoded its new features in their existing fields:
 //!
 //! | Typed message | Old encoding |
@@ -12,7 +12,7 @@
 //! | `keys_only` | `bytes_max` = `KEYS_ALONE` |
 //! | `ReadConsistency::Follower` | the staleness in `expiry_ms`, and `seen` in `origin.base` |
 //! | `Reply::FoundWithTtl`, `Stat` | `Page` of one record, with the TTL in its key |
-//! | `Reply::Events`, `PeerMessage::Backfill` | records with age, TTL and type after the key |
+//! | `Reply::Events` | records with age, TTL and type after the key |
 //! | `Reply::Unchanged`, `Records` | `Absent`, `Page` |
 //! | `ack_level` of `Reply::Written` | bit 39 of the request ID |
 //! | three refusals | a size limit of 0 |
@@ -30,7 +30,7 @@
 //! | `requests.rs`, `replies.rs` | conversions on the data path |
 //! | `control.rs` | conversions on the other links, and the feature that each message needs |
 //! | `packed_refusals.rs` | newer refusals inside the errors of the client library |
-//! | `backups.rs` | the requests that are refused at format 2 |
+//! | `backups.rs` | the requests of older backups, which are refused |
 
 mod backups;
 mod control;
@@ -42,9 +42,9 @@ mod released_meta;
 mod replies;
 mod requests;
 
-pub use backups::{check_backup_command, check_ttl_list};
+pub use backups::check_backup_command;
 pub use control::{
-    answer_for, for_metaserver, for_peer, is_for_server, request_for, upgrade_cluster_request,
+    answer_for, for_metaserver, is_for_peer, is_known_request, upgrade_cluster_request,
     upgrade_peer,
 };
 pub use frames::{
@@ -56,6 +56,4 @@ pub use replies::{
     EARLY_BY_RULE, answer_id, downgrade_refusal, downgrade_reply, reply_before_format_3,
     reply_without_continued_ops, split_answer_id, upgrade_answer, upgrade_refusal,
 };
-pub use requests::{
-    KEYS_ALONE, StrictUpdateFallback, downgrade_request, upgrade_operation, upgrade_request,
-};
+pub use requests::{KEYS_ALONE, downgrade_request, upgrade_operation, upgrade_request};

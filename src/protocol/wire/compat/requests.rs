@@ -3,10 +3,7 @@
 use serde::Serialize;
 
 use super::released::{self, Operation, ReadLevel};
-use crate::message::{
-    Action, Command, Expect, FEATURE_STRICT_UPDATES, KeyUpdate, Only, ReadConsistency, Refusal,
-    Request, Update,
-};
+use crate::message::{Command, Expect, ReadConsistency, Refusal, Request, Update};
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, SessionId, Value};
 use crate::wire::request::TransactionUpdates;
@@ -21,35 +18,12 @@ const WATCH: u64 = 5;
 /// The `bytes_max` of a keys-only scan. Version 0.1.0 clamps it to its limit and sends the values.
 pub const KEYS_ALONE: u32 = 0xb75e_41d3;
 
-/// A client's fallback for an update that needs `FEATURE_STRICT_UPDATES`, if the server lacks it.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum StrictUpdateFallback {
-    /// Refuses the update as unsupported.
-    #[default]
-    Refuse,
-    /// Sends the closest update that the server supports, which has weaker guarantees:
-    /// `Only::Absent` for `Only::AbsentSince`, and `Command::Incr` for `Action::Increment`.
-    Weaken,
-}
-
-/// Converts a request for a server that has the given features, but not `FEATURE_COMMANDS`.
+/// Converts a request for a custom transport, which has only the released types.
 ///
 /// # Errors
-/// The server does not support the request.
-pub fn downgrade_request(
-    request: &Request,
-    features: u64,
-    fallback: StrictUpdateFallback,
-) -> Result<released::Request, Refusal> {
-    let Request { mut command, mut origin, consistency, ack_level } = request.clone();
-    if features & FEATURE_STRICT_UPDATES == 0 {
-        if fallback == StrictUpdateFallback::Weaken {
-            command = weaken(command);
-        }
-        if command.updates().iter().any(|it| is_strict(&it.update)) {
-            return Err(Refusal::Unsupported);
-        }
-    }
+/// Those types cannot express the request.
+pub fn downgrade_request(request: &Request) -> Result<released::Request, Refusal> {
+    let Request { command, mut origin, consistency, ack_level } = request.clone();
     let (operation, opcode) = downgrade_command(command)?;
     let (read_level, expiry_ms) = match consistency {
         ReadConsistency::Linearizable => (ReadLevel::Linearizable, opcode),
@@ -114,32 +88,6 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
         | Command::QueryTransaction { .. }
         | Command::DeleteLeaseKeys { .. } => return Err(Refusal::Unsupported),
     })
-}
-
-/// Returns true if only servers with `FEATURE_STRICT_UPDATES` can decode the update.
-fn is_strict(update: &Update) -> bool {
-    matches!(update.only, Only::AbsentSince(_))
-        || matches!(update.action, Action::Increment(_) | Action::Get)
-}
-
-/// Applies `StrictUpdateFallback::Weaken`.
-fn weaken(mut command: Command) -> Command {
-    let updates: &mut [KeyUpdate] = match &mut command {
-        Command::Update(it) => match it.update {
-            Update { only: Only::Always, action: Action::Increment(by) } => {
-                return Command::Incr { key: it.key.clone(), by };
-            }
-            _ => std::slice::from_mut(it),
-        },
-        Command::Transaction { updates } => updates,
-        _ => &mut [],
-    };
-    for KeyUpdate { update, .. } in updates {
-        if let Only::AbsentSince(_) = update.only {
-            update.only = Only::Absent;
-        }
-    }
-    command
 }
 
 /// Converts a request of a client without `FEATURE_COMMANDS`.

@@ -1,5 +1,5 @@
-//! Goal: a typed message that is downgraded and upgraded again keeps its meaning, the downgraded
-//! form is the one that version 0.1.1 uses, and no update is weakened without the client's consent.
+//! Goal: a typed message that is downgraded and upgraded again keeps its meaning, and the
+//! downgraded form is the one that version 0.1.1 uses.
 //! Method: every sample, and thousands of mutations of each that still decode.
 
 use super::round_trips::damaged;
@@ -7,9 +7,9 @@ use super::samples::commands;
 use super::*;
 use crate::database::SHARED_FUNCTIONS_KEY;
 use crate::message::{
-    AckLevel, Action, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
-    FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits,
-    TRANSACTION_KEYS_MAX, Update,
+    AckLevel, Action, ClusterRequest, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
+    KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits, TRANSACTION_KEYS_MAX,
+    Update,
 };
 use crate::row::{ScannedKey, ValueKind};
 use crate::time::Span;
@@ -31,14 +31,6 @@ fn mutations(sample: Message) -> impl Iterator<Item = Message> {
     std::iter::once(sample).chain((1..2_000).filter_map(mutate))
 }
 
-fn downgraded(
-    command: Command,
-    features: u64,
-    fallback: StrictUpdateFallback,
-) -> Result<released::Request, Refusal> {
-    downgrade_request(&Request::new(command), features, fallback)
-}
-
 /// Applies the roundings of the old encoding, none of which changes a server's behavior.
 fn rounded(mut request: Request) -> Request {
     if let ReadConsistency::Follower { staleness_max, .. } = &mut request.consistency {
@@ -58,12 +50,11 @@ fn valid_requests_survive_the_old_encoding() {
         let mut checked = 0;
         for message in mutations(Message::Command(sample)) {
             let Message::Command(request) = message else { unreachable!("the kind is unchanged") };
-            if request.command.needs_format_2() {
-                let old = downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse);
+            if request.command.uses_system_rows() {
+                let old = downgrade_request(&request);
                 assert_eq!(old, Err(Refusal::Unsupported), "{name}");
             } else if request.validate(limits).is_ok() {
-                let old =
-                    downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse).expect(name);
+                let old = downgrade_request(&request).expect(name);
                 assert_eq!(upgrade_request(old), Ok(rounded(request)), "{name}");
                 checked += 1;
             }
@@ -140,8 +131,7 @@ fn merged(refusal: Refusal) -> Refusal {
 fn the_old_encoding_is_that_of_the_second_release() {
     let (key, set) = (|| Bytes::from("k"), KeySet(1));
     let old = |command| {
-        let request =
-            downgraded(command, LEGACY, StrictUpdateFallback::Refuse).expect("it is supported");
+        let request = downgrade_request(&Request::new(command)).expect("it is supported");
         (request.operation, request.expiry_ms)
     };
     let append = Update { only: Only::Present, action: Action::Append };
@@ -178,28 +168,6 @@ fn the_old_encoding_is_that_of_the_second_release() {
 }
 
 #[test]
-fn an_update_is_weakened_only_on_request() {
-    let (key, old) = (|| Bytes::from("k"), LEGACY & !FEATURE_STRICT_UPDATES);
-    let update = |action| Command::update(key(), Update { only: Only::Always, action }, "".into());
-    let check = |only| Command::Transaction { updates: vec![KeyUpdate::check(key(), only)] };
-    for (strict, weak) in [
-        (update(Action::Increment(2)), Command::Incr { key: key(), by: 2 }),
-        (check(Only::AbsentSince(Revision::default())), check(Only::Absent)),
-    ] {
-        assert_eq!(
-            downgraded(strict.clone(), old, StrictUpdateFallback::Refuse),
-            Err(Refusal::Unsupported)
-        );
-        let weak = downgraded(weak, old, StrictUpdateFallback::Refuse);
-        assert!(weak.is_ok() && downgraded(strict, old, StrictUpdateFallback::Weaken) == weak);
-    }
-    assert_eq!(
-        downgraded(update(Action::Get), old, StrictUpdateFallback::Weaken),
-        Err(Refusal::Unsupported)
-    );
-}
-
-#[test]
 fn a_transaction_with_too_many_keys_does_not_decode() {
     for (count, decodes) in [(TRANSACTION_KEYS_MAX, true), (TRANSACTION_KEYS_MAX + 1, false)] {
         let updates = vec![KeyUpdate::check("k".into(), Only::Always); count];
@@ -209,8 +177,7 @@ fn a_transaction_with_too_many_keys_does_not_decode() {
         let frame =
             FrameDecoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
         assert_eq!(decode_command(&frame).is_ok(), decodes);
-        let old = downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse)
-            .expect("it is supported");
+        let old = downgrade_request(&request).expect("it is supported");
         assert_eq!(upgrade_request(old).err(), (!decodes).then_some(Refusal::Malformed));
     }
 }
@@ -227,10 +194,7 @@ fn a_malformed_page_is_not_accepted() {
 }
 
 #[test]
-fn control_messages_survive_the_old_encoding() {
-    let backfill = commands::backfill();
-    let old = for_peer(LEGACY, &backfill).expect("the peer has watches").into_owned();
-    assert!(old != backfill && upgrade_peer(old) == backfill);
+fn old_control_requests_are_converted() {
     let (server, membership) = (ServerId(2), Membership::Removed);
     for (request, old) in [
         (ClusterRequest::LostWrites, ElasticRequest::LostWrites),
@@ -240,8 +204,6 @@ fn control_messages_survive_the_old_encoding() {
         ),
     ] {
         let old = ClusterRequest::Elastic(old);
-        assert_eq!(request_for(LEGACY, &request).as_deref(), Some(&old));
-        assert_eq!(request_for(0, &request), None);
         assert_eq!(upgrade_cluster_request(old), request);
     }
 }

@@ -5,10 +5,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::compat::{answer_for, for_peer, request_for};
+use super::compat::{answer_for, is_for_peer};
 use super::*;
 use crate::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURES, Hello, Reply, Request,
+    ClusterAnswer, ClusterRefusal, Command, FEATURES, FEATURES_OF_0_2_0, Hello, Reply, Request,
 };
 use crate::types::{Incarnation, Member, Position, Revision, ServerId};
 use samples::Message;
@@ -192,12 +192,6 @@ fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
         let ClusterAnswer::Refused(told) = answer_for(0, answer) else { panic!("no refusal") };
         assert!(known(told), "{refusal:?} became {told:?}");
     }
-    let fence = ClusterRequest::FenceAlive { member };
-    assert_eq!(request_for(0, &fence).as_deref(), Some(&ClusterRequest::Fence { member }));
-    assert_eq!(request_for(0, &ClusterRequest::Credentials), None);
-    assert_eq!(request_for(0, &ClusterRequest::Overview), None);
-    let ping = |features| request_for(features, &ClusterRequest::Ping).map(|it| it.into_owned());
-    assert_eq!([0, FEATURES].map(ping), [ClusterRequest::OwnSpace, ClusterRequest::Ping].map(Some));
 }
 
 #[test]
@@ -220,19 +214,27 @@ fn peers_agree_on_the_newest_common_minor_version() {
 }
 
 #[test]
-fn a_server_of_the_first_release_gets_only_messages_that_it_knows() {
-    /// The last message between servers that 5dd34ea has: `Space`.
-    const KNOWN_LAST: u8 = 14;
-    for (name, message) in samples::all() {
-        let Message::Peer(message) = message else { continue };
-        let bytes = postcard::to_stdvec(&message).expect("samples always encode");
-        assert_eq!(for_peer(0, &message).is_some(), bytes[0] <= KNOWN_LAST, "{name}");
-        assert_eq!(for_peer(FEATURES, &message).as_deref(), Some(&message), "{name}");
+fn a_server_of_the_previous_release_gets_only_messages_that_it_knows() {
+    use crate::message::PeerMessage;
+
+    let number = |message: &PeerMessage| postcard::to_stdvec(message).expect("it encodes")[0];
+    let messages = samples::all().into_iter().filter_map(|(_, message)| match message {
+        Message::Peer(message) => Some(message),
+        _ => None,
+    });
+    let messages: Vec<_> = messages.collect();
+    // New variants are appended, and `Repair` is the first one that version 0.2.0 lacks.
+    let first_new = messages.iter().find(|it| matches!(it, PeerMessage::Repair { .. }));
+    let first_new = number(first_new.expect("every variant has a sample"));
+    for message in &messages {
+        let is_known = number(message) < first_new;
+        assert_eq!(is_for_peer(FEATURES_OF_0_2_0, message), is_known, "{message:?}");
+        assert!(is_for_peer(FEATURES, message), "{message:?}");
     }
 }
 
 #[test]
-fn chunks_without_expirations_keep_their_released_encoding() {
+fn chunks_in_the_oldest_encoding_are_converted() {
     use crate::message::PeerMessage;
     use crate::wire::compat::upgrade_peer;
 
@@ -245,9 +247,6 @@ fn chunks_without_expirations_keep_their_released_encoding() {
         {
             let current = upgrade_peer(released.clone());
             assert_ne!(current, released, "{name}");
-            for features in [0, FEATURES] {
-                assert_eq!(for_peer(features, &current).as_deref(), Some(&released), "{name}");
-            }
             chunks += 1;
         }
     }

@@ -25,13 +25,8 @@ impl Primary {
         if self.has_resigned() {
             return state.redirect(ctx, handle);
         }
-        match validate(state, ctx, &request.command) {
-            Ok(()) => {}
-            // The key set's format is not known yet.
-            Err(Refusal::FormatNotFinalized) if !self.is_open() => {
-                return ctx.refuse(handle, Refusal::Busy);
-            }
-            Err(refusal) => return ctx.refuse(handle, refusal),
+        if let Err(refusal) = validate(state, ctx, &request.command) {
+            return ctx.refuse(handle, refusal);
         }
         if let Command::ReleaseOutcomes(release) = request.command {
             return release_outcomes(&mut self.followers, state, ctx, handle, *release);
@@ -127,7 +122,7 @@ impl Primary {
     /// Whether this primary admits a new write.
     #[inline]
     fn accepts_writes(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
-        self.has_window_space(state, ctx) && ctx.write_window_open
+        self.has_window_space(state, ctx) && ctx.write_window_open && self.reserved_keys.is_none()
     }
 
     /// Whether work that needs no admission, or was admitted earlier, may append an entry.
@@ -137,7 +132,7 @@ impl Primary {
 
     /// Whether this primary is open for writes, and the windows have space.
     #[inline]
-    fn has_window_space(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
+    pub(super) fn has_window_space(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
         self.is_open()
             && !self.membership.blocks_writes()
             && state.log.window_ops() < ctx.limits.window_ops_max
@@ -197,7 +192,8 @@ impl Primary {
     /// Redirects all requests, because this primary no longer serves.
     pub fn redirect_all(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         std::mem::take(&mut self.requests).redirect(state, ctx);
-        // Its read or task has ended too.
+        // Their reads and tasks have ended too.
+        self.reserved_keys.iter_mut().for_each(|scan| *scan = Default::default());
         self.eviction = Eviction::default();
     }
 

@@ -69,7 +69,8 @@ impl Primary {
                 PendingStoreRead::DueRows
                 | PendingStoreRead::GarbageCandidates
                 | PendingStoreRead::EvictionCandidates
-                | PendingStoreRead::OrphanSearch,
+                | PendingStoreRead::OrphanSearch
+                | PendingStoreRead::ReservedKeys,
                 Some(DamagedPage { rows, through, .. }),
             ) => {
                 let applied = state.log.committed();
@@ -97,7 +98,7 @@ impl Primary {
                 // Index rows name keys that the client may not be allowed to read (rule 25).
                 let through = page.and_then(|page| page.through);
                 let resume_after = through.and_then(|key| match queued.request.command {
-                    Command::Scan { .. } if is_system(&key) && state.is_format_2(ctx) => {
+                    Command::Scan { .. } if is_system(&key) => {
                         Some(Key::from_static(SYSTEM_END).max(key))
                     }
                     Command::Scan { .. } | Command::ScanRows { .. } => Some(key),

@@ -8,6 +8,7 @@ use tandem_protocol::types::{Epoch, KeySet, LinkId, LogEntryId, Member};
 
 use super::primary_ack::OpAllocator;
 use super::progress::FollowerProgress;
+use super::reserved_keys::ReservedKeyScan;
 use super::resync::ChunkSender;
 use super::watch::WatchBackfillProgress;
 use super::{Primary, PrimaryPhase};
@@ -205,6 +206,9 @@ impl Primary {
             self.tables.leases.resume(&mut self.requests.tasks);
             if self.tables.has_format_row {
                 self.expiry.rewind();
+            } else if ctx.policy.had_format_1 {
+                self.reserved_keys = Some(ReservedKeyScan::default());
+                self.read_reserved_keys(state, ctx);
             }
         }
         self.schedule_expiry(state, ctx);

@@ -58,7 +58,7 @@ impl Primary {
     ) {
         let Some(follower) = self.followers.get_mut(learner) else { return };
         let (Some(link), Some(resync)) = (follower.link, &mut follower.resync) else { return };
-        let Some(committed) = resync.try_start(state, ctx, learner, link) else { return };
+        let Some(committed) = resync.try_start(state, ctx, link) else { return };
         follower.restart_stream(ctx.now, committed);
         self.requests.watches.share_history(state, ctx, follower);
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });

@@ -17,6 +17,7 @@
 //! | `read`, `scan`, `write` | the execution of each kind of request |
 //! | `run_tasks`, `evaluate` | from a task to its log entry or reply |
 //! | `damage` | the reads of rows that no member has intact |
+//! | `reserved_keys` | the migration of the keys of format 1 that have the reserved prefix |
 //! | `scripts` | the tasks whose steps come from an executor |
 //! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
 //!
@@ -27,7 +28,7 @@
 //! | `progress`, `replicate`, `resync` | what each follower, and the own log, has been sent |
 //! | `liveness` | the timers that detect failed followers and a hung disk |
 //! | `requests`, `watch`, `key_polls` | the unanswered requests and long polls |
-//! | `task`, `turns` | the work that waits for keys; the order of contending transactions |
+//! | `task`, `reservations` | the work that waits for keys; the order of contending transactions |
 //! | `primary_ack` | primary-only writes, and the ops that they may have used |
 //! | `tables`: `transactions`, `leases`, `pages` | the newest state of the system rows |
 //! | `expiry`, `calls` | the position in the TTL index; the requests to other key sets |
@@ -53,6 +54,7 @@ mod reconfigure;
 mod replicate;
 mod requests;
 mod reservations;
+mod reserved_keys;
 mod resync;
 mod run_tasks;
 mod scan;
@@ -62,7 +64,6 @@ mod system_writes;
 mod tables;
 mod task;
 mod transactions;
-mod turns;
 mod validate;
 mod watch;
 mod write;
@@ -86,6 +87,7 @@ use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::{LocalLogProgress, broadcast_commit_point, send_new_entries};
 use self::requests::UnansweredRequests;
+use self::reserved_keys::ReservedKeyScan;
 use self::space::EvictionGrace;
 use self::tables::Tables;
 use super::ReplicaContext;
@@ -120,6 +122,8 @@ pub struct Primary {
     eviction: Eviction,
     eviction_grace: EvictionGrace,
     calls: OutgoingCalls,
+    /// Writes wait while this is set.
+    reserved_keys: Option<ReservedKeyScan>,
 }
 
 impl Primary {
@@ -140,6 +144,7 @@ impl Primary {
             eviction: Eviction::default(),
             eviction_grace: EvictionGrace::default(),
             calls: OutgoingCalls::default(),
+            reserved_keys: None,
         }
     }
 
@@ -174,6 +179,7 @@ impl Primary {
             state.expire_outcomes(ctx);
         }
         self.try_open(state, ctx);
+        self.read_reserved_keys(state, ctx);
         self.maintain_membership_change(state, ctx);
         self.maintain_resyncs(state, ctx);
         let is_open = self.is_open();
@@ -187,7 +193,6 @@ impl Primary {
             self.reply_with_lease(state, ctx, queued.handle, nonce);
         }
         self.requests.key_polls.expire(ctx, &mut self.requests.queue);
-        self.requests.turns.expire(ctx.now);
         self.requests.reservations.expire(ctx);
         self.tables.transactions.staging.expire(ctx.now);
         self.eviction_grace.observe(ctx, self.shortage(ctx));

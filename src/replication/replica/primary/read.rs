@@ -55,18 +55,14 @@ impl Primary {
         let QueuedRequest { handle, deadline, .. } = queued;
         let (kind, key) = match queued.request.command {
             Command::Get { key } => (PointRead::Get, key),
-            Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
+            Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
+                (PointRead::GetWithTtl, key)
+            }
             Command::Stat { key } => (PointRead::Stat, key),
             Command::AwaitChange { .. } => {
                 let UnansweredRequests { key_polls, reads, .. } = &mut self.requests;
                 let Some(stat) = key_polls.start(state, ctx, queued, reads) else { return };
                 return self.start_read(state, ctx, stat);
-            }
-            Command::GetForUpdate { .. } => {
-                let Some(queued) = self.requests.reservations.admit(ctx, queued) else { return };
-                let Some(read) = self.requests.turns.take(ctx, queued) else { return };
-                // A task sees the writes that were admitted before it, also the uncommitted ones.
-                return self.submit(state, ctx, Job::Request(read));
             }
             Command::Count { .. } => return self.start_count(state, ctx, queued),
             Command::Batch(_) => return self.start_read_batch(state, ctx, queued),
@@ -110,12 +106,7 @@ impl Primary {
             return self.tables.transactions.on_upload(state, ctx, queued);
         }
         if command.batch.reservation().is_some() {
-            let unblocked = self.requests.turns.admit_reservation(ctx, queued);
-            let Some(admitted) =
-                unblocked.and_then(|read| self.requests.reservations.admit(ctx, read))
-            else {
-                return;
-            };
+            let Some(admitted) = self.requests.reservations.admit(ctx, queued) else { return };
             queued = admitted;
         }
         self.submit(state, ctx, Job::Request(queued));

@@ -15,19 +15,17 @@
 //! records. Messages and events call a resync a "run".
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 
 use tandem_protocol::damage::{DamagedRange, KeyRange};
 use tandem_protocol::message::{
-    DedupSnapshot, FEATURE_OUTCOMES, LeaseRequest, PeerMessage, RepairMessage, ResyncFlowState,
+    DedupSnapshot, LeaseRequest, PeerMessage, RepairMessage, ResyncFlowState,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::system::is_system;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    ChangedKeys, CopyRunId, EntryChange, Expiry, Key, KeySet, LinkId, LogEntryId, Member, Op,
-    RecoveryId, ReplicationLogEntry,
+    ChangedKeys, CopyRunId, Expiry, Key, KeySet, LinkId, LogEntryId, Member, Op, RecoveryId,
 };
 
 use super::progress::{FollowerProgress, Followers};
@@ -191,16 +189,10 @@ impl Resync {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        learner: Member,
         link: LinkId,
     ) -> Option<Op> {
         let configuration = state.configuration.clone()?;
-        // A learner of an older version has to wait until no transaction is in the window.
-        let is_transaction =
-            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, EntryChange::Several(_));
-        if !ctx.peers.supports_transactions(learner) && state.log.window().any(is_transaction)
-            || !matches!(self.stage, ResyncStage::Idle { not_before } if not_before <= ctx.now)
-        {
+        if !matches!(self.stage, ResyncStage::Idle { not_before } if not_before <= ctx.now) {
             return None;
         }
         let ReplicaState { set, ref log, .. } = *state;
@@ -361,7 +353,6 @@ impl<'a> ChunkSender<'a> {
         let bytes_max = ctx.limits.chunk_bytes_max as usize;
         let outcomes = self.state.outcomes.page(through, self.resync.stream_start, bytes_max);
         if let Some(last) = outcomes.last()
-            && ctx.peers.supports(self.learner, FEATURE_OUTCOMES)
             && !planted(Mutant::OutcomesNotCopied)
         {
             self.resync.stage = ResyncStage::Outcomes { through: last.position.op };

@@ -17,9 +17,6 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         job: Job,
     ) {
-        if let Some(Command::Batch(command)) = job.request().map(|it| &it.request.command) {
-            self.requests.turns.on_batch(ctx.now, &command.batch);
-        }
         let locks = self.tables.transactions.locks();
         if let Some(task) = self.requests.tasks.submit(state, ctx, job, locks) {
             self.load(state, ctx, task);
@@ -35,14 +32,6 @@ impl Primary {
             || ctx.pending.resolutions.awaits_commit(state.set)
         {
             self.continue_large_transaction(state, ctx);
-        }
-        // After each turn that has ended, the waiting writes start, up to the next reader.
-        while let Some(key) = self.requests.turns.pop_ended() {
-            while !self.requests.turns.is_taken(&key)
-                && let Some(queued) = self.requests.turns.waiters.pop(&key)
-            {
-                self.admit(state, ctx, queued);
-            }
         }
         if !self.requests.reservations.is_idle() {
             self.pass_reservations_on(state, ctx);

@@ -185,6 +185,9 @@ impl Primary {
                 self.eviction.on_read(ctx, &records, through);
                 self.schedule_expiry(state, ctx);
             }
+            Some(PendingStoreRead::ReservedKeys) => {
+                self.on_reserved_keys_read(state, ctx, records, through);
+            }
             Some(PendingStoreRead::OrphanSearch) => self.orphans.on_index_read(&records, through),
             Some(
                 PendingStoreRead::Point { .. }
@@ -211,7 +214,7 @@ impl Primary {
     ) {
         let command = &queued.request.command;
         let is_hidden = |key: &Key| match command {
-            Command::Scan { .. } => is_system(key) && state.is_format_2(ctx),
+            Command::Scan { .. } => is_system(key),
             Command::ScanRows { .. } => is_index(key),
             _ => false,
         };
@@ -316,9 +319,8 @@ impl Primary {
                 if let Some(&Row { kind, .. }) = records.iter().find(|it| it.kind.is_collection()) {
                     return ctx.refuse(queued.handle, Refusal::WrongKind { kind });
                 }
-                let is_hidden = |key: &Key| is_system(key) && state.is_format_2(ctx);
-                deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_hidden(key));
-                let visible = records.into_iter().filter(|row| !is_hidden(&row.key));
+                deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_system(key));
+                let visible = records.into_iter().filter(|row| !is_system(&row.key));
                 let records = visible.map(Record::from).collect();
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }

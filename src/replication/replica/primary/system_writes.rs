@@ -8,7 +8,7 @@ use tandem_protocol::message::{
     TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{FormatVersion, RowChange};
+use tandem_protocol::row::RowChange;
 use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{EntryChange, Key, Op, RequestHandle, Revision, Written};
 
@@ -289,7 +289,7 @@ impl Primary {
         cache: Option<&Key>,
         bytes: u64,
     ) {
-        if self.is_open() && ctx.policy.format >= FormatVersion::V3 {
+        if self.is_open() && self.reserved_keys.is_none() {
             self.eviction.on_request(ctx, state.set, cache, bytes);
             self.schedule_expiry(state, ctx);
         }

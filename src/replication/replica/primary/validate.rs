@@ -1,50 +1,29 @@
-//! The checks of a request that need its key set's format, and the cluster's key sets.
+//! The checks of a request's keys, which need the cluster's key sets.
 
-use tandem_protocol::database::{Database, EMPTY_NAME_KEY, is_functions_key};
 use tandem_protocol::message::{
-    BatchCommand, BatchRole, Command, Condition, Refusal, Requirement, ReservationUse,
+    BatchCommand, BatchRole, Command, Condition, KeyUpdate, Refusal, Requirement, ReservationUse,
     SCRIPT_KEYS_MAX, StepAction,
 };
-use tandem_protocol::row::FormatVersion;
-use tandem_protocol::system::is_reserved;
+use tandem_protocol::system::{is_reserved, is_system};
 use tandem_protocol::types::KeySet;
 
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
-/// At format 1, existing keys with the reserved prefix can still be read and deleted (rule 35).
 #[inline]
 pub fn validate(
     state: &ReplicaState,
     ctx: &ReplicaContext<'_>,
     command: &Command,
 ) -> Result<(), Refusal> {
-    if command.needs_format_2() && !state.is_format_2(ctx) {
-        return Err(Refusal::FormatNotFinalized);
-    }
-    if ctx.policy.format < FormatVersion::V3 && command.needs_format_3() {
-        return Err(Refusal::Unsupported);
-    }
-    if ctx.policy.format < FormatVersion::V3
-        && command.stores()
-        && command.any_key(|key| key == EMPTY_NAME_KEY)
-    {
-        return Err(Refusal::EmptyKey);
-    }
-    let is_refused = |key: &[u8]| {
-        is_reserved(key) || ctx.policy.format < FormatVersion::V3 && is_functions_key(key)
-    };
-    if command.any_key(|key| is_refused(key)) && (state.is_format_2(ctx) || command.stores()) {
+    // A reserved key that an early version has stored can still be read and deleted (rule 35).
+    if command.any_key(|key| is_reserved(key) && (is_system(key) || command.stores())) {
         return Err(Refusal::ReservedKey);
     }
-    if !state.is_format_2(ctx)
-        && command.any_key(|it| Database::is_numbered(it))
-        && command.stores()
-    {
-        return Err(Refusal::FormatNotFinalized);
-    }
+    let is_here = |update: &KeyUpdate| ctx.view.spread().key_set(&update.key) == state.set;
     match command {
         Command::Batch(batch) if !is_well_formed(batch, state.set, ctx) => Err(Refusal::Malformed),
+        Command::Transaction { updates } if !updates.iter().all(is_here) => Err(Refusal::Malformed),
         _ => Ok(()),
     }
 }

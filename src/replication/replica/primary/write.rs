@@ -9,19 +9,18 @@ use std::rc::Rc;
 
 use tandem_protocol::merged::reserved_ops;
 use tandem_protocol::message::{
-    AckLevel, BatchRole, Command, DeclineReason, KeyUpdate, Refusal, Reply, Request, Step,
-    StepAction,
+    AckLevel, BatchRole, Command, DeclineReason, Refusal, Reply, Request, Step, StepAction,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{FormatVersion, RowChange};
 use tandem_protocol::system::{ResidentKey, ResidentRow};
 use tandem_protocol::types::{
-    EntryChange, Expiry, Key, Op, Origin, ReplicationLogEntry, RequestHandle, Written,
+    EntryChange, Key, Op, Origin, ReplicationLogEntry, RequestHandle, Written,
 };
 
 use super::Primary;
 use super::commit::write_reply;
-use super::evaluate::{Mutation, UnchangedOutcome, check_ttl_allowed};
+use super::evaluate::{Mutation, UnchangedOutcome};
 use super::leases::read_revoked_keys;
 use super::primary_ack::apply_key_rule;
 use super::requests::QueuedRequest;
@@ -98,12 +97,6 @@ impl Primary {
             let Some(unblocked) = self.requests.reservations.admit(ctx, queued) else { return };
             queued = unblocked;
         }
-        if !self.requests.turns.is_empty() {
-            let Some(unblocked) = self.requests.turns.admit_write(state, ctx, queued) else {
-                return;
-            };
-            queued = unblocked;
-        }
         if let Command::Batch(command) = &mut queued.request.command
             && planted(Mutant::WatermarkCheckedEarly)
             && let BatchRole::Commit { id, .. } = &mut command.role
@@ -112,20 +105,14 @@ impl Primary {
             id.start.op = Op(u64::MAX);
         }
         let requester = WriteRequester::of(&queued);
-        let (key, change) = match queued.request.command {
+        match queued.request.command {
             Command::Put { key, value } if self.can_put_blindly(ctx, &key) => {
-                (key, EntryChange::Put(value))
+                let put =
+                    Mutation { key, change: EntryChange::Put(value), written: Written::Stored };
+                self.append(state, ctx, put, Some(requester));
             }
-            // At format 2, a put with a TTL reads the old row to replace its index row.
-            Command::PutWithTtl { key, value, ttl_ms }
-                if self.can_put_blindly(ctx, &key) && !state.is_format_2(ctx) =>
-            {
-                (key, EntryChange::Expiring(value, Expiry(ctx.ttl_time().0.saturating_add(ttl_ms))))
-            }
-            _ => return self.submit(state, ctx, Job::Request(queued)),
-        };
-        let put = Mutation { key, change, written: Written::Stored };
-        self.append(state, ctx, put, Some(requester));
+            _ => self.submit(state, ctx, Job::Request(queued)),
+        }
     }
 
     #[inline]
@@ -179,7 +166,7 @@ impl Primary {
             _ if let Some(recorded) = state.outcomes.get(&origin) => {
                 Reply::Executed { position: recorded.position, outcome: recorded.outcome.clone() }
             }
-            DedupLookup::Done(..) if request.command.needs_format_2() => forgotten(),
+            DedupLookup::Done(..) if request.command.uses_system_rows() => forgotten(),
             DedupLookup::Done(position, written) => Reply::committed(position, written),
             DedupLookup::Forgotten => forgotten(),
             DedupLookup::NoBase => {
@@ -201,36 +188,15 @@ impl Primary {
             apply_key_rule(state, ctx, &self.followers, request)?;
         }
         match &request.command {
-            Command::PutWithTtl { key, .. } | Command::CasWithTtl { key, .. } => {
-                check_ttl_allowed(state, ctx, key)
+            Command::PutWithTtl { .. } | Command::CasWithTtl { .. } if ctx.clock.is_none() => {
+                Err(Refusal::Busy)
             }
-            Command::Transaction { updates } => self.check_transaction(state, ctx, updates),
             Command::Batch(_) if let Some(origin) = &request.origin => {
                 let uncommitted = state.log.outcome_bytes();
                 let has_space = state.outcomes.has_space_for(origin, uncommitted, ctx.limits);
                 if has_space { Ok(()) } else { Err(Refusal::Busy) }
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Checks that all keys are in this key set, and that all followers can store the entry.
-    fn check_transaction(
-        &self,
-        state: &ReplicaState,
-        ctx: &ReplicaContext<'_>,
-        updates: &[KeyUpdate],
-    ) -> Result<(), Refusal> {
-        let partitioner = ctx.view.spread();
-        if updates.iter().any(|update| partitioner.key_set(&update.key) != state.set) {
-            return Err(Refusal::Malformed);
-        }
-        let mut streaming = self.followers.iter().filter(|(_, it)| it.is_streaming());
-        match streaming.find(|&(member, _)| !ctx.peers.supports_transactions(member)) {
-            None => Ok(()),
-            Some((_, follower)) if follower.link.is_some() => Err(Refusal::Unsupported),
-            // A follower's version is unknown until its link is up.
-            Some(_) => Err(Refusal::Busy),
         }
     }
 

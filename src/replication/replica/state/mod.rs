@@ -23,7 +23,7 @@ use tandem_protocol::damage::DamagedRanges;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Outcome, PeerMessage, Refusal, Reply, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{FormatVersion, StoredValue};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Configuration, Epoch, Expiry, Key, KeyChange, KeySet, LinkId, LogEntryId, LossEpoch, Member,
@@ -150,13 +150,6 @@ impl ReplicaState {
 
     pub fn member_count(&self) -> usize {
         self.configuration.as_ref().map_or(0, Configuration::copies)
-    }
-
-    /// Whether the cluster is finalized, as far as this worker knows or this key set shows (rule
-    /// 35).
-    #[inline]
-    pub fn is_format_2(&self, ctx: &ReplicaContext<'_>) -> bool {
-        ctx.policy.format >= FormatVersion::V2 || self.resident.has_format_row()
     }
 
     /// Replies with an outcome that needs no entry.

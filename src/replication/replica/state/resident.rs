@@ -57,13 +57,8 @@ impl ResidentRows {
         matches!(self.load, ResidentLoad::Reading { .. })
     }
 
-    #[inline]
-    pub fn has_format_row(&self) -> bool {
-        self.has_format_row
-    }
-
     pub fn rows(&self) -> impl Iterator<Item = (ResidentKey, &Value, Revision)> {
-        // At format 1, rows with the reserved prefix are a user's.
+        // Until the row `Format` exists, rows with the reserved prefix are a user's (rule 35).
         let rows = self.rows.iter().filter(|_| self.has_format_row);
         rows.map(|(&key, (value, revision))| (key, value, *revision))
     }
@@ -117,15 +112,18 @@ impl ResidentRows {
     /// Records a committed entry.
     #[inline]
     pub(super) fn record(&mut self, entry: &ReplicationLogEntry, revision: Revision) {
-        let EntryChange::Rows(change) = &entry.change else { return };
-        for row in &change.rows {
-            let Some(key) = ResidentKey::decode(&row.key) else { continue };
+        // An entry with several keys may rename a user's key that was loaded as a resident row.
+        if !matches!(entry.change, EntryChange::Rows(_) | EntryChange::Several(_)) {
+            return;
+        }
+        for row in entry.changes() {
+            let Some(key) = ResidentKey::decode(row.key) else { continue };
             match &mut self.load {
                 ResidentLoad::Needed => return,
                 ResidentLoad::Reading { overwritten, .. } => drop(overwritten.insert(key)),
                 ResidentLoad::Done => {}
             }
-            self.set(key, row.value.as_ref(), revision);
+            self.set(key, row.value, revision);
         }
     }
 

@@ -5,7 +5,7 @@
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, ChangeEvent, Condition, Only, SetRevision, Step, Update,
 };
-use tandem_protocol::row::{FormatVersion, LeaseId};
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{KeySet, Position, Revision};
 
@@ -25,15 +25,9 @@ fn events_of(harness: &mut WorkerHarness, command: Command, op: u64) -> Vec<Chan
     }
 }
 
-fn primary_of_format_2() -> WorkerHarness {
-    let mut harness = open_primary(ServerLimits::default());
-    harness.input(WorkerInput::Format(FormatVersion::V2));
-    harness
-}
-
 #[test]
 fn an_entry_without_rows_ends_the_wait() {
-    let mut harness = primary_of_format_2();
+    let mut harness = open_primary(ServerLimits::default());
     let failing = || {
         let conditions = vec![Condition::new("absent".into(), Only::Present)];
         let update = Update { only: Only::Always, action: Action::Delete };
@@ -52,7 +46,7 @@ fn the_deletion_of_the_keys_of_a_lease_depends_on_its_revocation() {
     let cause = SetRevision { set: lease.set, revision };
     let command = Command::DeleteLeaseKeys { set: SET, lease, cause, after: None };
     let expected = ResidentRow::Dependencies(vec![cause]).put();
-    let events = events_of(&mut primary_of_format_2(), command, 1);
+    let events = events_of(&mut open_primary(ServerLimits::default()), command, 1);
     assert!(events.iter().any(|it| it.key == expected.key && it.value == expected.value));
 }
 
@@ -71,7 +65,7 @@ fn acknowledge_after(harness: &mut WorkerHarness, ms: u64, op: u64) {
 
 #[test]
 fn a_hold_delays_a_commit_until_its_release_or_its_timeout() {
-    let mut harness = primary_of_format_2();
+    let mut harness = open_primary(ServerLimits::default());
     for op in [1, 2] {
         assert_eq!(hold(&mut harness, 50), op - 1);
         let write = harness.put("value");
@@ -90,7 +84,7 @@ fn a_hold_delays_a_commit_until_its_release_or_its_timeout() {
 
 #[test]
 fn repeated_holds_cannot_stop_the_writes() {
-    let mut harness = primary_of_format_2();
+    let mut harness = open_primary(ServerLimits::default());
     hold(&mut harness, u32::MAX);
     let write = harness.put("value");
     harness.settle();

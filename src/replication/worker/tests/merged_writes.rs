@@ -4,16 +4,9 @@
 
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Batch, BatchCommand, BatchRole, Only, Step, Ttl, Update};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::Position;
 
 use super::*;
-
-fn primary() -> WorkerHarness {
-    let mut harness = open_primary(ServerLimits::default());
-    harness.input(WorkerInput::Format(FormatVersion::V2));
-    harness
-}
 
 /// Sends the puts `a=1 b=2 a=3`, `a=4` and `a=5 b=6`, as three transactions in one batch.
 fn send_merged(harness: &mut WorkerHarness) {
@@ -59,7 +52,7 @@ fn read(harness: &mut WorkerHarness, prefix: &'static str, after: Option<u64>) -
 
 #[test]
 fn each_transaction_is_a_change() {
-    let harness = &mut primary();
+    let harness = &mut open_primary(ServerLimits::default());
     let waiting = watch(harness, "a", Some(0));
     watch(harness, "b", None);
     send_merged(harness);
@@ -74,7 +67,7 @@ fn each_transaction_is_a_change() {
 
 #[test]
 fn a_watch_does_not_pass_omitted_versions() {
-    let harness = &mut primary();
+    let harness = &mut open_primary(ServerLimits::default());
     // An archive needs no versions.
     harness.request(Command::WatchRows { set: SET, after: None, bytes_max: 1 });
     send_merged(harness);
@@ -90,7 +83,7 @@ fn a_watch_does_not_pass_omitted_versions() {
 
 #[test]
 fn only_watched_keys_have_versions() {
-    let harness = &mut primary();
+    let harness = &mut open_primary(ServerLimits::default());
     watch(harness, "b", None);
     send_merged(harness);
     acknowledge(harness, 2);

@@ -4,7 +4,6 @@
 
 use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Rejection, Step};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::{NotificationKind, is_notification, key_events_row};
 use tandem_protocol::types::Position;
 
@@ -13,7 +12,6 @@ use super::*;
 /// A primary whose key set is watched with `prefix`.
 fn watched_primary(watch_history_bytes_max: usize, prefix: Bytes) -> WorkerHarness {
     let mut harness = open_primary(ServerLimits { watch_history_bytes_max, ..Default::default() });
-    harness.input(WorkerInput::Format(FormatVersion::V2));
     harness.request(Command::Watch { set: SET, prefix, after: None, bytes_max: 1 });
     harness
 }

@@ -7,7 +7,6 @@ use tandem_protocol::message::{
     Step, TransactionId, TransactionNonce, Update,
 };
 use tandem_protocol::placement;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
 
 use super::*;
@@ -82,7 +81,6 @@ fn a_page_has_the_position_of_the_state_that_a_slow_store_read() {
 fn a_page_that_waited_for_an_intent_has_the_position_of_its_read() {
     let mut harness = WorkerHarness::of(settings(ServerLimits::default(), 2));
     harness.input(WorkerInput::MetaUp);
-    harness.input(WorkerInput::Format(FormatVersion::V2));
     harness.learn(configuration(1, 1, &[2]), &[]);
     harness.up(2, 10);
     let acknowledge = |harness: &mut WorkerHarness, op| harness.peer(10, harness.ack(1, op));

@@ -1,16 +1,34 @@
-//! Goal: the primary deletes a key when its TTL has expired, never earlier, and not if the value
-//! was replaced. A learner receives the TTL table. Changing a wall clock changes no TTL.
-//! Method: one primary, with manually advanced clocks.
+//! Goal: the primary deletes a key of the TTL table, which format 1 has left, when its TTL has
+//! expired, never earlier, and not if the value was replaced. A learner receives the table.
+//! Changing a wall clock changes no TTL.
+//! Method: a secondary receives entries of format 1, and is promoted. Clocks advance by hand.
 
-use tandem_protocol::types::{EntryChange, Expiry};
+use tandem_protocol::types::{EntryChange, Expiry, ReplicationLogEntry};
 
 use super::*;
 
 const WALL: u64 = 1_795_000_000_000;
+const EPOCH: u64 = 2;
 
-fn put_for(harness: &mut WorkerHarness, key: &'static str, ttl_ms: u64) -> u64 {
-    let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
-    harness.request(Command::PutWithTtl { key, value, ttl_ms })
+/// An open primary, whose secondary is on link 10. Its entries so far have written `keys`.
+fn primary_with_ttls(keys: &[&'static str], ttl_ms: u64) -> WorkerHarness {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.input(WorkerInput::MetaUp);
+    wall_clock(&mut harness, 0);
+    harness.join(configuration(1, 9, &[1, 2]));
+    let expiry = Expiry(WALL + harness.now.0 / 1_000_000 + ttl_ms);
+    let put = |(op, key): (u64, &&'static str)| {
+        let change = EntryChange::Expiring(Bytes::from_static(b"v"), expiry);
+        ReplicationLogEntry { key: (*key).into(), change, ..(*entry(1, op)).clone() }.into()
+    };
+    let last = keys.len() as u64;
+    harness.peer(20, harness.prepare(1, (1..).zip(keys).map(put).collect(), last));
+    harness.learn(configuration(EPOCH, 1, &[2]), &[9]);
+    harness.up(2, 10);
+    acknowledge(&mut harness);
+    acknowledge(&mut harness);
+    assert!(harness.is_open());
+    harness
 }
 
 /// The deletes that were sent to the secondary, by key.
@@ -19,8 +37,27 @@ fn deleted(harness: &WorkerHarness) -> Vec<Bytes> {
         PeerMessage::Prepare { entries, .. } => Some(entries),
         _ => None,
     });
-    let deletes = entries.flatten().filter(|it| it.change == EntryChange::Delete);
-    deletes.map(|it| it.key.clone()).collect()
+    let keys = entries.flatten().flat_map(|entry| match &entry.change {
+        EntryChange::Delete => vec![entry.key.clone()],
+        EntryChange::Rows(rows) => {
+            rows.rows.iter().filter(|it| it.value.is_none()).map(|it| it.key.clone()).collect()
+        }
+        _ => Vec::new(),
+    });
+    // A new primary reserves revisions with deletes of the empty key.
+    keys.filter(|key| !key.is_empty()).collect()
+}
+
+/// The secondary acknowledges all entries so far.
+fn acknowledge(harness: &mut WorkerHarness) {
+    let last_op = |message: &PeerMessage| match message {
+        PeerMessage::Prepare { entries, .. } => entries.last().map(|entry| entry.op.0),
+        PeerMessage::NewEpoch { prepared, .. } => Some(prepared.0),
+        _ => None,
+    };
+    let last = harness.sent().filter_map(last_op).max().expect("the epoch has started");
+    harness.peer(10, harness.ack(EPOCH, last));
+    harness.settle();
 }
 
 fn wall_clock(harness: &mut WorkerHarness, later_ms: u64) {
@@ -33,16 +70,10 @@ fn wall_clock(harness: &mut WorkerHarness, later_ms: u64) {
 
 #[test]
 fn a_key_is_deleted_when_its_ttl_expires() {
-    let mut harness =
-        open_primary(ServerLimits { expiries_bytes_max: 64, ..ServerLimits::default() });
-    let early = put_for(&mut harness, "a", 1_000);
-    assert_eq!(harness.answer(early), Some(&Reply::Refused(Refusal::Busy)), "no wall clock yet");
-    wall_clock(&mut harness, 0);
-    put_for(&mut harness, "a", 10_000);
-    put_for(&mut harness, "k", 10_000);
+    let mut harness = primary_with_ttls(&["a", "k"], 10_000);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"no expiry"));
     harness.request(Command::Put { key, value });
-    harness.peer(10, harness.ack(1, 3));
+    acknowledge(&mut harness);
     wall_clock(&mut harness, 9_000);
     assert_eq!(deleted(&harness), Vec::<Bytes>::new());
     wall_clock(&mut harness, 12_000);
@@ -50,17 +81,14 @@ fn a_key_is_deleted_when_its_ttl_expires() {
     // The delete is in flight, and is not written twice.
     wall_clock(&mut harness, 13_000);
     assert_eq!(deleted(&harness), ["a"]);
-    harness.peer(10, harness.ack(1, 4));
+    acknowledge(&mut harness);
     wall_clock(&mut harness, 14_000);
     assert_eq!(deleted(&harness), ["a"]);
 }
 
 #[test]
 fn reads_that_wait_for_the_disk_do_not_delay_expiry() {
-    let mut harness = open_primary(ServerLimits::default());
-    wall_clock(&mut harness, 0);
-    put_for(&mut harness, "a", 10_000);
-    harness.peer(10, harness.ack(1, 1));
+    let mut harness = primary_with_ttls(&["a"], 10_000);
     harness.never_reads = true;
     for _ in 0..500 {
         let get = harness.request(Command::Get { key: Bytes::from_static(b"cold") });
@@ -71,28 +99,20 @@ fn reads_that_wait_for_the_disk_do_not_delay_expiry() {
 }
 
 #[test]
-fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
-    let mut harness =
-        open_primary(ServerLimits { expiries_bytes_max: 17, ..ServerLimits::default() });
+fn a_ttl_needs_the_wall_clock_and_is_not_zero() {
+    let mut harness = open_primary(ServerLimits::default());
+    let put = |ttl_ms| Command::PutWithTtl { key: "a".into(), value: "v".into(), ttl_ms };
+    let early = harness.request(put(1_000));
+    assert_eq!(harness.answer(early), Some(&Reply::Refused(Refusal::Busy)));
     wall_clock(&mut harness, 0);
-    let lifeless = put_for(&mut harness, "a", 0);
-    assert_eq!(harness.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
-    put_for(&mut harness, "a", 10_000);
-    harness.peer(10, harness.ack(1, 1));
-    let second = put_for(&mut harness, "b", 10_000);
-    let full = Refusal::TooManyTtls { bytes_max: 17 };
-    assert_eq!(harness.answer(second), Some(&Reply::Refused(full)));
-    let again = put_for(&mut harness, "a", 20_000);
-    assert_eq!(harness.answer(again), None, "the same key may have another time");
+    let zero = harness.request(put(0));
+    assert_eq!(harness.answer(zero), Some(&Reply::Refused(Refusal::Malformed)));
 }
 
 #[test]
 fn a_learner_receives_the_ttl_table_before_any_chunk() {
-    let mut harness = open_primary(ServerLimits::default());
-    wall_clock(&mut harness, 0);
-    put_for(&mut harness, "a", 10_000);
-    harness.peer(10, harness.ack(1, 1));
-    harness.add_learner(1, 3);
+    let mut harness = primary_with_ttls(&["a"], 10_000);
+    harness.add_learner(EPOCH, 3);
     harness.up(3, 30);
     let told = harness.sent().find_map(|message| match message {
         PeerMessage::RunExpiries { keys, .. } => Some(keys.clone()),
@@ -107,7 +127,7 @@ fn a_learner_receives_the_ttl_table_before_any_chunk() {
         _ => None,
     });
     let mut copies_after = |sent| {
-        harness.peer(30, PeerMessage::Ack { set: SET, epoch: Epoch(1), accepted: Op(1), sent });
+        harness.peer(30, PeerMessage::Ack { set: SET, epoch: Epoch(EPOCH), accepted: Op(1), sent });
         harness.effects.iter().any(|it| matches!(it, WorkerEffect::Read(StoreRead::Range { .. })))
     };
     let start = start.expect("the copy begins");
@@ -117,10 +137,7 @@ fn a_learner_receives_the_ttl_table_before_any_chunk() {
 
 #[test]
 fn changing_the_wall_clock_changes_no_ttl() {
-    let mut harness = open_primary(ServerLimits::default());
-    wall_clock(&mut harness, 0);
-    put_for(&mut harness, "lock", 3_600_000);
-    harness.peer(10, harness.ack(1, 1));
+    let mut harness = primary_with_ttls(&["lock"], 3_600_000);
     harness.input(WorkerInput::WallClock { ahead_ms: WALL + 7_200_000 });
     harness.now += Span::from_millis(60);
     harness.settle();
@@ -131,10 +148,7 @@ fn changing_the_wall_clock_changes_no_ttl() {
 fn the_clock_of_the_older_process_wins() {
     // This is incarnation 1, and its secondary incarnation 2.
     for (of, follows) in [(Incarnation(0), true), (Incarnation(2), false)] {
-        let mut harness = open_primary(ServerLimits::default());
-        wall_clock(&mut harness, 0);
-        put_for(&mut harness, "lock", 3_600_000);
-        harness.peer(10, harness.ack(1, 1));
+        let mut harness = primary_with_ttls(&["lock"], 3_600_000);
         let now = Expiry(WALL + harness.now.0 / 1_000_000 + 7_200_000);
         harness.peer(10, PeerMessage::Clock { now, of });
         harness.now += Span::from_millis(60);

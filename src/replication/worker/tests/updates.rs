@@ -175,22 +175,6 @@ fn a_malformed_transaction_is_refused() {
 }
 
 #[test]
-fn transactions_are_refused_while_a_follower_lacks_support() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.input(WorkerInput::MetaUp);
-    harness.learn(configuration(1, 1, &[2]), &[]);
-    harness.up_to_older(2, 10);
-    acknowledge(&mut harness);
-    let both =
-        || vec![update("a", Only::Always, put(), "1"), update("b", Only::Always, put(), "1")];
-    let number = harness.transact(both());
-    assert_eq!(harness.answer(number), Some(&Reply::Refused(Refusal::Unsupported)));
-    // An update of one key is an ordinary entry.
-    let answer = done(&mut harness, update("a", Only::Always, put(), "1"));
-    assert!(matches!(answer, Some(Reply::Written { .. })));
-}
-
-#[test]
 fn a_read_returns_the_remaining_ttl() {
     let mut harness = open_primary(ServerLimits::default());
     harness.input(WorkerInput::WallClock { ahead_ms: 5_000 });

@@ -11,7 +11,6 @@ use tandem_protocol::message::{
     FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, RepairMessage,
     Reply, Request, ToMeta,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal, Kind};
@@ -111,7 +110,7 @@ impl ConnectionHandler for LinkAcceptor {
             if hello.purpose == LinkPurpose::Client {
                 ack.bases = machine.bases();
             } else {
-                wire::check_format(runtime.context().format.get(), hello.features)?;
+                wire::check_version(hello.features)?;
             }
             Ok(ack)
         })
@@ -256,22 +255,11 @@ impl ClientReader {
                 let view = self.driver.with(|_, runtime| runtime.view.clone());
                 ClusterAnswer::View((*view).clone())
             }
-            ClusterRequest::Lifetimes { .. } if !self.authorizer.reads_everything() => {
-                ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
-            }
-            ClusterRequest::Lifetimes { .. }
-                if let Err(refusal) = wire::compat::check_ttl_list(self.format()) =>
-            {
-                let features = self.connection.hello().features;
-                wire::compat::answer_for(features, ClusterAnswer::Refused(refusal))
-            }
-            ClusterRequest::Lifetimes { set } => {
-                let now = clock::now();
-                match self.driver.with(|machine, _| machine.ttls(now, set)) {
-                    Some(lifetimes) => ClusterAnswer::Lifetimes(lifetimes),
-                    None => ClusterAnswer::Refused(ClusterRefusal::Busy),
-                }
-            }
+            // Only the backups of version 0.1.1 list the TTLs, and those would be incomplete.
+            ClusterRequest::Lifetimes { .. } => wire::compat::answer_for(
+                self.connection.hello().features,
+                ClusterAnswer::Refused(ClusterRefusal::FormatFinalized),
+            ),
             ClusterRequest::Fate { set, write } => {
                 let now = clock::now();
                 let fate = self.driver.with(|machine, _| machine.write_status(now, set, write));
@@ -305,10 +293,6 @@ pub fn send_cluster_answer(connection: &QuicConnection, request: u64, answer: &C
 }
 
 impl ClientReader {
-    fn format(&self) -> FormatVersion {
-        self.driver.with(|_, runtime| runtime.context().format.get())
-    }
-
     /// Whether `request` could add an entry here. A retry of a logged write needs its reply even at
     /// the quota, and so may be redirected (rule 49).
     fn is_new_write(&self, request: &Request) -> bool {
@@ -365,14 +349,13 @@ impl FrameHandler for ClientReader {
             Err(Refusal::QuotaExceeded) if !self.is_new_write(&request) => Ok(()),
             authorized => authorized,
         };
-        let checked = authorized.and_then(|()| {
-            wire::compat::check_backup_command(&request.command, features, || self.format())
-        });
+        let checked = authorized
+            .and_then(|()| wire::compat::check_backup_command(&request.command, features));
         if let Err(refusal) = checked {
             self.refuse(handle, refusal);
             return Ok(());
         }
-        if request.command.needs_format_2()
+        if request.command.uses_system_rows()
             && self.connection.hello().purpose == LinkPurpose::Client
         {
             nonces::hash_nonces(&mut request.command);

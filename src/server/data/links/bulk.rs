@@ -58,8 +58,9 @@ async fn feed_bulk(driver: WorkerDriver, link: LinkId, connection: QuicConnectio
 }
 
 fn send_chunk(connection: &QuicConnection, set: KeySet, message: &PeerMessage) {
-    let Some(message) = compat::for_peer(connection.ack().features, message) else { return };
-    if let Err(error) = queue(connection, net::StreamLane::Set(set), &message) {
+    if compat::is_for_peer(connection.ack().features, message)
+        && let Err(error) = queue(connection, net::StreamLane::Set(set), message)
+    {
         tracing::debug!(%set, "cannot send a copy chunk: {error}");
     }
 }

@@ -17,8 +17,9 @@ use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::FEATURES;
-use tandem_protocol::message::{FEATURE_CREDENTIALS, Hello, LinkPurpose, ToMeta, ToServer};
+use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, Hello, LinkPurpose, ToMeta, ToServer};
 use tandem_protocol::overload::OVERLOAD;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::METASERVER_SILENCE;
 use tandem_protocol::types::{ClusterId, Member, WorkerId};
@@ -132,6 +133,10 @@ pub async fn maintain_control_link(
         let addresses = context.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         match dial_active(&endpoint, &addresses, &context.meta_identity, &hello).await {
+            Ok(connection) if wire::check_version(connection.ack().features).is_err() => {
+                connection.close(CloseReason::Done);
+                return driver.with(|_, runtime| runtime.report(WorkerReport::OlderCluster(None)));
+            }
             Ok(connection) => {
                 (reported, reported_outdated, reported_revocation) = (false, false, None);
                 backoff = RedialBackoff::new();
@@ -154,6 +159,9 @@ pub async fn maintain_control_link(
                     driver: driver_here,
                     context: context.clone(),
                     heard: heard_here,
+                    checks_format: member.is_none()
+                        && context.stored_format < FormatVersion::LATEST
+                        && connection.ack().features & FEATURE_AUTOMATIC_FORMAT == 0,
                 };
                 let reason = tokio::select! {
                     biased;
@@ -253,13 +261,11 @@ async fn until_silent(driver: &WorkerDriver, heard: &Cell<Time>, registration_ti
 /// messages, so the server never accepts more than the agreed sizes.
 fn report_sizes(connection: &QuicConnection, context: &ServerContext) {
     let message = ToMeta::SizeLimits { own: context.limits.sizes(), accepts: context.accepts() };
-    if let Some(message) = wire::compat::for_metaserver(connection.ack().features, &message) {
-        let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
-            wire::encode_to_meta(buffer, limits, &message)
-        });
-        // If the link has closed, it is dialled again.
-        drop(sent);
-    }
+    let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
+        wire::encode_to_meta(buffer, limits, &message)
+    });
+    // If the link has closed, it is dialled again.
+    drop(sent);
 }
 
 /// Reports to the metaserver how long this process's credentials are valid, and reports again after
@@ -270,8 +276,7 @@ async fn report_credentials(
     worker: WorkerId,
 ) -> CloseReason {
     let mut renewals = context.credentials.renewals();
-    let asked = connection.ack().features & FEATURE_CREDENTIALS != 0;
-    while asked && worker == WorkerId(0) {
+    while worker == WorkerId(0) {
         let message = ToMeta::Credentials(renewals.borrow_and_update().facts());
         let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
@@ -385,20 +390,13 @@ pub(super) async fn dial_worker(
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));
     let name =
         driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address));
-    let connection = match name {
+    match name {
         Some(name) => {
             let name = name.to_string();
             endpoint.dial_name(&name, &identity, hello).await.context(name)
         }
         None => endpoint.dial(address, &identity, hello).await.context(address),
-    }?;
-    // An outdated metaserver may have admitted an older server, which must not get a replica.
-    let format = driver.with(|_, runtime| runtime.context().format.get());
-    if let Err(refusal) = wire::check_format(format, connection.ack().features) {
-        connection.close(CloseReason::Refused(refusal.clone()));
-        return Err(refusal.into());
     }
-    Ok(connection)
 }
 
 /// Reads the metaserver's messages.
@@ -407,6 +405,9 @@ struct MetaserverMessageReader {
     context: Arc<ServerContext>,
     /// When the last message arrived.
     heard: Rc<Cell<Time>>,
+    /// The metaserver may admit this server below format 3. Its settings tell, and precede the
+    /// reply to the registration.
+    checks_format: bool,
 }
 
 impl FrameHandler for MetaserverMessageReader {
@@ -414,11 +415,12 @@ impl FrameHandler for MetaserverMessageReader {
         self.heard.set(clock::now());
         self.context.redundancy.on_metaserver_message();
         let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
-        if let ToServer::Access(access) = message {
-            self.context.access.set(access, None);
-            return Ok(());
-        }
         if let ToServer::Settings(offered) = message {
+            if self.checks_format && offered.format < FormatVersion::LATEST {
+                let report = WorkerReport::OlderCluster(Some(offered.format));
+                self.driver.with(|_, runtime| runtime.report(report));
+                return Err(CloseReason::Done);
+            }
             settings::receive(&self.driver, offered);
             return Ok(());
         }

@@ -17,7 +17,7 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::majority::{ElectionRole, MetaserverId};
-use tandem_protocol::message::{FEATURE_VOTERS, Hello, HelloAck, LinkPurpose};
+use tandem_protocol::message::{Hello, HelloAck, LinkPurpose};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tokio::task::{JoinHandle, spawn_local};
@@ -215,7 +215,9 @@ impl ConnectionHandler for SharedPortAcceptor {
                 Err(HelloRefusal::WrongPurpose { purpose: hello.purpose })
             }
             (_, None) => {
-                let active = self.active_address().filter(|_| hello.features & FEATURE_VOTERS != 0);
+                // An older server could not decode `ActiveAt`.
+                let is_current = |_: &_| wire::check_version(hello.features).is_ok();
+                let active = self.active_address().filter(is_current);
                 Err(active.map_or(HelloRefusal::NotReady, HelloRefusal::ActiveAt))
             }
         }

@@ -19,7 +19,6 @@ use tandem_disk::voter_file::SnapshotRows;
 use tandem_metaserver::majority::{MajorityInput, MajorityStore};
 use tandem_os::clock;
 use tandem_protocol::majority::MetaserverId;
-use tandem_protocol::message::FEATURE_VOTERS;
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::row::FormatVersion;
 use tokio::sync::{oneshot, watch};
@@ -32,7 +31,8 @@ use crate::meta::control::MetaDriver;
 use crate::meta::state::{own_name, writer};
 use crate::process::StateDir;
 
-/// All running servers have connected after this time, so their versions are known.
+/// After this time, a running server of an older version would have connected and ended this
+/// process.
 const SERVERS_CONNECTED_AFTER: Duration = Duration::from_secs(3);
 
 /// The interval of the log message about what the first snapshot waits for.
@@ -207,20 +207,16 @@ impl MajorityNode {
         sleep(SERVERS_CONNECTED_AFTER).await;
         let mut logged = String::new();
         while !self.driver.with(|store, _| has_snapshot(store)) {
-            let obstacle =
-                match metaserver.with(|_, runtime| runtime.server_without(FEATURE_VOTERS)) {
-                    Some(server) => format!("server {} runs an older version", server.0),
-                    None if !are_all_empty(self) => awaited(self),
-                    None if !can_first_copy(self) => {
-                        "metaserver 1 has no journal or [etcd] section to copy it from".to_owned()
-                    }
-                    None => {
-                        // The journal thread commits this row, and then ends the term.
-                        let last_batch = (u64::MAX, vec![MetaRecord::MovedToMajority]);
-                        drop(metaserver.with(|_, runtime| runtime.batches.send(last_batch)));
-                        return pending().await;
-                    }
-                };
+            let obstacle = if !are_all_empty(self) {
+                awaited(self)
+            } else if !can_first_copy(self) {
+                "metaserver 1 has no journal or [etcd] section to copy it from".to_owned()
+            } else {
+                // The journal thread commits this row, and then ends the term.
+                let last_batch = (u64::MAX, vec![MetaRecord::MovedToMajority]);
+                drop(metaserver.with(|_, runtime| runtime.batches.send(last_batch)));
+                return pending().await;
+            };
             if obstacle != logged {
                 tracing::warn!("the state cannot move to the majority store yet: {obstacle}");
                 logged = obstacle;

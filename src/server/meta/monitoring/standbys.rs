@@ -1,4 +1,4 @@
-//! Tracks which metaservers run, for `status`, the metrics and `admin finalize-format`.
+//! Tracks which metaservers run, for `status` and the metrics.
 //!
 //! One thread registers this process in etcd while it is a standby. After a takeover, the same
 //! thread reads the other standbys' registrations, so that no request waits for etcd. With the
@@ -16,12 +16,9 @@ use tandem_metaserver::majority::can_vote;
 use tandem_os::clock;
 use tandem_protocol::majority::{ElectionRole, VoterProcess, VoterReport, Voters};
 use tandem_protocol::message::{
-    CertificateValidity, FormatBlocker, FormatStatus, MajorityStatus, MetaserverState,
-    MetaserverStatus, ProcessLocation,
+    CertificateValidity, MajorityStatus, MetaserverState, MetaserverStatus, ProcessLocation,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::wire;
 
 use crate::etcd::{StandbyRegistration, StandbyRegistry};
 
@@ -79,8 +76,7 @@ impl StandbyTracker {
         }
         let listed = listed(config);
         let id = id.filter(|it| listed.contains_key(it)).unwrap_or(1);
-        let own =
-            StandbyRegistration { id, process: std::process::id(), format: FormatVersion::LATEST };
+        let own = StandbyRegistration { id, process: std::process::id() };
         let known = Arc::new(Mutex::new(StandbyTrackerState {
             own: own.clone(),
             listed,
@@ -126,7 +122,6 @@ impl StandbyTracker {
             Vec::from_iter(reports.iter().filter(is_ready).map(|report| StandbyRegistration {
                 id: report.from.0,
                 process: report.process.id,
-                format: wire::latest_format(report.process.features),
             }));
         known.is_standing_by = ready.iter().any(|standby| standby.id == known.own.id);
         let witnesses = reports.iter().filter(|report| report.process.is_witness);
@@ -178,32 +173,6 @@ impl StandbyTracker {
     /// All metaservers, ordered by ID. Only the active metaserver may call this.
     pub fn report(&self) -> Vec<MetaserverStatus> {
         self.known.as_ref().map(|it| lock(it).report(clock::now())).unwrap_or_default()
-    }
-
-    /// The listed standbys that may be too old to take over at the latest format.
-    pub fn format_blockers(&self) -> Vec<FormatBlocker> {
-        let is_older = |id| {
-            let known = self.known.as_ref().map(|it| lock(it));
-            let mut registered =
-                known.iter().flat_map(|it| &it.registered).flat_map(|(all, _)| all);
-            registered.any(|it| it.id == id && it.format < FormatVersion::LATEST)
-        };
-        let blocks = |it: &MetaserverStatus| match it.state {
-            MetaserverState::Missing | MetaserverState::Unknown => true,
-            state => state != MetaserverState::Active && is_older(it.id),
-        };
-        self.report()
-            .into_iter()
-            .filter(blocks)
-            .map(|it| FormatBlocker::StandbyMissing(it.id))
-            .collect()
-    }
-
-    /// Completes the state machine's status, which knows only the servers.
-    pub fn add_format_blockers(&self, status: &mut FormatStatus) {
-        if status.version < FormatVersion::LATEST {
-            status.blockers.extend(self.format_blockers());
-        }
     }
 }
 
@@ -338,7 +307,7 @@ mod tests {
 
     #[test]
     fn standbys_are_unknown_while_the_registry_cannot_be_read() {
-        let running = |id| StandbyRegistration { id, process: 7, format: FormatVersion::LATEST };
+        let running = |id| StandbyRegistration { id, process: 7 };
         let read_at = Time(0);
         let known = StandbyTrackerState {
             own: running(2),

@@ -1,9 +1,8 @@
-//! Refuses the connections of servers that do not support the cluster's format (rule 35).
+//! Refuses the connections of servers that are older than version 0.2.0 (rule 35).
 
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::Hello;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::wire::{self, HelloRefusal};
 
@@ -15,15 +14,14 @@ pub struct OlderServerFilter {
 
 impl OlderServerFilter {
     /// # Errors
-    /// The server that sent `hello` does not support `format`.
-    pub fn check(&mut self, format: FormatVersion, hello: &Hello) -> Result<(), HelloRefusal> {
-        let checked = wire::check_format(format, hello.features);
+    /// The server that sent `hello` is too old.
+    pub fn check(&mut self, hello: &Hello) -> Result<(), HelloRefusal> {
+        let checked = wire::check_version(hello.features);
         let Some(server) = hello.from.map(|it| it.server) else { return checked };
         if checked.is_ok() {
             self.refused.remove(&server);
         } else if self.refused.insert(server) {
-            tracing::warn!(%server, "server refused: its version does not support format {format}; \
-                upgrade it");
+            tracing::warn!(%server, "server refused: its version is older than 0.2.0; upgrade it");
         }
         checked
     }

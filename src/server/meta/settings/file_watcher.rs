@@ -138,7 +138,7 @@ pub fn log_change(version: u64, cause: SettingsChangeSource, changes: &SettingsD
         SettingsChangeSource::Apply => "admin config apply".to_owned(),
         SettingsChangeSource::Revoke => "admin revoke".to_owned(),
         SettingsChangeSource::Creation => "the creation of the cluster".to_owned(),
-        SettingsChangeSource::Finalize => "admin finalize-format".to_owned(),
+        SettingsChangeSource::Finalize => "an upgrade".to_owned(),
         SettingsChangeSource::Server(server) => format!("recovered from server {}", server.0),
     };
     if changes.added.iter().any(|it| it.starts_with("access = off")) {

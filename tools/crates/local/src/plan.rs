@@ -86,21 +86,6 @@ impl ClusterSpec {
         ClusterSpec { durable: false, ..ClusterSpec::default() }
     }
 
-    /// The same plan for a cluster that starts at format 1, like one that was upgraded but not
-    /// finalized. Only the current version knows this setting.
-    #[must_use]
-    pub fn at_format_1(mut self) -> ClusterSpec {
-        self.settings.push("initial_format = 1".to_owned());
-        self
-    }
-
-    /// Like `at_format_1`, for format 2.
-    #[must_use]
-    pub fn at_format_2(mut self) -> ClusterSpec {
-        self.settings.push("initial_format = 2".to_owned());
-        self
-    }
-
     /// Stores values above `inline` in pages, up to `longest`. It must be the last setting.
     #[must_use]
     pub fn with_paged_values(mut self, inline: &str, longest: &str) -> ClusterSpec {

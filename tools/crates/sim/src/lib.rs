@@ -47,7 +47,6 @@ use std::fmt;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::message::KeyRules;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
@@ -127,8 +126,6 @@ pub struct WorldSettings {
     pub idle_after: Option<Span>,
     /// The `[[keys]]` entries of `cluster.toml`.
     pub key_rules: KeyRules,
-    /// The format at which the cluster starts.
-    pub format: FormatVersion,
 }
 
 impl WorldSettings {
@@ -156,7 +153,6 @@ impl WorldSettings {
             restart_after: Span::from_millis(300),
             idle_after: None,
             key_rules: KeyRules::default(),
-            format: FormatVersion::V2,
         }
     }
 }

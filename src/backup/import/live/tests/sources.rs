@@ -133,7 +133,6 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
     for mut part in copied.files {
         part.file.rewind().expect("it is a file");
         let options = RdbImportOptions {
-            allows_empty_key: false,
             prefix: Bytes::new(),
             database: None,
             slots: part.slots,

@@ -240,9 +240,9 @@ impl Evaluator<'_> {
                 {
                     false
                 }
-                Requirement::Key(ref only) => !holds(only, &self.working(row)),
-                Requirement::Uncontended(ref only) => {
-                    self.turns.is_taken(&condition.key) || !holds(only, &self.working(row))
+                // `Reservations::admit` has checked that the key is uncontended.
+                Requirement::Key(ref only) | Requirement::Uncontended(ref only) => {
+                    !holds(only, &self.working(row))
                 }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
                 // `Reservations::admit` has checked it.

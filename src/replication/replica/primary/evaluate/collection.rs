@@ -8,9 +8,8 @@ use tandem_protocol::collections::{
 };
 use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::message::{Refusal, StepResult};
+use tandem_protocol::message::StepResult;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
 
@@ -61,10 +60,6 @@ impl Evaluator<'_> {
                 execution
             }
         };
-        let is_paged = execution.operation().kind().is_some_and(ValueKind::needs_format_3);
-        if is_paged && self.ctx.policy.format < FormatVersion::V3 {
-            return Err(Refusal::Unsupported.into());
-        }
         let limits = self.ctx.limits;
         let sizes = self.ctx.policy.sizes;
         let mut unused_id = progress.unused_id();

@@ -11,8 +11,6 @@ mod single_key;
 mod stage;
 mod working_row;
 
-pub use single_key::check_ttl_allowed;
-
 use std::mem::take;
 
 use tandem_protocol::evaluate::StepEvaluator;
@@ -31,13 +29,12 @@ use self::working_row::WorkingRow;
 use super::Primary;
 use super::progress::Followers;
 use super::read::FoundKey;
-use super::requests::{PointRead, QueuedRequest, UnansweredRequests};
+use super::requests::{PointRead, QueuedRequest};
 use super::space::{SpaceShortage, check_rewrite};
 use super::tables::Tables;
 use super::task::{
     BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows, Ticket,
 };
-use super::turns::KeyTurns;
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -83,7 +80,6 @@ struct Evaluator<'a> {
     state: &'a ReplicaState,
     ctx: &'a ReplicaContext<'a>,
     tables: &'a Tables,
-    turns: &'a KeyTurns,
     followers: &'a Followers,
     steps: StepEvaluator,
     /// The revision that the entry will get.
@@ -147,7 +143,6 @@ impl<'a> Evaluator<'a> {
         state: &'a ReplicaState,
         ctx: &'a ReplicaContext<'a>,
         tables: &'a Tables,
-        turns: &'a KeyTurns,
         next_op: Op,
         followers: &'a Followers,
     ) -> Self {
@@ -160,7 +155,7 @@ impl<'a> Evaluator<'a> {
         };
         let revision = state.revision_at(next_op);
         let shortage = SpaceShortage::of(ctx, followers);
-        Evaluator { state, ctx, tables, turns, followers, steps, revision, shortage }
+        Evaluator { state, ctx, tables, followers, steps, revision, shortage }
     }
 
     fn command(
@@ -216,7 +211,7 @@ impl Primary {
         ctx: &'a ReplicaContext<'a>,
     ) -> Evaluator<'a> {
         let next_op = self.ops.next_op(state, ctx);
-        Evaluator::new(state, ctx, &self.tables, &self.requests.turns, next_op, &self.followers)
+        Evaluator::new(state, ctx, &self.tables, next_op, &self.followers)
     }
 
     /// Evaluates a task whose rows are loaded, and acts on the outcome.
@@ -227,7 +222,7 @@ impl Primary {
         task: Task,
     ) {
         let Task { job, mut rows, progress, .. } = task;
-        if progress.is_none() && state.records_key_events() && state.is_format_2(ctx) {
+        if progress.is_none() && state.records_key_events() {
             rows.record_events();
         }
         let (mutation, requester) = match job {
@@ -384,7 +379,7 @@ impl Primary {
                 outcome @ (Outcome::LockConflict | Outcome::Aborted),
             ))) => state.reply_executed(ctx, queued.handle, outcome),
             Err(NoLogEntryReason::Unchanged(outcome)) => {
-                let skips_wait = planted(Mutant::ReadOfUncommitted) && command.needs_format_2();
+                let skips_wait = planted(Mutant::ReadOfUncommitted) && command.uses_system_rows();
                 let observed = rows.newest_uncommitted().filter(|_| !skips_wait);
                 self.reply_unchanged(state, ctx, queued, outcome, observed.unwrap_or_default());
             }
@@ -436,9 +431,8 @@ impl Primary {
     ) -> bool {
         let shortage = self.shortage(ctx);
         let next_op = self.ops.next_op(state, ctx);
-        let UnansweredRequests { tasks, turns, .. } = &mut self.requests;
         let Some(Task { job: Job::Request(queued), rows, progress: Some(progress), .. }) =
-            tasks.latched_mut(ticket)
+            self.requests.tasks.latched_mut(ticket)
         else {
             return false;
         };
@@ -455,8 +449,7 @@ impl Primary {
             return false;
         }
         let mut slice = ctx.pending.slices.current;
-        let mut evaluator =
-            Evaluator::new(state, ctx, &self.tables, turns, next_op, &self.followers);
+        let mut evaluator = Evaluator::new(state, ctx, &self.tables, next_op, &self.followers);
         evaluator.shortage = shortage.for_batch(&command.batch);
         evaluator.advance(command, rows, progress, &mut slice);
         ctx.pending.slices.current = slice;

@@ -1,4 +1,4 @@
-//! The writes that also exist at format 1: those of one key (rule 21), and transactions (rule 22).
+//! The writes that are no batch: those of one key (rule 21), and transactions (rule 22).
 //!
 //! Each is evaluated as updates, and keeps its own reply and its compact log entry.
 
@@ -11,26 +11,7 @@ use tandem_protocol::types::{EntryChange, Key, Record, TransactionChange, Value,
 
 use super::working_row::WorkingRow;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
-use crate::replica::ReplicaContext;
 use crate::replica::primary::task::{TaskRow, TaskRows};
-use crate::replica::state::ReplicaState;
-
-/// Checks that `key` can be given a TTL: a clock is known, and at format 1 the TTL table has space.
-pub fn check_ttl_allowed(
-    state: &ReplicaState,
-    ctx: &ReplicaContext<'_>,
-    key: &[u8],
-) -> Result<(), Refusal> {
-    let bytes_max = ctx.limits.expiries_bytes_max;
-    if ctx.clock.is_none() {
-        return Err(Refusal::Busy);
-    }
-    let is_full = state.expiries.bytes() >= bytes_max as usize && !state.is_format_2(ctx);
-    if is_full && state.expiries.of(key).is_none() {
-        return Err(Refusal::TooManyTtls { bytes_max });
-    }
-    Ok(())
-}
 
 impl Evaluator<'_> {
     pub(super) fn single_key(
@@ -65,18 +46,14 @@ impl Evaluator<'_> {
         Ok(self.single_key_mutation(rows, written))
     }
 
-    /// The entry for a change of one key. It has the compact form of format 1 where that suffices.
+    /// The entry for a change of one key. It has a compact form where that suffices.
     pub(super) fn single_key_mutation(&self, rows: &TaskRows, written: Written) -> Mutation {
         let row = &rows.as_slice()[0];
-        if row.needs_rows_entry() && self.state.is_format_2(self.ctx) {
+        if row.needs_rows_entry() {
             return Mutation { written, ..Mutation::of_rows(rows.changes(), None) };
         }
-        let RowChange { key, value, expiration, .. } = row.change();
-        let change = match (value, expiration.deadline()) {
-            (Some(value), Some(deadline)) => EntryChange::Expiring(value, deadline),
-            (Some(value), None) => EntryChange::Put(value),
-            (None, _) => EntryChange::Delete,
-        };
+        let RowChange { key, value, .. } = row.change();
+        let change = value.map_or(EntryChange::Delete, EntryChange::Put);
         Mutation { key, change, written }
     }
 
@@ -129,10 +106,10 @@ impl Evaluator<'_> {
                 return Err(Refusal::TransactionTooLarge { bytes_max }.into());
             }
             needs_rows |= row.needs_rows_entry();
-            let RowChange { key, value, expiration, .. } = row.change();
-            parts.push(TransactionChange { key, value, expiry: expiration.deadline() });
+            let RowChange { key, value, .. } = row.change();
+            parts.push(TransactionChange { key, value, expiry: None });
         }
-        if needs_rows && self.state.is_format_2(self.ctx) {
+        if needs_rows {
             let changes = rows.changes();
             self.check_size(&changes, 0)?;
             return Ok(Mutation::of_rows(changes, None));

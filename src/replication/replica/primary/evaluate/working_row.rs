@@ -9,13 +9,13 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::types::{Change, Revision};
 
-use super::{Evaluator, check_ttl_allowed};
+use super::Evaluator;
 use crate::replica::primary::task::TaskRow;
 
 pub struct WorkingRow<'a> {
     pub evaluator: &'a Evaluator<'a>,
     pub row: &'a mut TaskRow,
-    /// An update that leaves the key with a TTL needs `check_ttl_allowed`.
+    /// An update that leaves the key with a TTL needs the TTL clock.
     pub checks_ttl: bool,
 }
 
@@ -63,8 +63,9 @@ impl WorkingKey for WorkingRow<'_> {
     }
 
     fn finish_update(&mut self, action: &Action, old_length: Option<usize>) -> Result<(), Refusal> {
-        if self.checks_ttl && self.row.expiration().deadline().is_some() {
-            check_ttl_allowed(self.evaluator.state, self.evaluator.ctx, &self.row.key)?;
+        let has_ttl = self.row.expiration().deadline().is_some();
+        if self.checks_ttl && has_ttl && self.evaluator.ctx.clock.is_none() {
+            return Err(Refusal::Busy);
         }
         // An existing counter grows by a few digits at most, so a full server still accepts that.
         if !(matches!(action, Action::Increment(_)) && old_length.is_some()) {

@@ -29,7 +29,6 @@ use super::key_polls::KeyPolls;
 use super::primary_ack::PendingPrimaryOnlyWrites;
 use super::reservations::Reservations;
 use super::task::Tasks;
-use super::turns::KeyTurns;
 use super::watch::WaitingWatches;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -45,7 +44,6 @@ pub struct UnansweredRequests {
     /// The long polls for a lease, by its nonce.
     pub lease_polls: ParkedRequests<u64>,
     pub key_polls: KeyPolls,
-    pub turns: KeyTurns,
     pub reservations: Reservations,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
@@ -61,7 +59,6 @@ impl UnansweredRequests {
             && self.blocked_scans.is_empty()
             && self.lease_polls.is_empty()
             && self.key_polls.is_empty()
-            && self.turns.waiters.is_empty()
             && self.reservations.waiters.is_empty()
             && !self.reads.has_client_reads()
     }
@@ -70,7 +67,6 @@ impl UnansweredRequests {
     pub fn extract(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) -> Vec<RequestHandle> {
         let mut handles = self.tasks.extract(&predicate);
         handles.extend(self.blocked_scans.extract_handles(&predicate));
-        handles.extend(self.turns.waiters.extract_handles(&predicate));
         handles.extend(self.reservations.waiters.extract_handles(&predicate));
         handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
         handles
@@ -96,7 +92,6 @@ impl UnansweredRequests {
         handles.extend(self.blocked_scans.extract_handles(|_| true));
         handles.extend(self.lease_polls.extract_handles(|_| true));
         handles.extend(self.key_polls.extract(|_| true));
-        handles.extend(self.turns.waiters.extract_handles(|_| true));
         handles.extend(self.reservations.waiters.extract_handles(|_| true));
         let (queued, waiters) = self.queue.into_parts();
         for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {

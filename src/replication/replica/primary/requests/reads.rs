@@ -41,6 +41,8 @@ pub enum PendingStoreRead {
     EvictionCandidates,
     /// The next row of the lease index.
     OrphanSearch,
+    /// The next keys with the reserved prefix, in a key set of format 1.
+    ReservedKeys,
     /// A chunk of a full resync, after this key.
     RangeChunk { chunk: ChunkRead, after: Option<Key> },
     /// A chunk of an incremental resync, after this op.
@@ -138,6 +140,7 @@ impl PendingStoreRead {
             | PendingStoreRead::GarbageCandidates
             | PendingStoreRead::EvictionCandidates
             | PendingStoreRead::OrphanSearch
+            | PendingStoreRead::ReservedKeys
             | PendingStoreRead::RangeChunk { .. }
             | PendingStoreRead::DeltaChunk { .. } => None,
         }

@@ -260,7 +260,7 @@ impl TaskRow {
         self.is_changed
     }
 
-    /// Whether the change of the key needs more than the entries of format 1 can express.
+    /// Whether the change of the key needs more than a plain put or delete.
     pub fn needs_rows_entry(&self) -> bool {
         self.indexed != Expiration::Never
             || self.expiration() != Expiration::Never

@@ -19,7 +19,6 @@ pub use waiting::WaitingWatches;
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::{
     NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
 };
@@ -95,7 +94,7 @@ impl WaitingWatches {
             // A replica that has restarted may have recovered only a part of a commit.
             return ctx.refuse(handle, Refusal::Busy);
         }
-        if ctx.policy.format >= FormatVersion::V3 && !state.resident.is_loaded() {
+        if !state.resident.is_loaded() {
             // The remaining parts of a large transaction are not known yet.
             return ctx.refuse(handle, Refusal::Busy);
         }

@@ -62,7 +62,6 @@ fn settings(spec: &WorldSpec) -> MetaOptions {
         copies_max: 1,
         replace_after: Span(1 << 40),
         new_cluster: ClusterId([1; 16]),
-        new_format: tandem_protocol::row::FormatVersion::V1,
         wall_ahead_ms: 0,
         crash_backoff: Span::ZERO,
     }

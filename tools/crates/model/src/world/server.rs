@@ -301,6 +301,7 @@ impl ModelWorld {
                     | WorkerEvent::RangeRepaired { .. }
                     | WorkerEvent::RepairImpossible { .. }
                     | WorkerEvent::DamageDiscarded { .. }
+                    | WorkerEvent::ReservedKeyRenamed { .. }
                     | WorkerEvent::ReplicaDiverged { .. }
                     | WorkerEvent::IntentOutlivedLossEpoch { .. }
                     | WorkerEvent::Kept { .. },

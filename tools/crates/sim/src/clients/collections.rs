@@ -243,7 +243,7 @@ impl Workload {
                 ValueKind::Stream => Step::stat(key),
                 _ => list_step(&key, list_operation(rng, is_read, elements)),
             });
-            if self.features.has(Feature::Format3) && !is_read && rng.chance(100_000) {
+            if self.features.has(Feature::Staging) && !is_read && rng.chance(100_000) {
                 self.add_move(rng, set, &mut batch);
             }
         }

@@ -5,10 +5,10 @@
 //! client.
 
 pub mod archiver;
+mod batches;
 pub mod blocked;
 mod bulk;
 pub mod collections;
-mod format_2;
 pub mod operations;
 pub mod repeater;
 pub mod staging;

@@ -132,7 +132,7 @@ impl World {
         running.abandoned.remove(&operation);
         let is_forgotten = *outcome == SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)
             && matches!(running.machine, ClientMachine::Session(_))
-            && in_flight.operation.needs_format_2();
+            && in_flight.operation.uses_system_rows();
         match (&mut running.workload, outcome) {
             (None, _) => drop(running.outcomes.insert(operation, outcome.clone())),
             (Some(workload), SessionCallOutcome::Done(answer)) => {

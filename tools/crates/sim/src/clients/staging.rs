@@ -22,7 +22,7 @@ use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeR
 
 use crate::rng::Rng;
 
-/// The share of the workload's writing transactions that are staged at format 3.
+/// The share of the workload's writing transactions that are staged.
 pub const STAGED_PPM: u64 = 400_000;
 
 const RESOLVE_TIMEOUT: Span = Span::from_millis(1_000);

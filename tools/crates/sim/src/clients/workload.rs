@@ -9,7 +9,7 @@ use tandem_protocol::message::{
     Action, Batch, Command, Expect, KeyUpdate, Lifetime, Only, Reply, Update, When,
 };
 use tandem_protocol::placement::key_set;
-use tandem_protocol::row::{FormatVersion, LeaseId};
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
@@ -228,12 +228,9 @@ impl World {
             return;
         }
         workload.left -= 1;
-        // At format 1, the operations of format 2 are tried rarely, because they are refused.
-        let tries_format_2 = self.format >= FormatVersion::V2 || self.rng.chance(30_000);
         let coordinates = matches!(node.running.machine, ClientMachine::Session(_));
-        let operation = tries_format_2
-            .then(|| workload.format_2_operation(&mut self.rng, unique, coordinates))
-            .flatten()
+        let operation = workload
+            .batch_operation(&mut self.rng, unique, coordinates)
             .unwrap_or_else(|| Operation::Command(workload.operation(&mut self.rng, unique)));
         let timeout = workload.timeout;
         // Equal writes in flight could not be told apart.
@@ -248,7 +245,7 @@ impl World {
             Operation::Transaction(batch) if is_in_flight(&batch) => {}
             Operation::Transaction(batch) => {
                 let faults = workload.host_faults;
-                if self.format == FormatVersion::V3
+                if workload.features.has(Feature::Staging)
                     && !batch.is_read_only()
                     && self.rng.chance(STAGED_PPM)
                 {

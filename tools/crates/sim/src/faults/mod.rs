@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::message::{ClusterRequest, ReplicationChange};
 use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::RequestHandle;
@@ -107,8 +106,6 @@ pub enum Fault {
     Raise(LossEpoch),
     /// An operator changes the cluster settings, or a file.
     Settings(SettingsEdit),
-    /// An operator asks to finalize this format.
-    FinalizeFormat(FormatVersion),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -182,7 +179,7 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
             Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
-            Fault::FinalizeFormat(_) | Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
+            Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
         }
     }
 
@@ -206,9 +203,7 @@ impl Fault {
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) | Fault::Majority(_) => {
                 [None, None]
             }
-            Fault::FinalizeFormat(_) | Fault::Replication(_) | Fault::ResyncCapacity(..) => {
-                [None, None]
-            }
+            Fault::Replication(_) | Fault::ResyncCapacity(..) => [None, None],
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
                 [None, None]
             }
@@ -361,7 +356,6 @@ impl World {
             }
             Fault::Scale(servers) => drop(self.scale_to(servers)),
             Fault::Settings(edit) => self.edit_settings(edit),
-            Fault::FinalizeFormat(format) => self.finalize_format(format),
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }

@@ -22,8 +22,7 @@ impl Invariant for ExpiresOnTime {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Returned { set, key, revision, clock } = *fact else { return Ok(()) };
-        // The TTL table of format 1 is only swept periodically.
-        let entry = truth.committed_at(set, revision).filter(|it| it.is_format_2);
+        let entry = truth.committed_at(set, revision);
         let row = entry.and_then(|it| it.changes.iter().find(|it| it.key == key));
         match row.and_then(|it| it.expiration.deadline()) {
             Some(deadline) if deadline < clock => {
@@ -53,7 +52,7 @@ impl Invariant for ExpiresOnTime {
         for RowChange { key, expiration, .. } in &entry.changes {
             let Some(index) = IndexEntry::of(key, *expiration) else { continue };
             let is_indexed = after.index.contains(&index.row_key());
-            if !is_indexed && (entry.is_format_2 || before.is_format_2) {
+            if !is_indexed {
                 return Err(format!("stores {key:?} without its index row"));
             }
         }

@@ -80,13 +80,13 @@ impl World {
         self.send_unreliably(server, to, Event::Input { server: to, process, input });
     }
 
-    /// Sometimes delays a client's request of format 2, and closes its connection, so that the
+    /// Sometimes delays a client's batch or lease request, and closes its connection, so that the
     /// request arrives after its retries. Returns whether it did.
     pub(crate) fn strand_request(&mut self, link: LinkId, request: &Request) -> bool {
         let Some(ends) = self.network.links.get(&link) else { return false };
         let (client, end) = (ends.end(Side::Dialler).node, ends.end(Side::Acceptor));
         let Node::Server(server) = end.node else { return false };
-        if !request.command.needs_format_2() || !self.rng.chance(self.network.settings.late_ppm) {
+        if !request.command.uses_system_rows() || !self.rng.chance(self.network.settings.late_ppm) {
             return false;
         }
         self.send_late(server, end.process, request.clone());
@@ -99,7 +99,7 @@ impl World {
         let is_final =
             logged_at(request, answer).is_some() || matches!(request.command, Command::Resolve(_));
         if !is_final
-            || !request.command.needs_format_2()
+            || !request.command.uses_system_rows()
             || !self.rng.chance(self.network.settings.late_ppm)
         {
             return;

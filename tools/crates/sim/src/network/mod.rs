@@ -34,7 +34,7 @@ pub struct NetworkSettings {
     /// Lost and duplicated datagrams per million.
     pub drop_ppm: u64,
     pub duplicate_ppm: u64,
-    /// Late requests per million requests of format 2; see `calls`.
+    /// Late requests per million batches and lease requests; see `calls`.
     pub late_ppm: u64,
     /// The idle timeout: a connection that is blocked for this long closes.
     pub idle: Span,

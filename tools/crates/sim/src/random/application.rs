@@ -13,7 +13,7 @@ const FINISH_POLL_INTERVAL: Span = Span::from_millis(50);
 
 /// Clients that run on sessions of the world, and report violations to it.
 pub trait Application {
-    /// Called after every event, once the cluster has format 2 or later.
+    /// Called after every event.
     fn on_event(&mut self, world: &mut World);
 
     /// Grants the work for this many failovers.

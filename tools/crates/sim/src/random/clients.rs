@@ -62,12 +62,12 @@ impl RandomDriver<'_> {
             self.clients.push(self.world.add_client(pinned, Some(workload.clone())));
         }
         if self.rng.chance(700_000) {
-            let workload = Workload { features: self.features.of_format_2(), ..workload };
+            let workload = Workload { features: self.features.with_system_rows(), ..workload };
             self.clients.push(self.world.add_repeater(Some(workload)));
         }
         if self.features.has(Feature::Watches) {
             (0..self.rng.between(1, 3)).for_each(|_| self.add_random_watcher());
-            if self.features.of_format_2().iter().next().is_some() {
+            if self.features.with_system_rows().iter().next().is_some() {
                 self.world.add_archiver();
             }
         }

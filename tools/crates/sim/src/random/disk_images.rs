@@ -12,10 +12,6 @@ use crate::Node;
 use crate::faults::Fault;
 use crate::rng::Rng;
 
-/// Lower seeds have neither damaged logs nor a backoff after crashes, so that the recorded runs
-/// stay valid.
-pub(super) const FIRST_DAMAGE_SEED: u64 = 820;
-
 /// The images of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Images {
@@ -25,14 +21,13 @@ pub(super) struct Images {
     next: Time,
     /// A disk was rolled back, and replication has not been complete since.
     open: bool,
-    damages_logs: bool,
 }
 
 impl Images {
     pub fn new(seed: u64) -> Images {
         let mut rng = Rng::new(seed.rotate_left(41) ^ 0x6f6c_6420_6469_736b);
         let gap_max = Span::from_millis([100, 800, 3_000][rng.below(3) as usize]);
-        Images { rng, gap_max, next: Time(0), open: false, damages_logs: seed >= FIRST_DAMAGE_SEED }
+        Images { rng, gap_max, next: Time(0), open: false }
     }
 }
 
@@ -48,7 +43,7 @@ impl RandomDriver<'_> {
         let now = self.world.now();
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
         let is_disaster_due = self.disasters.as_ref().is_some_and(|it| it.is_isolating());
-        let Some(images) = self.images.as_mut().filter(|it| it.damages_logs) else { return };
+        let Some(images) = self.images.as_mut() else { return };
         let Some(&victim) = images.rng.pick(&servers) else { return };
         if images.open
             || is_disaster_due
@@ -90,7 +85,7 @@ impl RandomDriver<'_> {
             return self.world.inject(Fault::Clone(server));
         }
         images.open &= !self.world.is_fully_replicated();
-        let is_damage = images.damages_logs && images.rng.chance(500_000);
+        let is_damage = images.rng.chance(500_000);
         let fault = if is_damage { Fault::DamageLog(server) } else { Fault::PutBack(server) };
         if !images.open && self.world.is_within_budget(fault) {
             images.open = true;

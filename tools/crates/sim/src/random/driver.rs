@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
@@ -18,7 +17,6 @@ use super::backpressure::BackpressureFaults;
 use super::damage::DamageFaults;
 use super::disasters::Disasters;
 use super::evictions::EvictionRequests;
-use super::format::Finalization;
 use super::idle::IdlePeriods;
 use super::majority::MajorityFaults;
 use super::moves::MoveFaults;
@@ -34,7 +32,6 @@ use crate::invariants::Violation;
 use crate::random::disk_images::Images;
 use crate::random::features::Features;
 use crate::rng::Rng;
-use crate::stats::counts::Count;
 use crate::stats::coverage::Milestone;
 use crate::world::World;
 use crate::{ClientId, Node};
@@ -73,8 +70,6 @@ pub(super) struct RandomDriver<'a> {
     pub(super) raises: Option<Raises>,
     pub(super) editor: Option<SettingsEditor>,
     pub(super) replication: Option<ReplicationEditor>,
-    /// For a run that ends at format 2 or 3.
-    pub(super) finalization: Option<Finalization>,
     pub(super) application: Option<Box<dyn Application>>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
@@ -109,9 +104,7 @@ impl RandomDriver<'_> {
             }
         }
         let more = self.world.step();
-        if let Some(application) = &mut self.application
-            && self.world.format >= FormatVersion::V2
-        {
+        if let Some(application) = &mut self.application {
             application.on_event(&mut self.world);
         }
         (self.observe)(&mut self.world);
@@ -192,7 +185,6 @@ impl RandomDriver<'_> {
                     self.raise_if_due();
                     self.edit_settings_if_due();
                     self.edit_replication_if_due();
-                    self.finalize_format_if_due();
                     self.take_over_if_due();
                     self.fail_metaserver_if_due();
                     self.restore_image_if_due();
@@ -243,11 +235,6 @@ impl RandomDriver<'_> {
                 }
                 "promoted" | "removed" => {
                     self.failovers += 1;
-                    match self.world.format {
-                        FormatVersion::V1 => {}
-                        FormatVersion::V2 => self.world.counts.add(Count::FailoversAtFormat2, 1),
-                        FormatVersion::V3 => self.world.counts.add(Count::FailoversAtFormat3, 1),
-                    }
                 }
                 _ => {}
             }

@@ -1,6 +1,5 @@
 //! Space pressure: random servers ask for evictions at random times (rule 71).
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 
 use super::driver::RandomDriver;
@@ -26,9 +25,8 @@ impl EvictionRequests {
 
 impl RandomDriver<'_> {
     pub(super) fn evict_if_due(&mut self) {
-        let (now, has_caches) = (self.world.now(), self.world.format >= FormatVersion::V3);
-        let Some(requests) = self.evictions.as_mut().filter(|it| has_caches && it.next <= now)
-        else {
+        let now = self.world.now();
+        let Some(requests) = self.evictions.as_mut().filter(|it| it.next <= now) else {
             return;
         };
         requests.next = now + requests.rng.span(Span::ZERO, requests.gap_max);

@@ -9,47 +9,6 @@ use std::str::FromStr;
 
 use crate::rng::Rng;
 
-/// Lower seeds never draw `Feature::Collections`. The recorded runs of most planted bugs are among
-/// them, and are faster without it.
-pub const FIRST_COLLECTION_SEED: u64 = 550;
-
-/// Lower seeds never draw `Feature::Replication`, so that the recorded runs stay valid.
-pub const FIRST_REPLICATION_SEED: u64 = 560;
-
-/// Lower seeds never draw `Feature::Counts`, for the same reason.
-pub const FIRST_COUNT_SEED: u64 = 570;
-
-/// Lower seeds never draw `Feature::Backpressure`, for the same reason.
-pub const FIRST_BACKPRESSURE_SEED: u64 = 580;
-
-/// Lower seeds never draw `Feature::Redis`, for the same reason.
-pub const FIRST_REDIS_SEED: u64 = 600;
-
-/// Lower seeds never draw `Feature::Format3`, for the same reason.
-pub const FIRST_FORMAT_3_SEED: u64 = 620;
-
-/// Lower seeds never draw `Feature::Majority`, for the same reason.
-pub const FIRST_MAJORITY_SEED: u64 = 660;
-
-/// Lower seeds never draw `Feature::Caches`, for the same reason.
-pub const FIRST_CACHE_SEED: u64 = 700;
-
-/// Lower seeds never draw `Feature::Users` or `Feature::Draining`, for the same reason.
-pub const FIRST_USER_SEED: u64 = 740;
-
-/// Lower seeds have no faults of registrations, and no damaged or copied disks of metaservers, for
-/// the same reason.
-pub const FIRST_REGISTRATION_SEED: u64 = 820;
-
-/// With lower seeds, Redis clients list no keys, for the same reason.
-pub const FIRST_LISTING_SEED: u64 = 820;
-
-/// With lower seeds, staged transactions are small and always have space, for the same reason.
-pub const FIRST_BULK_SEED: u64 = 820;
-
-/// Lower seeds never draw `Feature::Damage`, for the same reason.
-pub const FIRST_DAMAGE_SEED: u64 = 820;
-
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -103,13 +62,12 @@ pub enum Feature {
     Backpressure,
     /// Redis clients use several sidecars. Only a run that is given an `Application` has them.
     Redis,
-    /// The cluster has format 3, or is raised to it. Clients and sidecars stage transactions in
-    /// tiny parts, reserve keys and move collections.
-    Format3,
+    /// Clients and sidecars stage transactions in tiny parts, page values and move collections.
+    Staging,
     /// Three or five metaservers commit by majority, lose their disks, and are replaced. No
     /// metaserver spawns servers then.
     Majority,
-    /// Some keys are in caches, and servers ask for evictions. Only format 3 has caches.
+    /// Some keys are in caches, and servers ask for evictions.
     Caches,
     /// The sidecars report to the metaserver, and have users that call functions and subscribe.
     Users,
@@ -146,7 +104,7 @@ impl Feature {
         Feature::Counts,
         Feature::Backpressure,
         Feature::Redis,
-        Feature::Format3,
+        Feature::Staging,
         Feature::Majority,
         Feature::Caches,
         Feature::Users,
@@ -183,7 +141,7 @@ impl Feature {
             Feature::Counts => "counts",
             Feature::Backpressure => "backpressure",
             Feature::Redis => "redis",
-            Feature::Format3 => "format-3",
+            Feature::Staging => "staging",
             Feature::Majority => "majority",
             Feature::Caches => "caches",
             Feature::Users => "users",
@@ -215,9 +173,9 @@ impl Features {
         Features(self.0 & !other.0)
     }
 
-    /// The subset that needs format 2.
+    /// The subset whose operations use system rows.
     #[must_use]
-    pub fn of_format_2(self) -> Features {
+    pub fn with_system_rows(self) -> Features {
         use Feature::{Collections, Counts, CrossShard, Leases, Locks};
         let needs = |it: &Feature| matches!(it, CrossShard | Leases | Locks | Collections | Counts);
         self.iter().filter(needs).collect()
@@ -237,34 +195,14 @@ impl Features {
         self.without(dropped.into())
     }
 
-    pub(crate) fn draw(seed: u64, rng: &mut Rng) -> Features {
+    pub(crate) fn draw(rng: &mut Rng) -> Features {
         let share = [100_000, 500_000, 500_000, 900_000][rng.below(4) as usize];
-        // Images force durable servers, and worlds with the in-memory engine need their share.
-        let share_of = |feature| if feature == Feature::Images { share / 2 } else { share };
-        let may_draw = |it: &Feature| match it {
-            Feature::Collections => seed >= FIRST_COLLECTION_SEED,
-            Feature::Replication => seed >= FIRST_REPLICATION_SEED,
-            Feature::Counts => seed >= FIRST_COUNT_SEED,
-            Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
-            Feature::Redis => seed >= FIRST_REDIS_SEED,
-            Feature::Format3 => seed >= FIRST_FORMAT_3_SEED,
-            Feature::Majority | Feature::Caches | Feature::Users | Feature::Draining => false,
-            Feature::Damage => false,
-            _ => true,
+        // These force durable servers, and worlds with the in-memory engine need their share.
+        let share_of = |feature| match feature {
+            Feature::Images | Feature::Damage => share / 2,
+            _ => share,
         };
-        // These draws leave `rng` unchanged, and therefore the worlds that lack the features.
-        let mut apart = Rng::new(rng.clone().next_u64());
-        let later = [
-            (Feature::Majority, FIRST_MAJORITY_SEED),
-            (Feature::Caches, FIRST_CACHE_SEED),
-            (Feature::Users, FIRST_USER_SEED),
-            (Feature::Draining, FIRST_USER_SEED),
-        ]
-        .map(|(feature, first)| (apart.chance(share) && seed >= first).then_some(feature));
-        let has_damage = apart.chance(share / 2) && seed >= FIRST_DAMAGE_SEED;
-        let later = later.into_iter().flatten().chain(has_damage.then_some(Feature::Damage));
-        let others = Feature::ALL.into_iter().filter(may_draw);
-        others.filter(|it| rng.chance(share_of(*it))).chain(later).collect()
+        Feature::ALL.into_iter().filter(|feature| rng.chance(share_of(*feature))).collect()
     }
 }
 
@@ -303,7 +241,9 @@ impl FromStr for Features {
 
     fn from_str(text: &str) -> Result<Features, String> {
         let by_name = |name: &str| {
-            Feature::ALL.into_iter().find(|it| it.name() == name.trim()).ok_or_else(|| {
+            // The name in version 0.2.0.
+            let name = if name.trim() == "format-3" { "staging" } else { name.trim() };
+            Feature::ALL.into_iter().find(|it| it.name() == name).ok_or_else(|| {
                 let names = Feature::ALL.map(Feature::name).join(", ");
                 format!("unknown feature '{name}': use all, none, or a list of {names}")
             })
@@ -326,8 +266,7 @@ mod tests {
     #[test]
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
-        let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_DAMAGE_SEED, &mut rng)).collect();
+        let drawn: Vec<Features> = (0..200).map(|_| Features::draw(&mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

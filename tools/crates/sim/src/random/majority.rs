@@ -8,7 +8,6 @@ use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::time::{Span, Time};
 
 use super::driver::RandomDriver;
-use super::features::FIRST_REGISTRATION_SEED;
 use super::options::one_of;
 use crate::Node;
 use crate::faults::Fault;
@@ -34,8 +33,8 @@ pub(super) struct MajorityFaults {
     /// The longest pause between two bursts.
     gap_max: Span,
     next: Time,
-    /// Draws damaged and copied disks. Lower seeds have none, so that their runs stay the same.
-    damage: Option<Rng>,
+    /// Draws damaged and copied disks.
+    damage: Rng,
 }
 
 impl MajorityFaults {
@@ -45,7 +44,7 @@ impl MajorityFaults {
         let witness = rng.chance(300_000).then_some(MetaserverId(3));
         world.use_majority_store(one_of(&mut rng, [3, 3, 3, 5]), witness);
         let gap_max = Span::from_millis(one_of(&mut rng, [3_000, 6_000, 15_000]));
-        let damage = (seed >= FIRST_REGISTRATION_SEED).then(|| Rng::new(rng.clone().next_u64()));
+        let damage = Rng::new(rng.clone().next_u64());
         MajorityFaults { rng, gap_max, next: Time(0), damage }
     }
 }
@@ -67,9 +66,7 @@ impl RandomDriver<'_> {
         let (node, server) = (Node::Metaserver(id), server_on_host(id));
         let longest = Span::from_millis(one_of(&mut rng, [300, 3_000, 3_000, 7_000]));
         let span = rng.span(Span::ZERO, longest);
-        if let Some(damage) = &mut faults.damage
-            && damage.chance(DAMAGE_PPM)
-        {
+        if faults.damage.chance(DAMAGE_PPM) {
             return self.damage_disk(&mut rng, id, &listed, span);
         }
         match rng.below(14) {

@@ -20,7 +20,6 @@ mod driver;
 mod elections;
 mod evictions;
 pub mod features;
-mod format;
 mod host_loss;
 mod idle;
 pub(crate) mod maintenance;
@@ -48,7 +47,7 @@ use super::rng::Rng;
 use super::storage::intent_space::IntentSpace;
 use super::trace::Trace;
 use super::world::World;
-use crate::random::features::{FIRST_REGISTRATION_SEED, Feature, Features};
+use crate::random::features::{Feature, Features};
 use crate::stats::counts::{Count, Counts};
 use crate::stats::coverage::Coverage;
 use application::ApplicationFactory;
@@ -148,7 +147,7 @@ pub fn simulate_with(
     observe: &mut dyn FnMut(&mut World),
 ) -> SimulationReport {
     let mut rng = Rng::new(seed);
-    let mut features = Features::draw(seed, &mut rng).without(options.without) | options.with;
+    let mut features = Features::draw(&mut rng).without(options.without) | options.with;
     if redis.is_none() {
         features = features.without(Feature::Redis.into());
     }
@@ -156,21 +155,17 @@ pub fn simulate_with(
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0 || has(Feature::Damage);
-    if has(Feature::Images) && seed >= disk_images::FIRST_DAMAGE_SEED {
+    if has(Feature::Images) {
         settings.crash_backoff = Span::from_millis(20);
     }
-    let finalization;
-    (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
-    let has_bulk_writes = has(Feature::Format3) && seed >= features::FIRST_BULK_SEED;
+    let has_bulk_writes = has(Feature::Staging);
     let bulk_writes = has_bulk_writes.then(|| Rng::new(seed.rotate_left(41) ^ 0x6275_6c6b));
     world.fault_state = Some(FaultState { bulk_writes, ..FaultState::default() });
     if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) {
         world.use_cluster_settings();
     }
-    if seed >= FIRST_REGISTRATION_SEED {
-        world.use_registration_faults(seed);
-    }
+    world.use_registration_faults(seed);
     if has_bulk_writes && has(Feature::Space) {
         world.set_intent_space(IntentSpace::draw(seed));
     }
@@ -200,7 +195,6 @@ pub fn simulate_with(
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
         replication: has(Feature::Replication).then(|| ReplicationEditor::new(seed)),
-        finalization,
         application: redis.filter(|_| has(Feature::Redis)).map(|create| create(seed, features)),
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),

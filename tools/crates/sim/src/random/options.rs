@@ -122,7 +122,7 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
     let has_primary_only_writes =
         features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
     let history = usual.watch_history_bytes_max;
-    let pages_values = features.has(Feature::Format3) && features.has(Feature::Redis);
+    let pages_values = features.has(Feature::Staging) && features.has(Feature::Redis);
     ServerLimits {
         value_bytes_max: if pages_values { INLINE_BYTES_MIN } else { usual.value_bytes_max },
         paged_bytes_max: if pages_values { usual.value_bytes_max } else { 0 },
@@ -158,7 +158,7 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         // Few elements then make a deep tree.
         collection_page_entries_max: 4,
         slice_work_max: one_of(rng, [1, 4, 20, 60]),
-        intent_part_rows_max: if features.has(Feature::Format3) {
+        intent_part_rows_max: if features.has(Feature::Staging) {
             one_of(rng, [1, 1, 3, usual.intent_part_rows_max])
         } else {
             usual.intent_part_rows_max

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicationChange};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ReplicationChange};
 use tandem_protocol::time::{Span, Time};
 
 use super::driver::RandomDriver;
@@ -65,11 +65,7 @@ impl RandomDriver<'_> {
         for _ in 0..ATTEMPTS_MAX {
             let number = self.world.ask_metaserver(request.clone());
             self.wait_for(ANSWER);
-            if let Some(
-                ClusterAnswer::Moving { .. }
-                | ClusterAnswer::Refused(ClusterRefusal::FormatNotFinalized),
-            ) = self.world.meta.answers.get(&number)
-            {
+            if let Some(ClusterAnswer::Moving { .. }) = self.world.meta.answers.get(&number) {
                 break;
             }
         }

@@ -1,7 +1,6 @@
 //! Liveness of blocking pops: on a healed cluster, a push wakes a blocked client at once (rule 55).
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet};
 
@@ -24,10 +23,7 @@ const DRAIN_MAX: Span = Span::from_millis(30_000);
 
 impl RandomDriver<'_> {
     pub(super) fn check_wake_ups(&mut self) {
-        // The faults may have prevented the finalization, and format 1 has no collections.
-        let has_collections = self.features.has(Feature::Collections)
-            && self.world.final_format() >= FormatVersion::V2;
-        if !has_collections || self.world.violation.is_some() {
+        if !self.features.has(Feature::Collections) || self.world.violation.is_some() {
             return;
         }
         let is_idle = |it: &World| (!it.is_sidecar_idle()).then(|| "a poll never ends".to_owned());

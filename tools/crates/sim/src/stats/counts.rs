@@ -89,12 +89,6 @@ counts! {
     Raises "raises";
     /// Versions of the cluster settings that became durable.
     SettingsVersions "settings_versions";
-    /// Failovers after a server has learned that the cluster is at format 2.
-    FailoversAtFormat2 "failovers_at_format_2";
-    FailoversAtFormat3 "failovers_at_format_3";
-    /// Worlds that left format 1.
-    Finalizations "finalizations";
-    RaisesToFormat3 "raises_to_format_3";
     /// Store reads that completed after later ones.
     SlowReads "slow_reads";
     ResyncPauses "resync_pauses";
@@ -124,7 +118,7 @@ counts! {
     /// Primaries that opened while their key set had intents.
     OpeningsWithIntents "openings_with_intents";
     OpeningsWithLeases "openings_with_leases";
-    /// Keys that were deleted at their deadline, at format 2.
+    /// Keys that were deleted at their deadline.
     ExpiredKeys "expired_keys";
     /// Keys of caches that were deleted before their deadline, or without one.
     EvictedKeys "evicted_keys";

@@ -8,7 +8,6 @@ use tandem_metaserver::rebuild::RebuiltState;
 use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::message::{CertificateId, ClusterRequest, SettingsRequest};
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::Scaling;
 use tandem_protocol::settings::{
     ClusterSettings, SettingsCache, SettingsFile, SettingsFileOrigin, VersionedSettings,
@@ -164,13 +163,9 @@ impl World {
 
     pub(crate) fn offer_settings(&mut self, server: ServerId, offered: &VersionedSettings) {
         let cluster = self.servers.get(&server).and_then(|it| it.directory.cluster);
-        if self.settings_cache(server).is_some_and(|it| it.accept(cluster, offered)) {
-            self.give_format(server, offered.format);
+        if let Some(cache) = self.settings_cache(server) {
+            cache.accept(cluster, offered);
         }
-    }
-
-    pub(crate) fn cached_format(&mut self, server: ServerId) -> Option<FormatVersion> {
-        Some(self.settings_cache(server)?.get()?.format)
     }
 
     pub(crate) fn wipe_settings(&mut self, server: ServerId) {

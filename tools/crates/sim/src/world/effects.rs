@@ -347,6 +347,7 @@ impl World {
             WorkerEvent::StaleReplicaDiscarded { .. }
             | WorkerEvent::RepairImpossible { .. }
             | WorkerEvent::DamageDiscarded { .. }
+            | WorkerEvent::ReservedKeyRenamed { .. }
             | WorkerEvent::ReplicaDiverged { .. }
             | WorkerEvent::MetaserverIgnored { .. }
             | WorkerEvent::Delayed { .. } => return,

@@ -8,7 +8,6 @@ pub(crate) mod cluster_settings;
 mod effects;
 pub mod event_queue;
 pub mod executors;
-mod format;
 pub mod node;
 pub(crate) mod processes;
 
@@ -20,7 +19,6 @@ use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
 use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::message::{Request, ToServer};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, Revision, ServerId, SessionId,
@@ -127,7 +125,7 @@ pub enum Event {
         request: Box<Request>,
         caller: Option<Caller>,
     },
-    /// The reply to a call arrives, the result of a slow count, or the format version.
+    /// The reply to a call arrives, or the result of a slow count.
     Input {
         server: ServerId,
         process: Process,
@@ -226,8 +224,6 @@ pub struct World {
     /// The coordinators that run on some of these clients.
     pub transactions: BTreeMap<OperationId, RunningTransaction>,
     pub executors: executors::Executors,
-    /// The highest format that is on its way to a server.
-    pub format: FormatVersion,
     pub network: Network,
     pub truth: GroundTruth,
     pub invariants: Invariants,
@@ -303,7 +299,6 @@ impl World {
             subscriber: None,
             transactions: BTreeMap::new(),
             executors: Default::default(),
-            format: settings.format,
             truth: GroundTruth::default(),
             invariants: Invariants::default(),
             row_invariants: RowInvariants::default(),

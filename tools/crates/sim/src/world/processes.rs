@@ -138,7 +138,6 @@ impl World {
         let ahead_ms = self.wall_ahead_ms(Node::Server(server), reading);
         let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
         self.deliver_input(Node::Server(server), number, input);
-        self.restore_format(server);
         if let Some(after) = self.settings.idle_after {
             self.deliver_input(
                 Node::Server(server),
@@ -199,7 +198,6 @@ impl World {
             replace_after: self.settings.replace_after,
             crash_backoff: self.settings.crash_backoff,
             new_cluster: self.cluster,
-            new_format: self.settings.format,
             wall_ahead_ms: self.wall_ahead_ms(node, now),
         };
         Some(MetaProcess {

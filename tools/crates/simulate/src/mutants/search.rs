@@ -6,11 +6,7 @@ use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
 use tandem_sim::SimulationOptions;
-use tandem_sim::random::features::{
-    FIRST_BACKPRESSURE_SEED, FIRST_BULK_SEED, FIRST_CACHE_SEED, FIRST_COLLECTION_SEED,
-    FIRST_COUNT_SEED, FIRST_DAMAGE_SEED, FIRST_FORMAT_3_SEED, FIRST_LISTING_SEED, FIRST_REDIS_SEED,
-    FIRST_REPLICATION_SEED, FIRST_USER_SEED,
-};
+use tandem_sim::random::features::{Feature, Features};
 use tandem_simulate::simulate;
 
 use crate::cases;
@@ -49,10 +45,11 @@ const NEED_REDIS: &[Mutant] = &[
     Mutant::PopNotPushedBack,
     Mutant::OversizedWriteSkipped,
     Mutant::TrackingUnchecked,
+    Mutant::ScanSkipsKeySet,
 ];
 
 /// The bugs of staged transactions, moves, paged values and scripts.
-const NEED_FORMAT_3: &[Mutant] = &[
+const NEED_STAGING: &[Mutant] = &[
     Mutant::PartNumberUnchecked,
     Mutant::LostUploadIgnored,
     Mutant::PartsConfirmedEarly,
@@ -67,6 +64,55 @@ const NEED_FORMAT_3: &[Mutant] = &[
     Mutant::ImportUnfenced,
     Mutant::ImportIgnoresExpiry,
 ];
+
+/// These features slow a run down, so a run has them only if its bug needs them.
+const SPECIAL_FEATURES: &[Feature] = {
+    use Feature::*;
+    &[
+        Collections,
+        Replication,
+        Counts,
+        Backpressure,
+        Redis,
+        Staging,
+        Majority,
+        Caches,
+        Users,
+        Draining,
+        Damage,
+    ]
+};
+
+/// The features that every run with `mutant` has. Its seed draws the others.
+fn needed_features(mutant: Mutant) -> Features {
+    use Feature::*;
+    let features: &[Feature] = match mutant {
+        Mutant::FloorNotRepeated => &[Replication],
+        Mutant::CountIncludesWindow | Mutant::CountPassesIntent => &[Counts, CrossShard],
+        Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => &[Backpressure],
+        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => &[Caches, Leases, Updates],
+        Mutant::AuthKeepsIdentity | Mutant::FunctionCopyKept | Mutant::SubscribersNotResent => {
+            &[Redis, Users]
+        }
+        Mutant::DrainsWithoutLimit => &[Redis, Draining, Space],
+        Mutant::FollowerSpaceIgnored | Mutant::IntentsClaimNoSpace => &[Staging, CrossShard, Space],
+        Mutant::WatchSplitsTransaction | Mutant::WatchStartsInTransaction => {
+            &[Staging, CrossShard, Watches]
+        }
+        Mutant::DamagedRowsServed
+        | Mutant::DamageNotCopied
+        | Mutant::RepairUndoesWrites
+        | Mutant::RepairFromOlderState
+        | Mutant::LostChangeIgnored
+        | Mutant::FormerMemberIgnored
+        | Mutant::DivergenceIgnored => &[Damage],
+        _ if NEED_STAGING.contains(&mutant) => &[Staging, CrossShard, Collections, Redis],
+        _ if NEED_REDIS.contains(&mutant) => &[Redis],
+        _ if NEED_COLLECTIONS.contains(&mutant) => &[Collections, CrossShard],
+        _ => &[],
+    };
+    features.iter().copied().collect()
+}
 
 /// The limits of a search, and its first seed.
 #[derive(Clone, Copy, Debug)]
@@ -92,9 +138,10 @@ fn with(mutant: Option<Mutant>, act: impl FnOnce() -> Broken) -> Broken {
     })
 }
 
-fn run_seed(seed: u64, power_cuts: u64) -> Broken {
+fn run_seed(mutant: Mutant, seed: u64, power_cuts: u64) -> Broken {
     let usual = SimulationOptions { hash: false, text: false, ..SimulationOptions::default() };
-    let report = simulate(seed, SimulationOptions { power_cuts, ..usual });
+    let (with, without) = (needed_features(mutant), SPECIAL_FEATURES.iter().copied().collect());
+    let report = simulate(seed, SimulationOptions { power_cuts, with, without, ..usual });
     report.violation.map(|it| (it.invariant.to_owned(), it.message))
 }
 
@@ -108,7 +155,7 @@ fn run_case(name: &str) -> Broken {
 pub fn replay(mutant: Mutant, kill: Option<&Kill>) -> Option<MutantResult> {
     let kill = kill?;
     let act = || match &kill.site {
-        KillSite::Seed { seed, .. } => run_seed(*seed, 0),
+        KillSite::Seed { seed, .. } => run_seed(mutant, *seed, 0),
         KillSite::Case(name) => run_case(name),
     };
     let sound = with(None, act);
@@ -139,35 +186,9 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         }
     }
     let mut tried = 0;
-    let first = match mutant {
-        Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
-        Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
-        Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => FIRST_BACKPRESSURE_SEED,
-        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => FIRST_CACHE_SEED,
-        Mutant::AuthKeepsIdentity
-        | Mutant::FunctionCopyKept
-        | Mutant::SubscribersNotResent
-        | Mutant::DrainsWithoutLimit => FIRST_USER_SEED,
-        Mutant::ScanSkipsKeySet => FIRST_LISTING_SEED,
-        Mutant::FollowerSpaceIgnored
-        | Mutant::IntentsClaimNoSpace
-        | Mutant::WatchSplitsTransaction
-        | Mutant::WatchStartsInTransaction => FIRST_BULK_SEED,
-        Mutant::DamagedRowsServed
-        | Mutant::DamageNotCopied
-        | Mutant::RepairUndoesWrites
-        | Mutant::RepairFromOlderState
-        | Mutant::LostChangeIgnored
-        | Mutant::FormerMemberIgnored
-        | Mutant::DivergenceIgnored => FIRST_DAMAGE_SEED,
-        _ if NEED_FORMAT_3.contains(&mutant) => FIRST_FORMAT_3_SEED,
-        _ if NEED_REDIS.contains(&mutant) => FIRST_REDIS_SEED,
-        _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
-        _ => 0,
-    };
-    for seed in limits.first.max(first).. {
+    for seed in limits.first.. {
         tried += 1;
-        let run = || run_seed(seed, limits.power_cuts);
+        let run = || run_seed(mutant, seed, limits.power_cuts);
         let broken = with(Some(mutant), run);
         // A seed that breaks a property without the bug proves nothing about the mutant.
         if let Some((check, message)) = broken

@@ -1,7 +1,7 @@
 //! The Redis clients of one round. They share a queue, and each has two lists of its own.
 //!
 //! A client sends random pipelines of pushes, transactions, scripts, pops and moves. Then it may
-//! block on the queue, and disconnect without its reply. For format 3, it also renames long lists,
+//! block on the queue, and disconnect without its reply. With staging, it also renames long lists,
 //! contends with the clients of the other sidecar for hot lists, and writes values that need
 //! pages.
 
@@ -39,7 +39,7 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// The kinds of commands in `Client::command`.
 const KINDS: usize = 12;
 
-/// In a world that gets format 3, the shares of `Client::large_command` and of
+/// With `Feature::Staging`, the shares of `Client::large_command` and of
 /// `Client::contended_command`.
 const LARGE_PPM: u64 = 300_000;
 const CONTENDED_PPM: u64 = 400_000;
@@ -93,10 +93,9 @@ const TERMINATOR: u8 = b',';
 pub struct Round {
     pub number: u64,
     pub key_sets: u16,
-    pub has_format_3: bool,
+    pub has_staging: bool,
     pub has_users: bool,
     pub has_draining: bool,
-    pub has_listings: bool,
     pub reports: Rc<RefCell<Reports>>,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
@@ -152,7 +151,7 @@ impl Round {
         let active = self.has_draining.then(|| self.key_near(&queue, "active"));
         lists.extend(active.clone());
         let mut hot = Vec::new();
-        if self.has_format_3 {
+        if self.has_staging {
             let left = self.key(&mut rng, "left");
             hot = vec![self.key(&mut rng, "right"), self.key_near(&left, "middle"), left];
         }
@@ -174,7 +173,7 @@ impl Round {
             lists.extend([first.clone(), second.clone()]);
             let journal = self.key_near(&text, &format!("{id}/journal"));
             self.ledger.borrow_mut().assign(&journal.clone().into(), id);
-            if self.has_format_3 {
+            if self.has_staging {
                 lists.extend([spare.clone(), temporary.clone()]);
                 journals.push(journal.clone());
             }
@@ -221,9 +220,9 @@ impl Round {
         self.ledger.borrow_mut().final_check = Some(result);
     }
 
-    /// Some rounds also import the lists of a Redis server, which needs format 3.
+    /// Some rounds also import the lists of a Redis server.
     async fn import(&self, mut rng: Rng) -> Result<(), Broken> {
-        if !self.has_format_3 || !rng.chance(IMPORT_PPM) {
+        if !self.has_staging || !rng.chance(IMPORT_PPM) {
             return Ok(());
         }
         let keys = ["a", "b", "c"].map(|name| self.key(&mut rng, &format!("import/{name}")));
@@ -296,7 +295,7 @@ struct Client<'a> {
     queue: String,
     /// A list for taken jobs in the queue's key set, with `Feature::Draining`.
     active: Option<&'a str>,
-    /// Lists that all clients push to, in a world that gets format 3. Two share a key set.
+    /// Lists that all clients push to, with `Feature::Staging`. Two share a key set.
     hot: &'a [String],
     /// Nobody pops from the client's own lists. Moves go to `second`.
     first: String,
@@ -345,13 +344,13 @@ impl Client<'_> {
         if let Some(active) = self.active.filter(|_| self.rng.chance(DRAINING_PPM)) {
             return self.draining_command(active);
         }
-        if self.round.has_format_3 && self.rng.chance(LARGE_PPM) {
+        if self.round.has_staging && self.rng.chance(LARGE_PPM) {
             return self.large_command();
         }
-        if self.round.has_format_3 && self.rng.chance(CONTENDED_PPM) {
+        if self.round.has_staging && self.rng.chance(CONTENDED_PPM) {
             return self.contended_command();
         }
-        if self.round.has_format_3 && self.rng.chance(PAGED_PPM) {
+        if self.round.has_staging && self.rng.chance(PAGED_PPM) {
             return self.paged_command();
         }
         let [a, b] = [self.element(), self.element()];

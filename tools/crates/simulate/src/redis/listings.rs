@@ -35,9 +35,6 @@ const SET_AND_LIST: &str = "redis.call('set',KEYS[1],'v');return(redis.call('key
 
 /// An error counts only if no key set has lost data.
 pub async fn run(round: &Round, mut rng: Rng) -> Result<(), Broken> {
-    if !round.has_listings {
-        return Ok(());
-    }
     let key = |index| ListedKey {
         name: round.key(&mut rng, &format!("listed/{index}")),
         is_list: index % 3 == 0,

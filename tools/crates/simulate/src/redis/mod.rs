@@ -31,7 +31,7 @@ use tandem_protocol::types::{KeySet, LossEpoch};
 use tandem_sim::World;
 use tandem_sim::invariants::Violation;
 use tandem_sim::random::application::Application;
-use tandem_sim::random::features::{FIRST_LISTING_SEED, Feature, Features};
+use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
 use tokio::runtime::{Builder, Runtime};
@@ -63,17 +63,16 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
     let runtime = runtime.expect("a runtime without I/O needs no resources");
     let clock = runtime.block_on(async { VirtualClockGuard::begin() });
     tandem_redis::seed_thread(seed);
-    let (mut rng, has_format_3) = (Rng::new(!seed), features.has(Feature::Format3));
-    let staged_above = has_format_3.then(|| *rng.pick(&STAGED_ABOVE)?).flatten();
+    let (mut rng, has_staging) = (Rng::new(!seed), features.has(Feature::Staging));
+    let staged_above = has_staging.then(|| *rng.pick(&STAGED_ABOVE)?).flatten();
     // `full-refuses` examines only the moves that commit in one entry.
     let keeps_moves_whole = features.has(Feature::Draining) && seed.is_multiple_of(2);
     tandem_client::force_staging(staged_above.filter(|_| !keeps_moves_whole));
     let hosts = Hosts {
         rng,
-        has_format_3,
+        has_staging,
         has_users: features.has(Feature::Users),
         has_draining: features.has(Feature::Draining),
-        has_listings: seed >= FIRST_LISTING_SEED,
         reports: Rc::default(),
         sidecars: Vec::new(),
         executors: Executors::default(),
@@ -99,10 +98,9 @@ struct RedisApplication {
 /// The sidecars and their clients.
 struct Hosts {
     rng: Rng,
-    has_format_3: bool,
+    has_staging: bool,
     has_users: bool,
     has_draining: bool,
-    has_listings: bool,
     reports: Rc<RefCell<Reports>>,
     sidecars: Vec<Sidecar>,
     executors: Executors,
@@ -201,10 +199,9 @@ impl Hosts {
         let round = Round {
             number: self.rounds,
             key_sets,
-            has_format_3: self.has_format_3,
+            has_staging: self.has_staging,
             has_users: self.has_users,
             has_draining: self.has_draining,
-            has_listings: self.has_listings,
             reports: self.reports.clone(),
             listeners,
             ledger: self.ledger.clone(),
@@ -265,7 +262,7 @@ impl Hosts {
 #[cfg(test)]
 mod tests {
     //! Goal: runs with sidecars are deterministic, pass, and reach each kind of situation.
-    //! Method: a few seeds with few other features, at formats 2 and 3, each run twice.
+    //! Method: a few seeds with few other features, each run twice.
 
     use tandem_sim::SimulationOptions;
     use tandem_sim::stats::counts::Counts;
@@ -282,11 +279,11 @@ mod tests {
             ..SimulationOptions::default()
         };
         let mut counts = Counts::default();
-        for seed in (1..=8).chain([14, 20, FIRST_LISTING_SEED]) {
+        for seed in (1..=8).chain([14, 20]) {
             let more: &[Feature] = match seed {
                 1..=4 => &[],
-                5..=8 | FIRST_LISTING_SEED => &[Feature::Format3],
-                _ => &[Feature::Format3, Feature::Users, Feature::Space, Feature::Draining],
+                5..=8 => &[Feature::Staging],
+                _ => &[Feature::Staging, Feature::Users, Feature::Space, Feature::Draining],
             };
             let with = options.with | more.iter().copied().collect();
             let options = SimulationOptions { with, ..options };

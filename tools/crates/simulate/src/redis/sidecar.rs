@@ -87,7 +87,6 @@ impl Sidecar {
             may_flush: false,
             flushable_databases: Vec::new(),
             has_users: false,
-            allow_split: false,
             is_unordered: false,
             reply_bytes_max: 1 << 20,
             script_time_max: DEFAULT_SCRIPT_TIME,

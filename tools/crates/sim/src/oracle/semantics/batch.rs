@@ -8,7 +8,7 @@ use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Condition, Only, Outcome, Requirement, ReservationUse, Step,
     StepAction, StepResult,
 };
-use tandem_protocol::row::RowChange;
+use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::system::ResidentKey;
 use tandem_protocol::types::{Expiry, Key, Value, Written};
 
@@ -37,7 +37,7 @@ pub fn condition_may(condition: &Condition, holds: bool, state: &State) -> bool 
         // The primary may lack the history. `absent-since` checks the successes.
         Requirement::Key(Only::AbsentSince(_)) => !holds || found.is_none(),
         Requirement::Key(only) => only.holds(found.map(current_value)) == holds,
-        // A turn is not part of the state.
+        // A reservation is not part of the state.
         Requirement::Uncontended(only) => !holds || only.holds(found.map(current_value)),
         // `wound-wait` checks the failures.
         Requirement::Reserved(..) => true,
@@ -121,7 +121,12 @@ impl Execution {
         let numbers = BTreeSet::from_iter(recorded.iter().map(|(number, _)| **number));
         let recorded = recorded.into_iter().map(|(number, row)| {
             let distance = numbers.range(number..).count() as u32;
-            visible(VersionKey::Superseded { key: &row.key, distance }.encode(), row)
+            let key = VersionKey::Superseded { key: &row.key, distance }.encode();
+            // The model has only plain strings, and a version of a paged one lacks its value.
+            let paged = RowChange { kind: ValueKind::PagedString, ..row.clone() };
+            let paged = visible(key.clone(), &paged);
+            let is_paged = row.kind == ValueKind::String && actual.contains(&paged);
+            if is_paged { paged } else { visible(key, row) }
         });
         actual == recorded.chain(omitted.into_iter().map(|(_, row)| omission(row))).collect()
     }

@@ -4,7 +4,7 @@ use tandem_metaserver::harness::{MetaHarness, settings};
 use tandem_protocol::message::{DiskIdentity, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Expiry, Incarnation, ServerId};
-use tandem_sim::random::features::{FIRST_REGISTRATION_SEED, Features};
+use tandem_sim::random::features::Features;
 use tandem_sim::{SimulationOptions, simulate};
 
 use super::ensure;
@@ -54,7 +54,7 @@ pub fn metaserver_restarts_too() -> Result<(), String> {
 pub fn power_cuts() -> Result<(), String> {
     let (without, hash) = (Features::ALL, false);
     let options = SimulationOptions { power_cuts: 5, without, hash, ..Default::default() };
-    let mut seeds = FIRST_REGISTRATION_SEED..FIRST_REGISTRATION_SEED + 8;
+    let mut seeds = 1..=8;
     let violation = seeds.find_map(|seed| simulate(seed, options).violation);
     violation.map_or(Ok(()), |violation| Err(violation.to_string()))
 }

@@ -1,7 +1,6 @@
 //! Cases for the space that large transactions need, and for their watches (rules 79 and 24).
 
 use tandem_protocol::message::{Action, Batch, Only, Step, Ttl, Update};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet};
 use tandem_session::watch::{WatchScope, WatchStart};
@@ -20,7 +19,7 @@ const TIMEOUT: Span = Span::from_millis(5_000);
 /// Each server is a replica of every key set, and the primary of two.
 fn cluster() -> Result<World, String> {
     let quiet = WorldSettings::quiet(3, 3, KEY_SETS);
-    start_cluster(WorldSettings { format: FormatVersion::V3, ..quiet })
+    start_cluster(quiet)
 }
 
 /// Starts a transaction of 20 parts, with 100 bytes each.

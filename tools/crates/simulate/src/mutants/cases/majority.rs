@@ -9,23 +9,14 @@ use tandem_protocol::majority::{MetaserverId, Stamp, Term, Vote, VoterDisk, Vote
 use tandem_protocol::time::Time;
 use tandem_sim::majority::steps::RegisterWorld;
 use tandem_sim::majority::steps::VoterStep::*;
-use tandem_sim::random::features::{FIRST_REGISTRATION_SEED, Feature, Features};
+use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::{SimulationOptions, simulate};
 
 /// The seeds of `random_worlds`.
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 16;
 
 /// Short runs of servers, clients and metaservers that commit by majority.
 pub fn random_worlds() -> Result<(), String> {
-    worlds_from(0)
-}
-
-/// The same, with damaged and copied disks.
-pub fn random_worlds_with_damage() -> Result<(), String> {
-    worlds_from(FIRST_REGISTRATION_SEED)
-}
-
-fn worlds_from(first: u64) -> Result<(), String> {
     let options = SimulationOptions {
         failovers: 20,
         with: Feature::Majority.into(),
@@ -33,7 +24,7 @@ fn worlds_from(first: u64) -> Result<(), String> {
         hash: false,
         ..SimulationOptions::default()
     };
-    let violation = (first..first + SEEDS).find_map(|seed| simulate(seed, options).violation);
+    let violation = (0..SEEDS).find_map(|seed| simulate(seed, options).violation);
     violation.map_or(Ok(()), |violation| Err(violation.to_string()))
 }
 

@@ -134,13 +134,13 @@ pub const ALL: &[Case] = &[
         name: "voter-file-is-damaged",
         against: Mutant::VoterChecksumIgnored,
         check: "majority",
-        run: majority::random_worlds_with_damage,
+        run: majority::random_worlds,
     },
     Case {
         name: "voter-write-is-lost",
         against: Mutant::VoterMirrorIgnored,
         check: "majority",
-        run: majority::random_worlds_with_damage,
+        run: majority::random_worlds,
     },
     Case {
         name: "wall-clock-is-fast",

@@ -3,7 +3,6 @@
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::message::{Outcome, Reply};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
 use tandem_session::session::SessionCallOutcome;
@@ -55,8 +54,7 @@ pub fn power_failure() -> Result<(), String> {
 }
 
 fn pops_survive(fault: impl FnOnce(&mut World) -> Result<(), String>) -> Result<(), String> {
-    let mut settings =
-        WorldSettings { durable: true, format: FormatVersion::V2, ..WorldSettings::quiet(2, 2, 1) };
+    let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) };
     let element_bytes = settings.limits.value_bytes_max as usize;
     settings.limits.outcomes_bytes_max = 2 * element_bytes;
     let mut world = start_cluster(settings)?;

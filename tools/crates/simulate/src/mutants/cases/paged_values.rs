@@ -4,10 +4,8 @@ use tandem_protocol::limits::INLINE_BYTES_MIN;
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Only, Outcome, Reply, Step, StepResult, Update,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_session::session::SessionCallOutcome;
-use tandem_sim::WorldSettings;
 use tandem_sim::invariants::healed;
 
 use super::ensure;
@@ -17,7 +15,7 @@ const TIMEOUT: Span = Span::from_millis(1_000);
 
 /// The second of two appends makes a string too long for its row.
 pub fn string_outgrows_its_row() -> Result<(), String> {
-    let mut settings = WorldSettings { format: FormatVersion::V3, ..quiet() };
+    let mut settings = quiet();
     settings.limits.value_bytes_max = INLINE_BYTES_MIN;
     settings.limits.paged_bytes_max = 4 * INLINE_BYTES_MIN;
     let mut world = start_cluster(settings)?;

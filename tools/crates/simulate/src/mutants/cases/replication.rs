@@ -3,7 +3,6 @@
 use std::num::NonZeroU16;
 
 use tandem_protocol::message::{Command, ReplicationChange};
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_sim::faults::Fault;
 use tandem_sim::trace::Trace;
@@ -16,9 +15,8 @@ use super::metaserver::{SET, configuration, current_configuration, node, start_c
 /// The secondary is removed at the floor of 2, which is then lowered. The primary accepts a write
 /// alone, and is lost.
 pub fn floor_lowered_after_a_removal() -> Result<(), String> {
-    let (quiet, format) = (WorldSettings::quiet(2, 2, 1), FormatVersion::V2);
-    let mut world =
-        World::new(WorldSettings { min_write_copies: 2, format, ..quiet }, 1, Trace::default());
+    let quiet = WorldSettings::quiet(2, 2, 1);
+    let mut world = World::new(WorldSettings { min_write_copies: 2, ..quiet }, 1, Trace::default());
     world.use_cluster_settings();
     world.start_all();
     until(&mut world, "the key set", |world| configuration(world).is_some())?;

@@ -5,9 +5,7 @@ use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Requirement, Reservation, ReservationUse,
     TransactionNonce,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_session::session::SessionCallOutcome;
-use tandem_sim::WorldSettings;
 use tandem_sim::invariants::healed;
 
 use super::ensure;
@@ -25,7 +23,7 @@ fn reserve(since_us: u64) -> Command {
 /// An older transaction asks for the key of a younger one. If it waited, two transactions that
 /// reserve the same keys in opposite orders would deadlock.
 pub fn older_transaction_arrives_later() -> Result<(), String> {
-    let mut world = start_cluster(WorldSettings { format: FormatVersion::V3, ..quiet() })?;
+    let mut world = start_cluster(quiet())?;
     until(&mut world, "replication", |world| healed::obstacle(world).is_none())?;
     let client = world.add_client(None, None);
     for since_us in [2, 1] {

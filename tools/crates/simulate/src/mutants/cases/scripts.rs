@@ -4,7 +4,6 @@ use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, FromExecutor, Only, Outcome, Reply,
     ScriptCall, ScriptResult, ToExecutor,
 };
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
 use tandem_session::session::SessionCallOutcome;
@@ -21,7 +20,7 @@ const TIMEOUT: Span = Span::from_millis(60_000);
 /// The first attempt of a script gets no reply, and its retry changes nothing. The client cannot
 /// know that the first attempt will never run, so only a log entry can rule that out.
 pub fn retry_without_changes() -> Result<(), String> {
-    let settings = WorldSettings { format: FormatVersion::V3, ..WorldSettings::quiet(3, 2, 1) };
+    let settings = WorldSettings::quiet(3, 2, 1);
     let mut world = start_cluster(settings)?;
     until(&mut world, "replication", |world| healed::obstacle(world).is_none())?;
     let client = world.add_client(None, None);

@@ -15,7 +15,6 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, RowsChange, ServerId, Value,
 };
-use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::harness::{SET, open_primary};
 use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
@@ -216,7 +215,6 @@ pub fn commit_waits_past_its_timeout() -> Result<(), String> {
 /// A deposed primary is asked to confirm an intent that only its successor has.
 pub fn intent_beyond_the_log() -> Result<(), String> {
     let mut harness = open_primary(ServerLimits::default());
-    harness.input(WorkerInput::Format(FormatVersion::V2));
     let beyond = Revision { op: Op(1_000_000), ..Revision::default() };
     let decision = Decision::Commit { record: beyond, intent: beyond };
     let request = harness.request(resolve(SET, attempt(1, 1), decision));

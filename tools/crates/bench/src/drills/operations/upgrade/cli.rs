@@ -45,13 +45,6 @@ impl Cli {
             }
         })?
     }
-
-    /// Runs a command that must fail. Returns its message.
-    pub fn run_failing(&self, arguments: &[&str]) -> Result<String> {
-        let output = self.command(arguments).output()?;
-        ensure!(!output.status.success(), "{arguments:?} of {} succeeded", self.binary.display());
-        Ok(String::from_utf8_lossy(&output.stderr).trim().to_owned())
-    }
 }
 
 /// Whether `binary` has the client command `words`.

@@ -1,5 +1,4 @@
-//! A workload of transactions across key sets, which must be refused at format 1 and atomic at
-//! format 2.
+//! A workload of transactions across key sets, which must stay atomic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,19 +9,6 @@ use tandem_client::{Commit, Key, Session, Ttl, block_on};
 
 /// The keys that every transaction increments. They span key sets unless there is only one.
 const COUNTERS: u32 = 16;
-
-/// Checks that the workload's transaction fails, and changes nothing.
-pub fn check_refused(session: &Session) -> Result<()> {
-    let keys: Vec<Key> = counters().collect();
-    if !block_on(session.are_together(&keys))? {
-        let refused = block_on(increment_all(session, 1));
-        ensure!(refused.is_err(), "a transaction across key sets has committed at format 1");
-    }
-    for key in keys {
-        ensure!(block_on(session.get(key))?.item.is_none(), "a refused transaction has written");
-    }
-    Ok(())
-}
 
 /// A running workload.
 pub struct CrossShardLoad {

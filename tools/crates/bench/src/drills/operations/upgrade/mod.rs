@@ -1,17 +1,16 @@
 //! A rolling upgrade of a durable cluster under load, from an older binary to the current one.
 //!
 //! ```text
-//!   upgrade --> roll back --> upgrade --> finalize --> restart a server --> try the older binary
+//!   finalize --> upgrade --> roll back --> upgrade
 //! ```
 //!
-//! Each rolling restart takes the servers first and the metaserver last. Without an older binary,
-//! the cluster starts at format 1 with the current one, and there is no rollback.
+//! Each rolling restart takes the servers first and the metaserver last. Only a cluster of an
+//! earlier format is finalized. Without an older binary, there is one rolling restart.
 
 mod cli;
 mod cross_shard;
 mod holders;
 mod refusals;
-mod reserved;
 mod stored;
 mod transactional_load;
 
@@ -27,7 +26,6 @@ use tandem_local::{ADMIN, CLIENT, Load, RestartResult, Role, Testbed, bar, resta
 use tandem_os::clock;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
 
 use self::cli::{Cli, has_command};
 use self::cross_shard::CrossShardLoad;
@@ -43,12 +41,15 @@ const PROGRESS: u64 = 50;
 /// The most rolling restarts in one run.
 const ROLLING_RESTARTS_MAX: u32 = 3;
 
-/// Run a rolling upgrade from an older binary under load, and finalize it: no request fails.
+/// Run a rolling upgrade from an older binary under load: no request fails.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The older `tandem` binary that the cluster starts with [default: the current binary].
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
+    /// The format version at which the older binary creates the cluster.
+    #[arg(long, requires = "from", value_parser = clap::value_parser!(u8).range(1..=3))]
+    initial_format: Option<u8>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..))]
     servers: u16,
     #[command(flatten)]
@@ -67,35 +68,43 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let find = |it: &Path| it.canonicalize().with_context(|| format!("finding {}", it.display()));
     let (old, new) =
         (find(options.from.as_ref().unwrap_or(&bench.paths.binary))?, find(&bench.paths.binary)?);
-    let is_older = !has_command(&old, &["admin", "finalize-format"])?;
-    let plan = options.scale.plan(options.servers);
-    let plan = if is_older { plan } else { plan.at_format_1() };
-    let testbed = bench.at(&old, &bench.paths.folder).start(&plan)?;
+    ensure!(
+        has_command(&old, &["admin", "restart"])?,
+        "{} is older than version 0.2.0, from which a rolling upgrade starts",
+        old.display()
+    );
+    let format = options.initial_format.unwrap_or(FormatVersion::LATEST.number());
+    let mut plan = options.scale.plan(options.servers);
+    plan.settings.extend(options.initial_format.map(|it| format!("initial_format = {it}")));
+    let mut testbed = bench.at(&old, &bench.paths.folder).start(&plan)?;
     let stored = StoredKeys::store(&testbed.client.session())?;
-    if is_older {
-        reserved::store(&testbed.client.session())?;
+    let is_outdated = format < FormatVersion::LATEST.number();
+    if is_outdated {
+        refusals::check(&mut testbed, &old, &new)?;
     }
-    let mut drill = UpgradeDrill::start(testbed, options, &old, &new)?;
 
+    let mut report = Report::default();
+    // These figures stay 0 if the cluster starts at the latest format.
+    if !is_outdated {
+        report.metric("finalize_ms", 0.0);
+        report.metric("finalize_longest_wait_ms", 0.0);
+    }
+    let mut drill = UpgradeDrill::start(testbed, options)?;
+    drill.add_clients("old-commands", &old, Writer::Commands)?;
+    if is_outdated {
+        drill.finalize(&new, &mut report)?;
+    }
+    drill.add_clients("new-commands", &new, Writer::Commands)?;
+    drill.add_clients("new-library", &new, Writer::Library)?;
+    let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
     drill.rolling_restart("upgrade", &new)?;
     if old != new {
         drill.rolling_restart("rollback", &old)?;
         drill.rolling_restart("upgrade", &new)?;
     }
-    if is_older {
-        reserved::check_and_delete(&drill.session, &cli(&drill.testbed, &new, ADMIN))?;
-    }
-    let mut report = Report::default();
-    drill.finalize(&new, &mut report)?;
-    let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
-    drill.restart("restart", Role::Server(ServerId(1)))?;
     report.metric("cross_shard_transactions", cross_shard.finish()?);
 
-    let mut testbed = drill.finish(&mut report)?;
-    if is_older {
-        let old = cli(&testbed, &old, ADMIN);
-        refusals::check(&mut testbed, &old, &new)?;
-    }
+    let testbed = drill.finish(&mut report)?;
     stored.verify(&testbed.client.session())?;
     let older = options.from.as_ref().map(|it| it.display().to_string());
     report.metric("from", older.unwrap_or_else(|| "the current program".to_owned()));
@@ -120,31 +129,22 @@ struct UpgradeDrill {
 }
 
 impl UpgradeDrill {
-    /// Starts clients of both versions. They run against the old servers, against every mix of
-    /// versions, and against the new servers at both formats.
-    fn start(testbed: Testbed, options: &Options, old: &Path, new: &Path) -> Result<UpgradeDrill> {
+    fn start(testbed: Testbed, options: &Options) -> Result<UpgradeDrill> {
         let load = testbed.load(usize::from(options.scale.clients))?;
-        let (mut workloads, mut holders) = (Vec::new(), Vec::new());
-        if has_command(old, &["txn"])? {
-            for (name, binary, writer) in [
-                ("old-commands", old, Writer::Commands),
-                ("new-commands", new, Writer::Commands),
-                ("new-library", new, Writer::Library),
-            ] {
-                let (cli, client) = (cli(&testbed, binary, CLIENT), testbed.connect()?);
-                holders.push(match writer {
-                    Writer::Commands => Holder::with_commands(name, cli.clone())?,
-                    Writer::Library => Holder::with_library(name, &client.session())?,
-                });
-                workloads.push(TransactionalLoad::start(name, cli, writer, &client)?);
-            }
-        } else {
-            println!("  {} has no transactions, watches or leases, so none are run", old.display());
-        }
-        let (session, restarts) = (testbed.client.session(), Vec::new());
-        let mut drill = UpgradeDrill { load, workloads, holders, session, restarts, testbed };
-        drill.check_clients()?;
-        Ok(drill)
+        let (workloads, holders, restarts) = Default::default();
+        let session = testbed.client.session();
+        Ok(UpgradeDrill { load, workloads, holders, session, restarts, testbed })
+    }
+
+    /// Starts a lock holder and a workload of transactions, which run until the drill ends.
+    fn add_clients(&mut self, name: &'static str, binary: &Path, writer: Writer) -> Result<()> {
+        let (cli, client) = (cli(&self.testbed, binary, CLIENT), self.testbed.connect()?);
+        self.holders.push(match writer {
+            Writer::Commands => Holder::with_commands(name, cli.clone())?,
+            Writer::Library => Holder::with_library(name, &client.session())?,
+        });
+        self.workloads.push(TransactionalLoad::start(name, cli, writer, &client)?);
+        self.check_clients()
     }
 
     fn check_clients(&mut self) -> Result<()> {
@@ -192,8 +192,7 @@ impl UpgradeDrill {
 
     /// Finalizes the format, and waits until the holders have outlived their TTL after that.
     fn finalize(&mut self, new: &Path, report: &mut Report) -> Result<()> {
-        cross_shard::check_refused(&self.session)?;
-        holders::put_canary(&self.session, "canary-of-format-1")?;
+        holders::put_canary(&self.session, "canary-of-earlier-format")?;
         let _ = self.load.take_slowest();
         let begun = clock::now();
         let reply = cli(&self.testbed, new, ADMIN).finalize_format()?;
@@ -203,7 +202,7 @@ impl UpgradeDrill {
         self.testbed.until_progress(&self.load, PROGRESS)?;
         report.metric("finalize_longest_wait_ms", ms(self.load.take_slowest().latency));
         holders::put_canary(&self.session, "canary-of-latest-format")?;
-        holders::until_expired(&self.session, "canary-of-format-1")?;
+        holders::until_expired(&self.session, "canary-of-earlier-format")?;
         holders::until_expired(&self.session, "canary-of-latest-format")?;
         self.check_clients().context("after the finalization")
     }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use tandem_protocol::message::{Action, Command, Only, Reply, Ttl, Update, When};
 use tandem_protocol::types::{Key, Revision, Value};
 
-use super::record::{Format1LeaseRecord, KeyOwnershipProof};
+use super::record::{ClientSideLeaseRecord, KeyOwnershipProof};
 use crate::api::error::{Error, ErrorKind, Result};
 use crate::api::handle::Session;
 use crate::api::lease::keys::write_probe;
 use crate::api::pipeline::CommandPipeline;
-use crate::compat::format1::renewals::{InFlightRenewals, expiry, renewal, unanswered};
+use crate::compat::client_side::renewals::{InFlightRenewals, expiry, renewal, unanswered};
 
 /// The maximum number of requests in flight per lease.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -48,7 +48,7 @@ impl LeaseKeyRenewals {
     pub(super) async fn renew(
         &mut self,
         session: &Session,
-        record: &Format1LeaseRecord,
+        record: &ClientSideLeaseRecord,
     ) -> Result<()> {
         let mut record = record.clone();
         self.apply(&mut record);
@@ -128,7 +128,7 @@ impl LeaseKeyRenewals {
     }
 
     /// Merges the results into `record`.
-    pub(super) fn apply(&self, record: &mut Format1LeaseRecord) {
+    pub(super) fn apply(&self, record: &mut ClientSideLeaseRecord) {
         self.renewed.iter().for_each(|(key, &claim)| record.insert(key.clone(), claim));
         self.void.iter().for_each(|(key, &claim)| record.remove(key, claim));
     }
@@ -172,7 +172,7 @@ pub(super) async fn check_writable(session: &Session, keys: &[&Key]) -> Result<(
 /// Removes the keys that are absent or have no TTL, or that this client may not read.
 pub(super) async fn retain_visible(
     session: &Session,
-    records: &mut [&mut Format1LeaseRecord],
+    records: &mut [&mut ClientSideLeaseRecord],
 ) -> Result<()> {
     let mut claims = Vec::new();
     for (owner, record) in records.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The part of the workload that needs format 2: batches, leases, locks and counts.
+//! The part of the workload that uses system rows: batches, leases, locks and counts.
 //!
 //! A client remembers the leases that it has asked for, and acts on them at random. So it also
 //! renews leases that have ended, attaches keys to leases that are waiting, and abandons leases.
@@ -29,9 +29,9 @@ const LOCK_VALUE: Value = Value::from_static(b"holder");
 const COLD_KEYS: u64 = 6;
 
 impl Workload {
-    /// An operation of format 2, if one of the workload's features draws one. Without
+    /// Such an operation, if one of the workload's features draws one. Without
     /// `coordinates`, it stays in one key set.
-    pub(super) fn format_2_operation(
+    pub(super) fn batch_operation(
         &mut self,
         rng: &mut Rng,
         unique: u64,

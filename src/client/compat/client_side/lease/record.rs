@@ -26,7 +26,7 @@ const HEADER_BYTES_MAX: usize = 64;
 
 /// Distinguishes a lease from earlier and later leases of the same name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Format1LeaseId(pub(super) u128);
+pub(super) struct ClientSideLeaseId(pub(super) u128);
 
 /// The evidence that a key still belongs to the lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -38,33 +38,33 @@ pub(super) enum KeyOwnershipProof {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Format1LeaseRecord {
+pub(super) struct ClientSideLeaseRecord {
     /// None in the format of earlier versions.
-    pub(super) id: Option<Format1LeaseId>,
+    pub(super) id: Option<ClientSideLeaseId>,
     pub(super) ttl: Duration,
     keys: BTreeMap<Key, KeyOwnershipProof>,
     /// The length of the encoding, with the longest possible first line.
     bytes_max: usize,
 }
 
-impl Format1LeaseRecord {
-    pub(super) fn new(id: Option<Format1LeaseId>, ttl: Duration) -> Format1LeaseRecord {
+impl ClientSideLeaseRecord {
+    pub(super) fn new(id: Option<ClientSideLeaseId>, ttl: Duration) -> ClientSideLeaseRecord {
         let ttl = Duration::from_millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        Format1LeaseRecord { id, ttl, keys: BTreeMap::new(), bytes_max: HEADER_BYTES_MAX }
+        ClientSideLeaseRecord { id, ttl, keys: BTreeMap::new(), bytes_max: HEADER_BYTES_MAX }
     }
 
     /// None if the value is not a lease.
-    pub(super) fn parse(value: &[u8]) -> Option<Format1LeaseRecord> {
+    pub(super) fn parse(value: &[u8]) -> Option<ClientSideLeaseRecord> {
         let mut lines = std::str::from_utf8(value).ok()?.split('\n');
         let header = lines.next()?;
         let (id, ttl) = match header.strip_prefix("lease ") {
             Some(rest) => {
                 let (id, ttl) = rest.split_once(' ')?;
-                (Some(Format1LeaseId(u128::from_str_radix(id, 16).ok()?)), ttl)
+                (Some(ClientSideLeaseId(u128::from_str_radix(id, 16).ok()?)), ttl)
             }
             None => (None, header),
         };
-        let mut record = Format1LeaseRecord::new(id, Duration::from_millis(ttl.parse().ok()?));
+        let mut record = ClientSideLeaseRecord::new(id, Duration::from_millis(ttl.parse().ok()?));
         for line in lines {
             let (claim, key) = match id {
                 Some(_) => {
@@ -88,7 +88,7 @@ impl Format1LeaseRecord {
     }
 
     /// Whether both records describe the same lease. Legacy leases can differ only in their TTLs.
-    pub(super) fn is_same_lease(&self, other: &Format1LeaseRecord) -> bool {
+    pub(super) fn is_same_lease(&self, other: &ClientSideLeaseRecord) -> bool {
         (self.id, self.ttl) == (other.id, other.ttl)
     }
 
@@ -158,20 +158,20 @@ mod tests {
         for (text, claim) in
             [(current, at(7)), ("30000\na key\n$'b\\n\\xff'", KeyOwnershipProof::Legacy)]
         {
-            let record = Format1LeaseRecord::parse(text.as_bytes()).expect("a lease");
+            let record = ClientSideLeaseRecord::parse(text.as_bytes()).expect("a lease");
             assert_eq!(record.ttl, Duration::from_secs(30));
             assert_eq!(record.keys().get(&b"a key"[..]), Some(&claim));
             assert!(record.keys().contains_key(&b"b\n\xff"[..]));
             assert_eq!(record.encode(), text);
         }
         for other in ["", "hello", "lease x 1", "lease 1 1\nkey", "lease 1 1\n1 key"] {
-            assert_eq!(Format1LeaseRecord::parse(other.as_bytes()), None, "{other:?}");
+            assert_eq!(ClientSideLeaseRecord::parse(other.as_bytes()), None, "{other:?}");
         }
     }
 
     #[test]
     fn the_newest_claim_wins() {
-        let empty = Format1LeaseRecord::new(Some(Format1LeaseId(1)), Duration::from_secs(1));
+        let empty = ClientSideLeaseRecord::new(Some(ClientSideLeaseId(1)), Duration::from_secs(1));
         let (mut record, key) = (empty.clone(), Key::from("k"));
         record.insert(key.clone(), at(5));
         record.insert(key.clone(), at(3));
@@ -184,7 +184,8 @@ mod tests {
     #[test]
     fn a_full_record_has_room_for_the_longest_revisions() {
         let longest = Revision { loss_epoch: LossEpoch(u32::MAX), op: Op(u64::MAX) };
-        let mut record = Format1LeaseRecord::new(Some(Format1LeaseId(u128::MAX)), Duration::MAX);
+        let mut record =
+            ClientSideLeaseRecord::new(Some(ClientSideLeaseId(u128::MAX)), Duration::MAX);
         for key in (0..1_000).map(|it| Key::from(format!("key {it}"))) {
             if record.has_room_for(&key, 1_000) {
                 record.insert(key, KeyOwnershipProof::Revision(longest));

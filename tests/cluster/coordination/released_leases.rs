@@ -1,22 +1,32 @@
-//! The leases of format 1.
+//! The leases and locks that clients of earlier versions keep in ordinary keys.
 //!
-//! Goal: the client-side algorithm keeps its keys, and its records stay usable at format 2.
-//! Method: leases have long TTLs, and a renewal shows as a new revision of the key.
+//! Goal: such a lease keeps its keys, and stays usable for both versions. Old and new locks exclude
+//! each other, with ordered fencing tokens.
+//! Method: the test writes what those clients wrote. A renewal shows as a new revision of the key.
 
 use std::time::Duration;
 
-use tandem::client::{Action, Lifetime, Only, Operation, Update, When, block_on};
+use tandem::client::{
+    Action, CasAnswer, Expect, Lease, Lifetime, Only, Operation, Session, Update, When, block_on,
+};
 use tandem_local::Role;
-use tandem_protocol::row::FormatVersion::{V1, V2};
+use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::ServerId;
 
-use super::{HOUR, TIMEOUT, attach, find, grant, keys, revision, start, ttl};
+use super::{HOUR, TIMEOUT, attach, find, keys, revision, start, start_servers, ttl};
 use crate::cluster::harness::{client, pause, wait};
+
+/// The lease `web`, as version 0.1.2 granted it at format 1.
+fn grant_old(session: &Session) -> Lease {
+    block_on(session.put_for("lease/web", "lease 1 3600000", HOUR)).expect("the cluster serves");
+    assert!(block_on(session.grant_lease("web", HOUR)).expect("the cluster serves").is_none());
+    find(session, "web")
+}
 
 #[test]
 fn a_key_that_is_attached_late_expires_with_the_lease() {
-    let (_made, session) = start(1, V1);
-    let mut lease = grant(&session, "web");
+    let (_made, session) = start();
+    let mut lease = grant_old(&session);
     let action = Action::Expire(Lifetime::Milliseconds(600_000), When::Always);
     let age = Update { only: Only::Present, action };
     block_on(session.update("lease/web", &age, "")).expect("the cluster serves");
@@ -29,7 +39,7 @@ fn a_key_that_is_attached_late_expires_with_the_lease() {
 /// The lease record is written directly, because attaching this many keys one by one is slow.
 #[test]
 fn a_lease_may_have_more_keys_than_requests_in_flight() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let names: Vec<String> = (0..1_100).map(|number| format!("key/{number:04}")).collect();
     let put = |key: &String| Operation::PutFor {
         key: key.clone().into(),
@@ -54,8 +64,8 @@ fn a_lease_may_have_more_keys_than_requests_in_flight() {
 /// keys after they have timed out.
 #[test]
 fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
-    let (cluster, session) = start(2, V1);
-    let mut lease = grant(&session, "web");
+    let (cluster, session) = start_servers(2);
+    let mut lease = grant_old(&session);
     let names: Vec<String> = (0..16).map(|number| format!("key/{number:02}")).collect();
     names.iter().for_each(|key| attach(&mut lease, key));
     let view = block_on(client(&cluster).view(TIMEOUT)).expect("a view");
@@ -93,7 +103,7 @@ fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
 /// Earlier versions list a key even if its put was refused, and renew without recording revisions.
 #[test]
 fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
-    let (_made, session) = start(1, V2);
+    let (_made, session) = start();
     let record = format!("3600000\na\nlonger\nno ttl\n{}", "k".repeat(1_100));
     block_on(async {
         session.put_for("lease/web", record.clone(), HOUR / 6).await?;
@@ -116,4 +126,26 @@ fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
     block_on(lease.revoke()).expect("the cluster serves");
     let exists = ["lease/web", "a", "b", "no ttl"].map(|key| revision(&session, key).is_some());
     assert_eq!(exists, [false, false, false, true]);
+}
+
+/// The lock of an earlier client is a conditional put with a TTL.
+#[test]
+fn old_and_new_locks_exclude_each_other() {
+    let (_cluster, session) = start();
+    let try_new = || block_on(session.try_lock("job", "new", HOUR)).expect("the cluster serves");
+    let try_old = || match block_on(session.cas_with_ttl("job", Expect::Absent, "older", HOUR)) {
+        Ok(CasAnswer::Swapped { position }) => fencing_token(position.revision()),
+        other => other.map(|_| None).expect("the cluster serves"),
+    };
+    let mut tokens = vec![try_old().expect("the lock is free")];
+    assert!(try_new().is_none());
+    let waiter = session.clone();
+    let waiter = std::thread::spawn(move || block_on(waiter.lock("job", "waiter", HOUR)));
+    block_on(session.delete("job")).expect("the cluster serves");
+    let lock = waiter.join().expect("it does not panic").expect("the cluster serves");
+    assert_eq!(try_old(), None);
+    tokens.push(lock.token());
+    block_on(lock.release()).expect("the cluster serves");
+    tokens.push(try_old().expect("the lock is free"));
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }

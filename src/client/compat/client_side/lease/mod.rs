@@ -1,4 +1,4 @@
-//! Leases at format 1.
+//! Client-side leases.
 //!
 //! Servers know nothing of them. A lease is the key `lease/NAME` with a TTL, whose value lists
 //! the attached keys (`record`). Each attached key has a TTL of its own, and a renewal of the lease
@@ -31,12 +31,12 @@ use crate::api::lease::{AttachAnswer, partly_done};
 use crate::api::update::ReadWithTtl;
 use crate::compat::Unknown;
 use keys::LeaseKeyRenewals;
-use record::{Format1LeaseId, Format1LeaseRecord, KeyOwnershipProof};
+use record::{ClientSideLeaseId, ClientSideLeaseRecord, KeyOwnershipProof};
 
-pub(crate) struct Format1Lease {
+pub(crate) struct ClientSideLease {
     session: Session,
     name: Key,
-    record: Format1LeaseRecord,
+    record: ClientSideLeaseRecord,
     /// The revision at which the stored record equalled `record`, if known.
     revision: Option<Revision>,
     key_renewals: LeaseKeyRenewals,
@@ -54,10 +54,10 @@ struct LeaseRecordState {
     left: Duration,
 }
 
-impl Format1Lease {
-    fn new(session: &Session, name: Key, record: Format1LeaseRecord) -> Format1Lease {
+impl ClientSideLease {
+    fn new(session: &Session, name: Key, record: ClientSideLeaseRecord) -> ClientSideLease {
         let session = strongly_consistent(session);
-        Format1Lease {
+        ClientSideLease {
             key_renewals: LeaseKeyRenewals::new(&session, record.ttl),
             session,
             name,
@@ -73,9 +73,9 @@ impl Format1Lease {
         session: &Session,
         name: Key,
         ttl: Duration,
-    ) -> Result<Option<Format1Lease>> {
-        let record = Format1LeaseRecord::new(Some(Format1LeaseId(session.unique_id())), ttl);
-        let mut lease = Format1Lease::new(session, name.clone(), record);
+    ) -> Result<Option<ClientSideLease>> {
+        let record = ClientSideLeaseRecord::new(Some(ClientSideLeaseId(session.unique_id())), ttl);
+        let mut lease = ClientSideLease::new(session, name.clone(), record);
         let value = lease.record.encode();
         match lease.session.cas_with_ttl(name_key(&name), Expect::Absent, value, ttl).await {
             Ok(CasAnswer::Swapped { .. }) => lease.is_writable = true,
@@ -91,14 +91,15 @@ impl Format1Lease {
     }
 
     /// The lease whose name key has this value, or `None` if the value is not a record.
-    pub(crate) fn parse(session: &Session, name: Key, value: &[u8]) -> Option<Format1Lease> {
-        Format1LeaseRecord::parse(value).map(|record| Format1Lease::new(session, name, record))
+    pub(crate) fn parse(session: &Session, name: Key, value: &[u8]) -> Option<ClientSideLease> {
+        ClientSideLeaseRecord::parse(value)
+            .map(|record| ClientSideLease::new(session, name, record))
     }
 
     /// Omits the keys that were deleted or that this client may not read from `keys`.
     pub(crate) async fn retain_visible_keys(
         session: &Session,
-        leases: &mut [Format1Lease],
+        leases: &mut [ClientSideLease],
     ) -> Result<()> {
         let mut records: Vec<_> = leases.iter_mut().map(|it| &mut it.record).collect();
         keys::retain_visible(session, &mut records).await
@@ -254,7 +255,7 @@ impl Format1Lease {
             }
         }
         // A concurrent `revoke` has missed the keys whose new revisions were not listed yet.
-        let mut unlisted = Format1LeaseRecord::new(self.record.id, self.record.ttl);
+        let mut unlisted = ClientSideLeaseRecord::new(self.record.id, self.record.ttl);
         self.key_renewals.apply(&mut unlisted);
         let claims: Vec<_> = unlisted.keys().clone().into_iter().collect();
         keys::delete(&self.session, &claims).await?;
@@ -340,7 +341,7 @@ impl Format1Lease {
         let Some(Item { value, revision }) = item else { return Ok(None) };
         if self.revision != Some(revision) {
             let record =
-                Format1LeaseRecord::parse(&value).filter(|it| it.is_same_lease(&self.record));
+                ClientSideLeaseRecord::parse(&value).filter(|it| it.is_same_lease(&self.record));
             let Some(record) = record else { return Ok(None) };
             (self.record, self.revision) = (record, Some(revision));
         }

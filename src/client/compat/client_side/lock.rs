@@ -1,4 +1,4 @@
-//! Locks at format 1: a key with a TTL that one client creates, renews and deletes.
+//! Client-side locks: a key with a TTL that one client creates, renews and deletes.
 //!
 //! A holder is identified by the key's revision, never by its value: only the client that received
 //! the reply to the key's last write can renew or release the lock. Waiters race for a free lock.
@@ -16,7 +16,7 @@ use crate::api::handle::Session;
 use crate::api::lease::validity::Renewal;
 use crate::api::watch::{Watch, WatchEvent, WatchFrom};
 
-pub(crate) struct Format1Lock {
+pub(crate) struct ClientSideLock {
     session: Session,
     key: Key,
     ttl: Duration,
@@ -27,7 +27,7 @@ pub(crate) struct Format1Lock {
     is_renewing: bool,
 }
 
-impl Format1Lock {
+impl ClientSideLock {
     /// Returns the lock and the revision that created its key, or `None` if the lock is held. After
     /// an unknown outcome, the key may block other clients for one TTL.
     pub(crate) async fn acquire(
@@ -35,7 +35,7 @@ impl Format1Lock {
         key: Key,
         holder: Value,
         ttl: Duration,
-    ) -> Result<Option<(Format1Lock, Revision)>> {
+    ) -> Result<Option<(ClientSideLock, Revision)>> {
         let taken = session.cas_with_ttl(key.clone(), Expect::Absent, holder.clone(), ttl).await;
         let revision = match taken {
             Ok(CasAnswer::Swapped { position }) => position.revision(),
@@ -51,7 +51,7 @@ impl Format1Lock {
             }
             Err(error) => return Err(error),
         };
-        let lock = Format1Lock {
+        let lock = ClientSideLock {
             renewals: InFlightRenewals::new(session, ttl),
             session: session.clone(),
             key,
@@ -111,12 +111,12 @@ impl Format1Lock {
 
 /// Watches the key of a lock between attempts.
 #[derive(Default)]
-pub(crate) struct Format1Waiter {
+pub(crate) struct ClientSideWaiter {
     /// Started after the first attempt, so that a free lock needs no watch.
     watch: Option<Watch>,
 }
 
-impl Format1Waiter {
+impl ClientSideWaiter {
     /// Waits until the key may have been deleted.
     pub(crate) async fn wait(&mut self, session: &Session, key: &Key) -> Result<()> {
         let watch =
