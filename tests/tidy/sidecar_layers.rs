@@ -22,6 +22,20 @@ const LAYERS: &[&str] = &[
     "server",
 ];
 
+/// The modules of `src/redis/execution`, in the same order.
+const EXECUTION_LAYERS: &[&str] = &[
+    "shared",
+    "cluster",
+    "functions",
+    "runner",
+    "steps",
+    "keyspace",
+    "procedures",
+    "alone",
+    "multi",
+    "blocking",
+];
+
 /// Only the encoder of `Failure` may write the codes on which retries depend.
 const ERROR_CODES: &[&str] = &["\"TRYAGAIN", "\"UNCERTAIN"];
 
@@ -31,14 +45,25 @@ pub const RULES: &[Rule] = &[
         remedy: "move the item to a lower module (src/redis/lib.rs lists them)",
         check: upward_imports,
         bad: &[
-            ("src/redis/commands/a.rs", "use crate::execution::executor::Executor;\n"),
+            ("src/redis/commands/a.rs", "use crate::execution::runner::CommandRunner;\n"),
             ("src/redis/plan.rs", "fn a() { crate::state::a() }\n"),
             ("src/redis/unlisted/a.rs", "\n"),
         ],
         good: &[
-            ("src/redis/connection/a.rs", "use crate::execution::executor::Executor;\n"),
+            ("src/redis/connection/a.rs", "use crate::execution::runner::CommandRunner;\n"),
             ("src/redis/script/a.rs", "use crate::script::run;\n"),
         ],
+    },
+    Rule {
+        name: "execution layers",
+        remedy: "move the item to a lower module (src/redis/execution/mod.rs lists them)",
+        check: upward_imports_in_execution,
+        bad: &[
+            ("src/redis/execution/steps/a.rs", "use crate::execution::procedures::run;\n"),
+            ("src/redis/execution/runner.rs", "use super::alone::run_alone;\n"),
+            ("src/redis/execution/unlisted.rs", "\n"),
+        ],
+        good: &[("src/redis/execution/alone.rs", "use super::procedures::run;\n")],
     },
     Rule {
         name: "sidecar error codes",
@@ -50,13 +75,30 @@ pub const RULES: &[Rule] = &[
 ];
 
 fn upward_imports(file: &SourceFile) -> Vec<Finding> {
-    let path = file.path.strip_prefix("src/redis/").filter(|_| file.is_rust());
+    higher_layers(file, "src/redis/", LAYERS, &["crate"])
+}
+
+fn upward_imports_in_execution(file: &SourceFile) -> Vec<Finding> {
+    higher_layers(file, "src/redis/execution/", EXECUTION_LAYERS, &["execution", "super"])
+}
+
+/// Finds the paths from one of `roots` to a module of `directory` that is above the file's own.
+fn higher_layers(
+    file: &SourceFile,
+    directory: &str,
+    layers: &[&str],
+    roots: &[&str],
+) -> Vec<Finding> {
+    let path = file.path.strip_prefix(directory).filter(|_| file.is_rust());
     let module = path.and_then(|path| path.split(['/', '.']).next());
-    let Some(module) = module.filter(|module| *module != "lib") else { return Vec::new() };
-    let Some(level) = LAYERS.iter().position(|layer| *layer == module) else {
-        return vec![Finding { line: 1, message: "the module is not in LAYERS".to_owned() }];
+    let Some(module) = module.filter(|module| !["lib", "mod"].contains(module)) else {
+        return Vec::new();
     };
-    let higher = Vec::from_iter(LAYERS[level + 1..].iter().map(|it| format!("crate::{it}::")));
+    let Some(level) = layers.iter().position(|layer| *layer == module) else {
+        return vec![Finding { line: 1, message: "the module has no layer".to_owned() }];
+    };
+    let paths = |layer| roots.iter().map(move |root| format!("{root}::{layer}::"));
+    let higher = Vec::from_iter(layers[level + 1..].iter().flat_map(paths));
     let higher = Vec::from_iter(higher.iter().map(String::as_str));
     super::words::occurrences(file.product_lines(), &higher)
 }

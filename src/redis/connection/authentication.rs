@@ -69,11 +69,11 @@ impl RespConnection {
         }
 
         let session = take_session(&server);
-        let recipients = self.executor.session.recipients().to_vec();
+        let recipients = self.runner.session.recipients().to_vec();
         if !planted(Mutant::AuthKeepsIdentity) {
-            self.executor = executor_on(&server, session.with_recipients(recipients));
+            self.runner = executor_on(&server, session.with_recipients(recipients));
         }
-        self.queue = CommandQueue::new(ConnectionId(record.id), self.executor.clone());
+        self.queue = CommandQueue::new(ConnectionId(record.id), self.runner.clone());
         self.server.sessions.borrow_mut().push(std::mem::replace(&mut self.session, session));
         self.server.registry.move_to(&server.registry, &record);
         record.stats.replace(server.stats.clone());

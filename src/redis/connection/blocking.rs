@@ -21,8 +21,8 @@ use super::RespConnection;
 use super::socket::invalidate_all;
 use crate::commands::blocking::{BlockingMode, BlockingPlan};
 use crate::commands::errors::{cancelled, is_unavailable};
-use crate::execution::attempt::{BlockingAttempt, BlockingProgress, BlockingReply};
-use crate::execution::blocked_clients::{BlockedClient, RETRY_DELAY, WaiterSignal};
+use crate::execution::blocking::attempt::{BlockingAttempt, BlockingProgress, BlockingReply};
+use crate::execution::shared::blocked_clients::{BlockedClient, RETRY_DELAY, WaiterSignal};
 use crate::resp::reply::RespReply;
 
 /// The limit on the keys of one command, each of which needs a poll.
@@ -53,7 +53,7 @@ impl RespConnection {
         let Some(push_back) = push_back else { return self.socket.reply(reply).await };
         if !self.socket.deliver(reply).await && !planted(Mutant::PopNotPushedBack) {
             let is_draining = || self.server.is_draining();
-            Box::pin(push_back.run(&self.executor, self.socket.record.id, is_draining)).await;
+            Box::pin(push_back.run(&self.runner, self.socket.record.id, is_draining)).await;
         }
     }
 
@@ -162,7 +162,7 @@ impl RespConnection {
         let cluster = &self.server.cluster;
         let left = deadline.map_or(Duration::MAX, |deadline| deadline.since(clock::now()).into());
         let timeout = cluster.options.timeout.min(left.max(RETRY_DELAY));
-        let attempt = BlockingAttempt::new(&self.executor, self.database, timeout);
+        let attempt = BlockingAttempt::new(&self.runner, self.database, timeout);
         let keys = plan.keys.clone();
         let is_move = plan.destination().is_some();
         let stall = async {

@@ -12,6 +12,7 @@ use crate::commands::errors::{cancelled, is_unavailable};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::functions::changes_libraries;
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
+use crate::execution::alone::run_alone;
 use crate::execution::functions::prepare_call;
 use crate::plan::{Route, StepsStrategy, plan};
 use crate::resp::parser::RespRequest;
@@ -194,17 +195,17 @@ impl RespConnection {
         use LocalCommand::{Quit, Reset, Subscribe, Unsubscribe};
 
         let parsed = self.flush_before(call, parsed).await;
-        let RespConnection { socket, executor, subscriptions, .. } = self;
+        let RespConnection { socket, runner, subscriptions, .. } = self;
         match parsed {
             _ if socket.is_closing => return,
             ParsedCommand::Local(command @ (Subscribe(_) | Unsubscribe(_)), _) => {
-                return subscriptions.change(socket, executor, command, &call.args[1..]).await;
+                return subscriptions.change(socket, runner, command, &call.args[1..]).await;
             }
             ParsedCommand::Local(LocalCommand::Sync, _) => {
                 return Box::pin(self.send_snapshot()).await;
             }
             ParsedCommand::Local(Quit | Reset, _) if !subscriptions.is_empty() => {
-                subscriptions.deliver_published(socket, executor).await;
+                subscriptions.deliver_published(socket, runner).await;
             }
             _ => {}
         }
@@ -221,7 +222,7 @@ impl RespConnection {
             ParsedCommand::Local(local, _) => return self.run_local(local, &call.args).await,
             _ if self.queue.is_cancelled(&self.socket, Some(&parsed)) => return cancelled(),
             parsed => {
-                let run = async || self.executor.run_alone(call, parsed).await;
+                let run = async || run_alone(&self.runner, call, parsed).await;
                 self.socket.while_connected(run).await
             }
         };

@@ -67,8 +67,8 @@ impl RespConnection {
             }
             LocalCommand::Wait => self.wait_replicas(&args[1..]).await,
             LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
-                let RespConnection { socket, executor, subscriptions, .. } = self;
-                Ok(Box::pin(subscriptions.change_in_exec(socket, executor, command, &args[1..]))
+                let RespConnection { socket, runner, subscriptions, .. } = self;
+                Ok(Box::pin(subscriptions.change_in_exec(socket, runner, command, &args[1..]))
                     .await)
             }
             LocalCommand::Exec | LocalCommand::Sync | LocalCommand::Watch => Err(syntax_error()),

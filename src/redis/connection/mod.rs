@@ -34,7 +34,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::execution::executor::{Executor, InfoSource};
+use crate::execution::runner::{CommandRunner, InfoSource};
 use crate::pubsub::PushMessage;
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
@@ -58,7 +58,7 @@ pub struct RespConnection {
     /// Returns to the server's pool.
     session: Session,
     socket: ClientSocket,
-    executor: Executor,
+    runner: CommandRunner,
     queue: CommandQueue,
     database: Database,
     multi: Option<MultiState>,
@@ -69,13 +69,13 @@ pub struct RespConnection {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-fn executor_on(server: &Rc<RespServer>, session: Session) -> Executor {
+fn executor_on(server: &Rc<RespServer>, session: Session) -> CommandRunner {
     let described = server.clone();
     let info: InfoSource = Rc::new(move |sections| {
         let server = described.clone();
         Box::pin(async move { crate::introspection::info::run(&server, &sections).await })
     });
-    Executor::new(server.cluster.clone(), session, info)
+    CommandRunner::new(server.cluster.clone(), session, info)
 }
 
 impl RespConnection {
@@ -89,14 +89,14 @@ impl RespConnection {
         let (recipient, guard) = Recipient::new();
         let recipient = (!planted(Mutant::RemovalTimesOut)).then_some(recipient);
         let session = authentication::take_session(&server);
-        let executor = executor_on(&server, session.with_recipients(recipient));
+        let runner = executor_on(&server, session.with_recipients(recipient));
         RespConnection {
-            queue: CommandQueue::new(ConnectionId(record.id), executor.clone()),
+            queue: CommandQueue::new(ConnectionId(record.id), runner.clone()),
             socket: ClientSocket::new(server.clone(), record, halves, guard),
             database: server.cluster.options.database,
             server,
             session,
-            executor,
+            runner,
             multi: None,
             watched: WatchedKeys::default(),
             subscriptions: Subscriptions::default(),
@@ -119,7 +119,7 @@ impl RespConnection {
             self.wait().await;
         }
         if self.server.is_draining() && !self.subscriptions.is_empty() {
-            Box::pin(self.subscriptions.deliver_published(&mut self.socket, &self.executor)).await;
+            Box::pin(self.subscriptions.deliver_published(&mut self.socket, &self.runner)).await;
         }
         let ClientSocket { input, output, .. } = &mut self.socket;
         output.write_all().await;

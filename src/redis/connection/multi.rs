@@ -14,8 +14,9 @@ use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::functions::changes_libraries;
 use crate::commands::{CommandCall, CommandFlag, is_keyword};
 use crate::execution::cluster::check_reply_size;
-use crate::execution::executor::CommandResult;
-use crate::execution::multi::{self, ExecOutcome, WatchGuards, parse_steps};
+use crate::execution::multi::{self, ExecOutcome, parse_steps};
+use crate::execution::runner::CommandResult;
+use crate::execution::runner::WatchGuards;
 use crate::memory::BufferReservation;
 use crate::plan::{Mode, Route, StepsStrategy, plan};
 use crate::resp::failure::Failure;
@@ -150,7 +151,7 @@ impl RespConnection {
             true => Err(cancelled()),
             false => {
                 let watch =
-                    multi::watch(&self.executor, self.database, keys, &mut self.watched.guards);
+                    multi::watch(&self.runner, self.database, keys, &mut self.watched.guards);
                 self.socket.while_invalidating(watch).await
             }
         };
@@ -185,7 +186,7 @@ impl RespConnection {
         if is_incomplete {
             return Ok(RespReply::NullArray);
         }
-        let exec = async || multi::exec(&self.executor, &calls, &guards).await;
+        let exec = async || multi::exec(&self.runner, &calls, &guards).await;
         let mut replies = Vec::with_capacity(calls.len());
         let outcome = self.socket.while_connected(exec).await;
         if outcome.is_ok() && calls.iter().any(changes_libraries) {

@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use crate::execution::offload::offload;
+use crate::execution::shared::offload::offload;
 use crate::resp::reply::{RespReply, RespVersion};
 
 /// How long a closed TCP socket has to answer a write with a reset.

@@ -13,20 +13,21 @@ use super::socket::ClientSocket;
 use crate::commands::CommandCall;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
-use crate::execution::at_primary::ParsedCall;
+use crate::execution::alone::run_batch;
 use crate::execution::cluster::buffers_full;
-use crate::execution::coalescing::CoalescedCommands;
-use crate::execution::executor::Executor;
-use crate::execution::lease_ttls::LeaseTtlResolver;
-use crate::execution::pipelines::{PipelineQueue, RespPipeline, needs_reservation};
-use crate::execution::script_groups;
-use crate::execution::waiting_scripts::GROUP_COMMANDS_MAX;
+use crate::execution::procedures::groups;
+use crate::execution::runner::CommandRunner;
+use crate::execution::shared::declined_scripts::ParsedCall;
+use crate::execution::shared::pipelines::{PipelineQueue, RespPipeline, needs_reservation};
+use crate::execution::shared::waiting_scripts::GROUP_COMMANDS_MAX;
+use crate::execution::steps::coalescing::CoalescedCommands;
+use crate::execution::steps::lease_ttls::LeaseTtlResolver;
 use crate::plan::CommandSize;
 use crate::resp::reply::{RespReply, value_bytes};
 
 pub struct CommandQueue {
     id: ConnectionId,
-    executor: Executor,
+    runner: CommandRunner,
     /// For `StepsStrategy::Pipeline`.
     pub pipelined: PipelineQueue,
     /// For `StepsStrategy::Request`.
@@ -41,11 +42,11 @@ pub struct CommandQueue {
 }
 
 impl CommandQueue {
-    pub fn new(id: ConnectionId, executor: Executor) -> CommandQueue {
+    pub fn new(id: ConnectionId, runner: CommandRunner) -> CommandQueue {
         CommandQueue {
             id,
-            requests: executor.session.command_pipeline(),
-            executor,
+            requests: runner.session.command_pipeline(),
+            runner,
             pipelined: PipelineQueue::default(),
             coalesced: CoalescedCommands::default(),
             scripts: Vec::new(),
@@ -61,7 +62,7 @@ impl CommandQueue {
     /// Appends a command to the ordered pipeline.
     pub async fn push_steps(&mut self, socket: &mut ClientSocket, mut command: ParsedCommand) {
         let size = CommandSize::of(&command);
-        let must_wait = self.executor.cluster.is_contended(&command);
+        let must_wait = self.runner.cluster.is_contended(&command);
         let has_others = self.pipelined.commands.is_empty() && !self.is_empty();
         if must_wait || has_others || !self.pipelined.size.plus(size).fits_in_group() {
             self.flush(socket).await;
@@ -72,7 +73,7 @@ impl CommandQueue {
         if command.operations().next().is_some() && self.is_cancelled(socket, Some(&command)) {
             command = ParsedCommand::Reply(cancelled());
         } else if must_wait {
-            self.executor.cluster.await_transactions(&command).await;
+            self.runner.cluster.await_transactions(&command).await;
         }
         match command {
             ParsedCommand::Reply(reply) if self.is_empty() => socket.reply(reply).await,
@@ -104,7 +105,7 @@ impl CommandQueue {
     /// Whether a plain request can be sent together with the requests before it.
     pub fn can_coalesce(&self, parsed: &ParsedCommand) -> bool {
         let ParsedCommand::SingleKey(command) = parsed else { return false };
-        let cluster = &self.executor.cluster;
+        let cluster = &self.runner.cluster;
         let is_unordered = cluster.options.is_unordered;
         !self.coalesced.is_empty()
             && self.coalesced.accepts(command, is_unordered, cluster.session.inline_bytes_max())
@@ -131,7 +132,7 @@ impl CommandQueue {
         if self.coalesced.is_empty() {
             return;
         }
-        socket.while_invalidating(self.coalesced.run(&self.executor, &mut self.requests)).await;
+        socket.while_invalidating(self.coalesced.run(&self.runner, &mut self.requests)).await;
         match self.coalesced.unavailable() {
             Some((_, true)) => self.on_failure(socket),
             Some((key, false)) => Box::pin(self.on_failed_read(socket, &key)).await,
@@ -145,7 +146,7 @@ impl CommandQueue {
 
     async fn run_scripts(&mut self, socket: &mut ClientSocket) {
         let scripts = std::mem::take(&mut self.scripts);
-        let run = async || script_groups::run(&self.executor, scripts).await;
+        let run = async || groups::run(&self.runner, scripts).await;
         let results = socket.while_connected(run).await;
         let has_failed = results.iter().any(|result| result.as_ref().is_err_and(is_unavailable));
         if has_failed && !self.is_cancelled(socket, None) {
@@ -173,7 +174,7 @@ impl CommandQueue {
                 None => Some(CommandOutcome::Done),
             };
             if outcome.is_none() {
-                let run = async || self.executor.run_pipeline(self.id, pipeline).await;
+                let run = async || self.runner.run_pipeline(self.id, pipeline).await;
                 let Some(returned) = socket.while_connected(run).await else {
                     return socket.abort();
                 };
@@ -183,8 +184,8 @@ impl CommandQueue {
                 self.cancel_backlog(socket, pipeline.cancellation());
                 outcome = pipeline.next_outcome();
             }
-            let executor = &self.executor;
-            let reply_bytes_max = executor.cluster.options.reply_bytes_max;
+            let runner = &self.runner;
+            let reply_bytes_max = runner.cluster.options.reply_bytes_max;
             let is_large_read = |error: &Error| needs_reservation(error, reply_bytes_max);
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done
@@ -199,15 +200,15 @@ impl CommandQueue {
                     results.extend(command.operations().filter_map(|_| pipeline.next_result()));
                     if command.operations().any(|operation| operation.format.reports_ttl()) {
                         let operations = command.operations();
-                        lease_ttls.resolve(&executor.session, operations, &mut results).await;
+                        lease_ttls.resolve(&runner.session, operations, &mut results).await;
                         socket.now = clock::now();
                     }
-                    executor.reply_to(command, &mut results).await
+                    runner.reply_to(command, &mut results).await
                 }
                 CommandOutcome::Failed(error) if is_large_read(&error) || error.is_oversized() => {
                     let run = async || match is_large_read(&error) {
-                        true => Box::pin(executor.run_batch(command)).await,
-                        false => Box::pin(script_groups::run_oversized(executor, command)).await,
+                        true => Box::pin(run_batch(runner, command)).await,
+                        false => Box::pin(groups::run_oversized(runner, command)).await,
                     };
                     let result = socket.while_connected(run).await;
                     socket.now = clock::now();
@@ -232,13 +233,13 @@ impl CommandQueue {
             }
         }
         self.pipelined.commands = commands;
-        self.executor.recent_sets.replace(pipeline.into_recent_sets());
+        self.runner.recent_sets.replace(pipeline.into_recent_sets());
     }
 
     fn new_pipeline(&mut self, commands: &[ParsedCommand], steps: usize) -> RespPipeline {
-        let partitioner = self.executor.cluster.known_partitioner();
+        let partitioner = self.runner.cluster.known_partitioner();
         let partitioner = partitioner.expect("there is no pipeline without it");
-        let recent_sets = self.executor.recent_sets.take();
+        let recent_sets = self.runner.recent_sets.take();
         let mut pipeline = RespPipeline::new(partitioner, steps).with_recent_sets(recent_sets);
         for command in commands.iter().filter(|command| command.operations().next().is_some()) {
             pipeline.push(command.steps());
@@ -271,14 +272,14 @@ impl CommandQueue {
 
     /// A read has timed out, which cancels the commands for its key set.
     async fn on_failed_read(&mut self, socket: &mut ClientSocket, key: &Bytes) {
-        let partitioner = self.executor.cluster.partitioner().await.ok();
+        let partitioner = self.runner.cluster.partitioner().await.ok();
         let mut cancellation = Cancellation::default();
         cancellation.record(partitioner.map(|partitioner| partitioner.key_set(key)), false);
         self.cancel_backlog(socket, &cancellation);
     }
 
     fn cancel_backlog(&mut self, socket: &mut ClientSocket, cancellation: &Cancellation) {
-        if !cancellation.is_empty() && !self.executor.cluster.options.is_unordered {
+        if !cancellation.is_empty() && !self.runner.cluster.options.is_unordered {
             let input = &mut socket.input;
             input.read_ahead();
             self.backlog.cancel(cancellation, input.parsed_offset(), input.received_offset());
@@ -291,7 +292,7 @@ impl CommandQueue {
         let offset = socket.input.parsed_offset();
         match command {
             Some(ParsedCommand::SingleKey(command)) if self.backlog.covers(offset) => {
-                let partitioner = self.executor.cluster.known_partitioner();
+                let partitioner = self.runner.cluster.known_partitioner();
                 let set = partitioner.map(|partitioner| partitioner.key_set(&command.key));
                 self.backlog.cancels(offset, set, command.op.is_write())
             }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use super::RespConnection;
-use crate::execution::offload::offload;
+use crate::execution::shared::offload::offload;
 use crate::resp::reply::RespReply;
 
 /// While the snapshot is taken, empty lines keep the client from timing out.

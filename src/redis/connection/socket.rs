@@ -11,7 +11,7 @@ use super::input::ConnectionReader;
 use super::output::ConnectionWriter;
 use super::pending::UnansweredCommands;
 use super::tracking::ClientTracking;
-use crate::execution::offload::{YIELD_INTERVAL, has_many_elements};
+use crate::execution::shared::offload::{YIELD_INTERVAL, has_many_elements};
 use crate::memory::{BufferReservation, EXEMPT_BYTES};
 use crate::pubsub::{PushMessage, PushQueue};
 use crate::resp::failure::Failure;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use super::socket::ClientSocket;
 use crate::commands::parsed::LocalCommand;
 use crate::commands::subscribers::{SubscriptionKind, push_label};
-use crate::execution::executor::Executor;
+use crate::execution::runner::CommandRunner;
 use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, Topic};
 use crate::resp::reply::RespReply;
 
@@ -64,7 +64,7 @@ impl Subscriptions {
     pub async fn change(
         &mut self,
         socket: &mut ClientSocket,
-        executor: &Executor,
+        runner: &CommandRunner,
         command: LocalCommand,
         names: &[Bytes],
     ) {
@@ -75,17 +75,17 @@ impl Subscriptions {
                 [] => all.values().collect(),
                 _ => names.iter().filter_map(|name| all.get(name)).collect(),
             };
-            Subscription::catch_up(&executor.session, &ending).await;
+            Subscription::catch_up(&runner.session, &ending).await;
         }
-        for reply in self.apply(socket, executor, command, names).await {
+        for reply in self.apply(socket, runner, command, names).await {
             socket.reply(reply).await;
         }
     }
 
     /// Buffers the messages that are already published, before all subscriptions end.
-    pub async fn deliver_published(&mut self, socket: &mut ClientSocket, executor: &Executor) {
+    pub async fn deliver_published(&mut self, socket: &mut ClientSocket, runner: &CommandRunner) {
         let all: Vec<_> = self.by_name.iter().flat_map(BTreeMap::values).collect();
-        Subscription::catch_up(&executor.session, &all).await;
+        Subscription::catch_up(&runner.session, &all).await;
         self.buffer_all_messages(socket);
     }
 
@@ -99,11 +99,11 @@ impl Subscriptions {
     pub async fn change_in_exec(
         &mut self,
         socket: &mut ClientSocket,
-        executor: &Executor,
+        runner: &CommandRunner,
         command: LocalCommand,
         names: &[Bytes],
     ) -> RespReply {
-        match <[RespReply; 1]>::try_from(self.apply(socket, executor, command, names).await) {
+        match <[RespReply; 1]>::try_from(self.apply(socket, runner, command, names).await) {
             Ok([only]) => only,
             Err(several) => RespReply::Array(several),
         }
@@ -112,12 +112,12 @@ impl Subscriptions {
     async fn apply(
         &mut self,
         socket: &mut ClientSocket,
-        executor: &Executor,
+        runner: &CommandRunner,
         command: LocalCommand,
         names: &[Bytes],
     ) -> Vec<RespReply> {
         match command {
-            LocalCommand::Subscribe(kind) => self.subscribe(socket, executor, kind, names).await,
+            LocalCommand::Subscribe(kind) => self.subscribe(socket, runner, kind, names).await,
             LocalCommand::Unsubscribe(kind) => self.unsubscribe(socket, kind, names),
             _ => unreachable!("{command:?} changes no subscription"),
         }
@@ -128,7 +128,7 @@ impl Subscriptions {
     async fn subscribe(
         &mut self,
         socket: &ClientSocket,
-        executor: &Executor,
+        runner: &CommandRunner,
         kind: SubscriptionKind,
         names: &[Bytes],
     ) -> Vec<RespReply> {
@@ -136,7 +136,7 @@ impl Subscriptions {
         for names in names.chunks(CONCURRENT_NAMES) {
             let topics = names.iter().map(|it| Topic { kind, name: Bytes::copy_from_slice(it) });
             let prepare =
-                |topic| PreparedSubscription::new(&socket.server.pubsub, &executor.session, topic);
+                |topic| PreparedSubscription::new(&socket.server.pubsub, &runner.session, topic);
             for prepared in join_all(topics.map(prepare)).await {
                 match prepared.and_then(|it| self.start(socket, it)) {
                     Ok(confirmation) => replies.push(confirmation),

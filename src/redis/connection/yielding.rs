@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::commands::{CommandCall, CommandFlag, CommandSpec};
-use crate::execution::blocked_clients::{BlockedClients, YIELDED_KEYS_MAX};
+use crate::execution::shared::blocked_clients::{BlockedClients, YIELDED_KEYS_MAX};
 
 /// The longest delay of a command that lets blocked clients go first.
 const YIELD_TIMEOUT: Duration = Duration::from_millis(500);

@@ -15,14 +15,14 @@ use tandem_protocol::types::KeySet;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
-use super::at_primary::DeclinedScripts;
-use super::blocked_clients::{BlockedClients, SharedWaitQueues};
-use super::cursors::ScanCursorTable;
-use super::key_cache::KeyCache;
-use super::key_locks::KeyLocks;
-use super::offload::{ELEMENTS_MIN, offload};
-use super::pipelines::PipelineRunner;
-use super::waiting_scripts::WaitingScripts;
+use super::shared::blocked_clients::{BlockedClients, SharedWaitQueues};
+use super::shared::cursors::ScanCursorTable;
+use super::shared::declined_scripts::DeclinedScripts;
+use super::shared::key_cache::KeyCache;
+use super::shared::key_locks::KeyLocks;
+use super::shared::offload::{ELEMENTS_MIN, offload};
+use super::shared::pipelines::PipelineRunner;
+use super::shared::waiting_scripts::WaitingScripts;
 use crate::commands::databases::{CommandScope, check_name, name_bytes_max, name_too_long};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::may_compile_slowly;
@@ -111,6 +111,16 @@ impl ClusterAccess {
             is_fetching_partitioner: Cell::new(false),
             partitioner: Cell::new(None),
         })
+    }
+
+    /// Parses any number of commands, without delaying other connections.
+    pub(super) async fn parse_all(&self, calls: &[CommandCall]) -> Vec<ParsedCommand> {
+        let mut commands = Vec::with_capacity(calls.len());
+        for call in calls {
+            commands.push(self.parse_any_size(call).await);
+            tokio::task::coop::consume_budget().await;
+        }
+        commands
     }
 
     pub fn user(&self) -> &UserState {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_os::clock;
 
 use super::cluster::ClusterAccess;
-use super::thread_pool;
+use super::shared::thread_pool;
 use crate::commands::errors::error_reply;
 use crate::commands::scripts::library::Library;
 use crate::resp::reply::RespReply;

@@ -6,7 +6,7 @@
 //! | include a script, a procedure or a listing | run by the primary, or optimistically |
 //! | are too large for a batch | an optimistic transaction |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tandem_client::Only;
@@ -14,18 +14,15 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::{Condition, StepResult, TRANSACTION_KEYS_MAX};
 
 use super::cluster::ClusterAccess;
-use super::executor::Executor;
-use super::optimistic::{TransactionResults, run_calls};
-use super::reads::{RevisionAtPosition, submit_all};
+use super::procedures::optimistic::{TransactionResults, run_calls};
+use super::runner::{CommandRunner, WatchGuards};
+use super::steps::reads::{RevisionAtPosition, submit_all};
 use crate::commands::databases::check_name;
 use crate::commands::errors::error_reply;
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{CommandCall, CommandFlag};
 use crate::resp::reply::RespReply;
-
-/// For each watched key, the condition that it is unchanged.
-pub type WatchGuards = BTreeMap<Bytes, Only>;
 
 pub enum ExecOutcome {
     /// For each command, its reply or a local command that has not run.
@@ -41,20 +38,19 @@ impl From<TransactionResults> for ExecOutcome {
 
 /// Adds a guard for each key that has none.
 pub async fn watch(
-    executor: &Executor,
+    runner: &CommandRunner,
     database: Database,
     names: &[Bytes],
     guards: &mut WatchGuards,
 ) -> Result<(), RespReply> {
     names.iter().try_for_each(|name| check_name(database, name))?;
     // A key that is too long to exist cannot change.
-    let valid = names.iter().filter(|name| executor.cluster.check_key(database, name).is_ok());
+    let valid = names.iter().filter(|name| runner.cluster.check_key(database, name).is_ok());
     let keys = valid.map(|name| database.key(name));
     let new: BTreeSet<Bytes> = keys.filter(|key| !guards.contains_key(key)).collect();
-    check_watch_size(executor, guards, &new)?;
+    check_watch_size(runner, guards, &new)?;
     for keys in Vec::from_iter(new).chunks(TRANSACTION_KEYS_MAX) {
-        let answers =
-            submit_all(&executor.session, keys.iter().map(|key| (key, &KeyOp::Stat))).await;
+        let answers = submit_all(&runner.session, keys.iter().map(|key| (key, &KeyOp::Stat))).await;
         for (key, answer) in keys.iter().zip(answers) {
             let RevisionAtPosition { position, revision } = RevisionAtPosition::of(&answer)?;
             let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
@@ -66,7 +62,7 @@ pub async fn watch(
 
 /// The watched keys count as reads of the transaction. They are added up once in 1,024 keys.
 fn check_watch_size(
-    executor: &Executor,
+    runner: &CommandRunner,
     guards: &WatchGuards,
     new: &BTreeSet<Bytes>,
 ) -> Result<(), RespReply> {
@@ -76,7 +72,7 @@ fn check_watch_size(
     }
     let bytes: usize =
         guards.keys().chain(new).map(|key| key.len() + size_of::<(Bytes, Only)>()).sum();
-    let bytes_max = executor.cluster.options.transaction_bytes_max;
+    let bytes_max = runner.cluster.options.transaction_bytes_max;
     if bytes > bytes_max {
         return Err(RespReply::error(format!(
             "ERR a client can watch at most {bytes_max} bytes of keys (--resp-transaction-size)"
@@ -87,32 +83,19 @@ fn check_watch_size(
 
 /// Runs the queued commands atomically, if all guards hold.
 pub async fn exec(
-    executor: &Executor,
+    runner: &CommandRunner,
     calls: &[CommandCall],
     guards: &WatchGuards,
 ) -> Result<ExecOutcome, RespReply> {
-    if let Some(commands) = parse_steps(&executor.cluster, calls) {
+    if let Some(commands) = parse_steps(&runner.cluster, calls) {
         let conditions = guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
-        match executor.execute_steps(&commands, conditions.collect()).await {
+        match runner.execute_steps(&commands, conditions.collect()).await {
             Ok(results) => return Ok(results.map(|results| replies(commands, results)).into()),
             Err(error) if error.is_oversized() => {}
             Err(error) => return Err(error_reply(&error)),
         }
     }
-    Ok(run_calls(executor, calls, guards).await?.into())
-}
-
-/// Parses any number of commands, without delaying other connections.
-pub(super) async fn parse_all(
-    cluster: &ClusterAccess,
-    calls: &[CommandCall],
-) -> Vec<ParsedCommand> {
-    let mut commands = Vec::with_capacity(calls.len());
-    for call in calls {
-        commands.push(cluster.parse_any_size(call).await);
-        tokio::task::coop::consume_budget().await;
-    }
-    commands
+    Ok(run_calls(runner, calls, guards).await?.into())
 }
 
 /// Parses the commands, unless one of them needs an optimistic transaction.

@@ -16,7 +16,7 @@ use super::stream::{ReplicatedCommand, ReplicationStream};
 use super::writer::{CheckpointWriter, CommitAttempt, FollowOptions};
 use crate::commands::errors::error_reply;
 use crate::commands::key_command::KeyOp;
-use crate::execution::database_range::DatabaseRange;
+use crate::execution::keyspace::database_range::DatabaseRange;
 use crate::resp::reply::RespReply;
 
 /// The size of a batch, unless one unit is larger. A quarter of the limits of a request.

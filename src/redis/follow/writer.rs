@@ -26,10 +26,11 @@ use crate::commands::reply_format::ReplyFormat;
 use crate::commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 use crate::commands::time::{wall_ms, with_frozen_time};
 use crate::commands::transactional::Abort;
+use crate::execution::alone::run_alone;
 use crate::execution::cluster::{ClusterAccess, SharedExecution};
-use crate::execution::evaluation::{Unit, apply_all, read_in_advance};
-use crate::execution::executor::Executor;
 use crate::execution::keyspace::name_of;
+use crate::execution::procedures::evaluation::{Unit, apply_all, read_in_advance};
+use crate::execution::runner::CommandRunner;
 use crate::options::SidecarOptions;
 use crate::random::random_number;
 use crate::resp::failure::Failure;
@@ -79,7 +80,7 @@ struct KeyProbe {
 }
 
 pub struct CheckpointWriter {
-    executor: Executor,
+    runner: CommandRunner,
     pub options: FollowOptions,
     /// The stored value.
     pub checkpoint: FollowCheckpoint,
@@ -100,7 +101,7 @@ impl CheckpointWriter {
             client,
         );
         let no_info = Rc::new(|_| Box::pin(async { RespReply::Null }) as _);
-        let executor = Executor::new(cluster.clone(), cluster.session.clone(), no_info);
+        let runner = CommandRunner::new(cluster.clone(), cluster.session.clone(), no_info);
         let continued = found.filter(|found| !found.phase.has_ended());
         let checkpoint = FollowCheckpoint {
             owner: random_number(),
@@ -112,7 +113,7 @@ impl CheckpointWriter {
             details: Some(continued.and_then(|found| found.details.clone()).unwrap_or_default()),
         };
         let index = KeyIndex::default();
-        let mut writer = CheckpointWriter { executor, options, checkpoint, index, margin_ms: 0 };
+        let mut writer = CheckpointWriter { runner, options, checkpoint, index, margin_ms: 0 };
         writer.retry(async || cluster.partitioner().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
         writer.check_ownership().await?;
@@ -121,14 +122,14 @@ impl CheckpointWriter {
     }
 
     pub fn session(&self) -> &Session {
-        &self.executor.session
+        &self.runner.session
     }
 
     /// Builds a batch at one instant, so that its TTLs agree with its deadlines.
     pub fn plan<T>(&self, build: impl FnOnce(&mut BatchPlanner<'_>) -> T) -> (FollowBatch, T) {
         with_frozen_time(|| {
             let mut planner = BatchPlanner {
-                cluster: &self.executor.cluster,
+                cluster: &self.runner.cluster,
                 index: &self.index,
                 scope: &self.options.scope,
                 now_ms: wall_ms(),
@@ -330,7 +331,7 @@ impl CheckpointWriter {
     }
 
     async fn back_off(&self, error: &RespReply) -> Result<(), FollowEnd> {
-        if !is_unavailable(error) || self.executor.cluster.client.has_stopped() {
+        if !is_unavailable(error) || self.runner.cluster.client.has_stopped() {
             return Err(FollowEnd::Failed(message_of(error)));
         }
         (self.options.warn)(&format!("{}; retrying", message_of(error)));
@@ -359,7 +360,7 @@ impl CheckpointWriter {
             let is_current = Condition::new(CHECKPOINT_KEY, Only::Value(self.checkpoint.encode()));
             let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
             let conditions = exists.chain(is_current).collect();
-            match self.executor.execute_steps(&batch.commands, conditions).await {
+            match self.runner.execute_steps(&batch.commands, conditions).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(results)) => {
                     let (mut results, commands) = (results.into_iter(), batch.commands.into_iter());
@@ -380,7 +381,7 @@ impl CheckpointWriter {
         read_keys.extend(required.iter().cloned().chain([CHECKPOINT_KEY, JOURNAL_KEY]));
         read_keys.sort_unstable();
         read_keys.dedup();
-        read_in_advance(&self.executor.cluster, read_keys, &mut transaction).await?;
+        read_in_advance(&self.runner.cluster, read_keys, &mut transaction).await?;
         let stored = transaction.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
         let mut exists =
             |key| matches!(transaction.try_step(&Step::stat(key)), Ok(StepResult::Stat(_)));
@@ -389,7 +390,7 @@ impl CheckpointWriter {
         }
         let commands = commands.into_iter().map(|command| (command, Database::DEFAULT)).collect();
         let replies =
-            match apply_all(&self.executor, commands, Unit::AllCommands, &mut transaction).await {
+            match apply_all(&self.runner, commands, Unit::AllCommands, &mut transaction).await {
                 Ok(replies) => replies,
                 Err(_) if transaction.is_stale() => return Ok(None),
                 Err(Abort::Failed(error)) => return Err(error),
@@ -423,7 +424,7 @@ impl CheckpointWriter {
             let range = [start, start + JOURNAL_READ_ELEMENTS - 1].map(|it| it.to_string().into());
             let read = self.retry(async || {
                 let call = journal_call("LRANGE", range.to_vec());
-                self.executor.run_alone(&call, self.executor.cluster.parse(&call)).await
+                run_alone(&self.runner, &call, self.runner.cluster.parse(&call)).await
             });
             let elements = match read.await? {
                 RespReply::Array(elements) if elements.is_empty() => break,
@@ -440,7 +441,7 @@ impl CheckpointWriter {
     }
 
     fn on_journal(&self, name: &'static str, args: Vec<Bytes>) -> ParsedCommand {
-        self.executor.cluster.parse(&journal_call(name, args))
+        self.runner.cluster.parse(&journal_call(name, args))
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use crate::execution::cluster::ClusterAccess;
-use crate::execution::database_range::DatabaseRange;
+use crate::execution::keyspace::database_range::DatabaseRange;
 use crate::state::RespServer;
 
 const DATABASES: usize = Database::COUNT as usize;

@@ -26,8 +26,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::execution::cluster::ClusterAccess;
-use crate::execution::coalescing::CoalescedCommands;
-use crate::execution::pipelines::PipelineQueue;
+use crate::execution::shared::pipelines::PipelineQueue;
+use crate::execution::steps::coalescing::CoalescedCommands;
 use crate::options::SidecarOptions;
 use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;

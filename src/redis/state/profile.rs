@@ -17,8 +17,8 @@ use tandem_protocol::time::Time;
 
 use super::RespServer;
 use crate::commands::CommandCall;
-use crate::execution::cursors::ScanPosition;
-use crate::execution::database_range::{DatabaseRange, RangePageSize};
+use crate::execution::keyspace::database_range::{DatabaseRange, RangePageSize};
+use crate::execution::shared::cursors::ScanPosition;
 
 /// The counters of one thread. A key with more than this share of the commands keeps its counter.
 const COUNTERS_MAX: usize = 1_024;

@@ -13,13 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tandem_client::Recipient;
+use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::KeySet;
 use tandem_session::pipeline::RecentKeySets;
 use tokio::sync::oneshot;
 
-use super::evaluation::BoundCommand;
 use super::key_locks::KeyLocks;
+use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
 
 /// The most commands in a group. A stopped script makes the others run again.
@@ -27,6 +28,9 @@ pub const GROUP_COMMANDS_MAX: usize = 64;
 
 /// A connection that gets its locks looks at so many waiting connections.
 const CANDIDATES_MAX: usize = 1_024;
+
+/// A command, and the database of its connection.
+pub type BoundCommand = (ParsedCommand, Database);
 
 /// Consecutive scripts and procedures of one connection.
 #[derive(Clone, Debug, Default)]
@@ -144,7 +148,6 @@ mod tests {
     //! Method: offers of constant replies.
 
     use super::*;
-    use crate::commands::parsed::ParsedCommand;
 
     fn commands(count: usize, key: &'static str) -> OptimisticCommands {
         let commands = vec![(ParsedCommand::Reply(RespReply::OK), Default::default()); count];

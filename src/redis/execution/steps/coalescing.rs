@@ -18,12 +18,12 @@ use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome,
 use tandem_session::pipeline::fits_in_group;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::cluster::{check_buffer_space, check_reply_size};
-use super::executor::Executor;
 use super::lease_ttls::lease_ttl_ms;
 use crate::commands::errors::{error_reply, is_unavailable, unexpected_result};
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
+use crate::execution::cluster::{check_buffer_space, check_reply_size};
+use crate::execution::runner::CommandRunner;
 use crate::memory::{BufferReservation, EXEMPT_BYTES};
 use crate::resp::reply::RespReply;
 
@@ -187,8 +187,8 @@ impl CoalescedCommands {
     }
 
     /// Runs all commands concurrently. `next_reply` returns their replies.
-    pub async fn run(&mut self, executor: &Executor, pipeline: &mut CommandPipeline) {
-        let Executor { cluster, session, .. } = executor;
+    pub async fn run(&mut self, runner: &CommandRunner, pipeline: &mut CommandPipeline) {
+        let CommandRunner { cluster, session, .. } = runner;
         let mut read_bytes = 0;
         for (tag, operation) in (0..).zip(&mut self.operations) {
             operation.submit(pipeline, tag);

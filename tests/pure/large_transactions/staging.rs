@@ -8,7 +8,7 @@ use tandem_protocol::limits::INTENT_TIMEOUT_MAX;
 use tandem_protocol::message::Action;
 
 use super::*;
-use crate::format_2::update;
+use crate::primary::update;
 
 fn appends(keys: Range<usize>) -> Batch {
     batch(keys.map(|index| update(&key(0, index), Action::Append, "x")))

@@ -1,7 +1,7 @@
 //! Goal: locks exclude what rule 37 says, are granted in order, and never outlive their client.
 //! Method: the steps of two-phase commit are sent by hand, and stop where a coordinator could die.
 
-use tandem_protocol::message::{Condition, Requirement, StepResult};
+use tandem_protocol::message::{Condition, StepResult};
 use tandem_protocol::system::RESIDENT_PREFIX;
 use tandem_protocol::types::Written;
 

@@ -78,7 +78,7 @@ impl Drop for ReadAllowance {
 }
 
 /// Runs a batch without a reservation of memory. A large read fails: see `needs_reservation`.
-pub(super) async fn execute_unreserved(
+pub(in crate::execution) async fn execute_unreserved(
     session: &Session,
     batch: Batch,
     patience: Option<Span>,

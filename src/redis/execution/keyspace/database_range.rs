@@ -14,8 +14,8 @@ use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, KeySet};
 
-use super::cursors::{KeySetPosition, ScanPosition};
 use crate::commands::user::Restriction;
+use crate::execution::shared::cursors::{KeySetPosition, ScanPosition};
 
 /// The number of key sets that are scanned concurrently.
 const CONCURRENT_SETS: usize = 32;

@@ -10,11 +10,12 @@ use tandem_protocol::message::Condition;
 use tandem_protocol::text;
 use tandem_protocol::time::Span;
 
-use super::attempt::ATTEMPT_TIMEOUT;
-use super::executor::Executor;
+use super::ATTEMPT_TIMEOUT;
 use crate::commands::CommandCall;
 use crate::commands::blocking::PushCommand;
 use crate::commands::errors::error_reply;
+use crate::execution::alone::run_batch;
+use crate::execution::runner::CommandRunner;
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
@@ -31,11 +32,11 @@ pub struct PushBack {
 
 impl PushBack {
     /// Retries each part of the push until it is applied, or cannot be retried safely.
-    pub async fn run(&self, executor: &Executor, client: u64, is_draining: impl Fn() -> bool) {
-        let executor = executor.with_session(executor.session.with_timeout(ATTEMPT_TIMEOUT));
+    pub async fn run(&self, runner: &CommandRunner, client: u64, is_draining: impl Fn() -> bool) {
+        let runner = runner.with_session(runner.session.with_timeout(ATTEMPT_TIMEOUT));
         for part in self.command.parts() {
             let deadline = clock::now() + Span::from(ATTEMPT_TIMEOUT);
-            while let RespReply::Error(failure) = self.attempt(&executor, part.clone()).await {
+            while let RespReply::Error(failure) = self.attempt(&runner, part.clone()).await {
                 if !should_retry(&failure, is_draining()) || clock::now() >= deadline {
                     tracing::error!(
                         client,
@@ -50,20 +51,20 @@ impl PushBack {
         }
     }
 
-    async fn attempt(&self, executor: &Executor, push: Vec<Bytes>) -> RespReply {
-        let parse = |args| executor.cluster.parse(&CommandCall::internal(args, self.database));
+    async fn attempt(&self, runner: &CommandRunner, push: Vec<Bytes>) -> RespReply {
+        let parse = |args| runner.cluster.parse(&CommandCall::internal(args, self.database));
         let name = push[1].clone();
         let push = parse(push);
         if let Some(ttl_ms) = self.ttl_ms {
             let absent = Condition::new(self.database.key(&name), Only::Absent);
             let expire = parse(vec!["pexpire".into(), name, ttl_ms.to_string().into()]);
-            match executor.write_if(vec![absent], &[push.clone(), expire]).await {
+            match runner.write_if(vec![absent], &[push.clone(), expire]).await {
                 Ok(true) => return RespReply::OK,
                 Ok(false) => {}
                 Err(error) => return error_reply(&error),
             }
         }
-        executor.run_batch(push).await.unwrap_or_else(|error| error)
+        run_batch(runner, push).await.unwrap_or_else(|error| error)
     }
 }
 

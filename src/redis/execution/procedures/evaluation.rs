@@ -20,21 +20,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 use tandem_os::clock::LentClock;
-use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::buffered_keys::{
     BufferLimits, BufferedKeys, ClusterAnswer, ClusterLink, ClusterRequest, EvaluationSignals,
     check_transaction_size,
 };
-use super::cluster::{ClusterAccess, check_buffer_space, check_reply_size};
-use super::executor::Executor;
 use super::listing::{self, ListingCache};
-use super::thread_pool;
 use crate::commands::errors::{contended, error_reply, is_unavailable, out_of_memory};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
+use crate::execution::cluster::{ClusterAccess, check_buffer_space, check_reply_size};
+use crate::execution::runner::CommandRunner;
+use crate::execution::shared::thread_pool;
+use crate::execution::shared::waiting_scripts::BoundCommand;
 use crate::memory::BufferBudget;
 use crate::resp::reply::{RespReply, value_bytes};
 
@@ -50,9 +50,6 @@ pub enum Unit {
     AllCommands,
     EachCommand,
 }
-
-/// A command, and the database of its connection.
-pub type BoundCommand = (ParsedCommand, Database);
 
 /// Each result is a reply, or a local command that has not run.
 type EvaluationResult = Result<Vec<ParsedCommand>, Abort>;
@@ -97,12 +94,12 @@ pub async fn read_in_advance(
 
 /// Applies commands in order.
 pub async fn apply_all(
-    executor: &Executor,
+    runner: &CommandRunner,
     commands: Vec<BoundCommand>,
     unit: Unit,
     transaction: &mut Transaction,
 ) -> EvaluationResult {
-    let cluster = &executor.cluster;
+    let cluster = &runner.cluster;
     let permit = cluster.shared.evaluation_permits.clone().acquire_owned();
     let permit =
         tokio::time::timeout(cluster.options.timeout, permit).await.map_err(|_| contended())?;
@@ -121,7 +118,7 @@ pub async fn apply_all(
         skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
-    let lent = Box::new(std::mem::replace(transaction, executor.session.transaction()));
+    let lent = Box::new(std::mem::replace(transaction, runner.session.transaction()));
     let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits));
     let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
     let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
@@ -146,7 +143,7 @@ pub async fn apply_all(
         loop {
             match inbox.receive().await {
                 Message::Request(mut lent, request) => {
-                    let answer = Box::pin(serve(executor, &mut lent, &mut cache, request)).await;
+                    let answer = Box::pin(serve(runner, &mut lent, &mut cache, request)).await;
                     let clock = LentClock::of_current_thread();
                     answers
                         .send((lent, answer, clock))
@@ -168,14 +165,14 @@ pub async fn apply_all(
 }
 
 async fn serve(
-    executor: &Executor,
+    runner: &CommandRunner,
     transaction: &mut Transaction,
     cache: &mut ListingCache,
     request: ClusterRequest,
 ) -> Result<ClusterAnswer, RespReply> {
-    let failed = |error| read_failed(&executor.cluster, &error);
+    let failed = |error| read_failed(&runner.cluster, &error);
     match request {
-        ClusterRequest::Keys(keys) => read_in_advance(&executor.cluster, keys, transaction).await?,
+        ClusterRequest::Keys(keys) => read_in_advance(&runner.cluster, keys, transaction).await?,
         ClusterRequest::Data(missing) => transaction.fetch(&missing).await.map_err(failed)?,
         ClusterRequest::CheckReads => transaction.check_reads().await.map_err(failed)?,
         ClusterRequest::CanMove { from, to } => {
@@ -186,15 +183,15 @@ async fn serve(
                 .map_err(failed);
         }
         ClusterRequest::Keyspace(database, command) => {
-            return listing::run(executor, transaction, cache, database, &command)
+            return listing::run(runner, transaction, cache, database, &command)
                 .await
                 .map(ClusterAnswer::Reply);
         }
         ClusterRequest::Info(sections) => {
-            return Ok(ClusterAnswer::Reply((executor.info)(sections).await));
+            return Ok(ClusterAnswer::Reply((runner.info)(sections).await));
         }
     }
-    check_transaction_size(transaction, executor.cluster.options.transaction_bytes_max)?;
+    check_transaction_size(transaction, runner.cluster.options.transaction_bytes_max)?;
     if transaction.is_stale() { Err(contended()) } else { Ok(ClusterAnswer::Done) }
 }
 

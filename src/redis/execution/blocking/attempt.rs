@@ -13,18 +13,16 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::{Batch, Step};
 use tandem_session::blocking::{KeyObservation, observation_of, observe};
 
-use super::executor::Executor;
+use super::ATTEMPT_TIMEOUT;
 use super::push_back::PushBack;
 use crate::commands::CommandCall;
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, BlockingRead};
 use crate::commands::errors::{error_reply, wrong_type};
 use crate::commands::parsed::ParsedCommand;
+use crate::execution::alone::{run_alone, run_batch};
+use crate::execution::runner::CommandRunner;
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
-
-/// How long a write that may have been applied is retried, whatever the timeouts of its command and
-/// of the sidecar.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_nanos(tandem_client::REMOVAL_TIMEOUT.0);
 
 /// The reply that ends a blocking command.
 pub struct BlockingReply {
@@ -62,17 +60,17 @@ impl BlockingProgress {
 }
 
 pub struct BlockingAttempt {
-    executor: Executor,
+    runner: CommandRunner,
     database: Database,
     is_popping: Cell<bool>,
 }
 
 impl BlockingAttempt {
     /// An attempt that fails after `timeout`, unless its write may have been applied.
-    pub fn new(executor: &Executor, database: Database, timeout: Duration) -> BlockingAttempt {
-        let session = executor.session.with_timeout(timeout).with_commit_timeout(ATTEMPT_TIMEOUT);
-        let executor = executor.with_session(session);
-        BlockingAttempt { executor, database, is_popping: Cell::new(false) }
+    pub fn new(runner: &CommandRunner, database: Database, timeout: Duration) -> BlockingAttempt {
+        let session = runner.session.with_timeout(timeout).with_commit_timeout(ATTEMPT_TIMEOUT);
+        let runner = runner.with_session(session);
+        BlockingAttempt { runner, database, is_popping: Cell::new(false) }
     }
 
     /// Whether a pop is in flight whose elements only its reply will have.
@@ -92,7 +90,7 @@ impl BlockingAttempt {
     /// Pops from the first key that has more elements than blocked clients. It reads the keys
     /// first, because a pop is logged even if it finds nothing (rule 49).
     async fn pop_first(&self, pop: &BlockingPop, keys: &[Bytes]) -> BlockingProgress {
-        let Executor { cluster, session, .. } = &self.executor;
+        let CommandRunner { cluster, session, .. } = &self.runner;
         if let Some(destination) = pop.destination.as_ref().filter(|key| cluster.is_suspect(key)) {
             if let Err(error) = session.execute(observe(destination.clone())).await {
                 return BlockingProgress::of_error(&error);
@@ -135,7 +133,7 @@ impl BlockingAttempt {
         if !matches!(&progress, BlockingProgress::Done(done) if done.reply == wrong_type()) {
             return progress;
         }
-        let reply = self.executor.session.execute(observe(key.clone())).await;
+        let reply = self.runner.session.execute(observe(key.clone())).await;
         match reply.as_ref().map(observation_of) {
             // The wrong type is that of the destination.
             Ok(Some(source)) if source.kind == pop.kind && pop.destination.is_some() => progress,
@@ -153,11 +151,11 @@ impl BlockingAttempt {
             return BlockingProgress::of((pop.reply)(&name, moved));
         }
         let database = self.database;
-        let parse = |args| self.executor.cluster.parse(&CommandCall::internal(args, database));
+        let parse = |args| self.runner.cluster.parse(&CommandCall::internal(args, database));
         let commands = vec![parse(vec!["pttl".into(), name.clone()]), parse(pop.attempt(&name))];
         self.is_popping.set(true);
         // Boxed, so that blocked connections do not hold the memory of this large future.
-        let result = Box::pin(self.executor.run_batch(ParsedCommand::Transaction(commands))).await;
+        let result = Box::pin(run_batch(&self.runner, ParsedCommand::Transaction(commands))).await;
         self.is_popping.set(false);
         let (popped, ttl_ms) = match result.unwrap_or_else(|error| error) {
             RespReply::Array(mut both) => match (both.remove(1), both.remove(0)) {
@@ -182,7 +180,7 @@ impl BlockingAttempt {
         let probes = Batch { conditions: Vec::new(), steps };
         let mut probed = Vec::new();
         if !probes.is_empty() {
-            match Box::pin(self.executor.session.execute_batch_of_any_size(probes)).await {
+            match Box::pin(self.runner.session.execute_batch_of_any_size(probes)).await {
                 Ok(BatchOutcome::Committed { results, .. }) => probed = results,
                 Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("there is no condition"),
                 Err(error) => return BlockingProgress::of_error(&error),
@@ -194,8 +192,8 @@ impl BlockingAttempt {
 
     async fn run_command(&self, args: Vec<Bytes>) -> RespReply {
         let call = CommandCall::internal(args, self.database);
-        let parsed = self.executor.cluster.parse(&call);
-        Box::pin(self.executor.run_alone(&call, parsed)).await.unwrap_or_else(|error| error)
+        let parsed = self.runner.cluster.parse(&call);
+        Box::pin(run_alone(&self.runner, &call, parsed)).await.unwrap_or_else(|error| error)
     }
 }
 

@@ -13,14 +13,15 @@ use tandem_client::{PageHint, Transaction};
 use tandem_os::clock::LentClock;
 use tandem_protocol::message::{Step, StepResult};
 
-use super::cluster::SharedExecution;
-use super::evaluation::{BoundCommand, read_in_advance};
-use super::executor::Executor;
-use super::key_cache::CACHED_KEYS_MAX;
-use super::thread_pool;
+use super::evaluation::read_in_advance;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::transactional::{Abort, EvaluatedKeys, Evaluation, EvaluationLimits};
+use crate::execution::cluster::SharedExecution;
+use crate::execution::runner::CommandRunner;
+use crate::execution::shared::key_cache::CACHED_KEYS_MAX;
+use crate::execution::shared::thread_pool;
+use crate::execution::shared::waiting_scripts::BoundCommand;
 
 /// Outdated keys may lead a script into an endless loop, so a dry run ends early.
 const SCRIPT_LIMITS: ScriptLimits =
@@ -46,20 +47,17 @@ struct CachedKeys {
 
 /// Predicts nothing unless the cache has one of the `declared` keys.
 pub async fn predict(
-    executor: &Executor,
+    runner: &CommandRunner,
     declared: &[Bytes],
     commands: Vec<BoundCommand>,
 ) -> Prediction {
-    let (cluster, shared) = (&executor.cluster, &executor.cluster.shared);
+    let (cluster, shared) = (&runner.cluster, &runner.cluster.shared);
     let is_cached = |key| shared.key_cache.get(key).is_some();
     let is_useful = declared.len() <= CACHED_KEYS_MAX && declared.iter().any(is_cached);
     let permit = is_useful.then(|| shared.evaluation_permits.clone().try_acquire_owned().ok());
     let Some(permit) = permit.flatten() else { return Prediction::default() };
-    let keys = CachedKeys {
-        shared: shared.clone(),
-        transaction: executor.session.transaction(),
-        steps: 0,
-    };
+    let keys =
+        CachedKeys { shared: shared.clone(), transaction: runner.session.transaction(), steps: 0 };
     let script = ScriptLimits::current().min(SCRIPT_LIMITS);
     let limits = EvaluationLimits { key_bytes_max: cluster.key_bytes_max(), script };
     let (outbox, inbox) = thread_pool::channel();
@@ -94,11 +92,11 @@ impl Prediction {
     /// need the predicted ones, so this reads nothing if they are refused, unavailable or large.
     pub async fn read(
         self,
-        executor: &Executor,
+        runner: &CommandRunner,
         declared: &[Bytes],
         transaction: &mut Transaction,
     ) {
-        let cluster = &executor.cluster;
+        let cluster = &runner.cluster;
         cluster.shared.key_cache.add_hints(declared, transaction);
         let mut keys = declared.to_vec();
         for (key, hint) in self.keys {

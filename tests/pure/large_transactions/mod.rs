@@ -1,5 +1,5 @@
 //! Directed tests of staged transactions, reservations, moves and scripts (rules 53, 61, 62, 68).
-//! Most run on the single worker of `format_2`.
+//! Most run on the single worker of `primary`.
 
 mod failovers;
 mod moves;
@@ -17,7 +17,7 @@ use tandem_protocol::message::{
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet};
 
-use crate::format_2::{Node, batch, in_role, key, outcome, put};
+use crate::primary::{Node, batch, in_role, key, outcome, put};
 
 const SET: KeySet = KeySet(0);
 

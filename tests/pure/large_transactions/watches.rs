@@ -6,7 +6,7 @@ use tandem_protocol::types::Position;
 use tandem_replication::effect::WorkerInput;
 
 use super::*;
-use crate::format_2::keys;
+use crate::primary::keys;
 
 fn watch(prefix: &Key, after: Option<Position>) -> Command {
     Command::Watch { set: SET, prefix: prefix.clone(), after, bytes_max: 1 }

@@ -13,14 +13,17 @@ use tandem_client::Transaction;
 use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
-use super::at_primary::{self, ParsedCall};
+use super::at_primary;
 use super::dry_run;
-use super::evaluation::{BoundCommand, Unit, apply_all, read_in_advance};
-use super::executor::{CommandResult, Executor};
+use super::evaluation::{Unit, apply_all, read_in_advance};
 use super::optimistic::{HeldKeys, LOCKED_KEYS_MAX};
-use super::waiting_scripts::{GroupReplies, GroupResults, OptimisticCommands};
 use crate::commands::errors::{cancelled, contended, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
+use crate::execution::runner::{CommandResult, CommandRunner};
+use crate::execution::shared::declined_scripts::ParsedCall;
+use crate::execution::shared::waiting_scripts::{
+    BoundCommand, GroupReplies, GroupResults, OptimisticCommands,
+};
 use crate::resp::failure::Failure;
 use crate::resp::reply::RespReply;
 
@@ -34,26 +37,26 @@ enum GroupRole<'a> {
 }
 
 /// Runs consecutive scripts and procedures of one connection, and returns a result for each.
-pub async fn run(executor: &Executor, commands: Vec<ParsedCall>) -> Vec<CommandResult> {
-    let mut results = at_primary::run_pipeline(executor, &commands).await;
+pub async fn run(runner: &CommandRunner, commands: Vec<ParsedCall>) -> Vec<CommandResult> {
+    let mut results = at_primary::run_pipeline(runner, &commands).await;
     let mut rest = OptimisticCommands::default();
     for (call, command) in commands.into_iter().skip(results.len()) {
-        rest.keys.extend(executor.cluster.stored_keys(&call));
+        rest.keys.extend(runner.cluster.stored_keys(&call));
         rest.commands.push((command, call.database));
     }
     if !rest.commands.is_empty() {
-        results.extend(Box::pin(run_in_sidecar(executor, rest)).await);
+        results.extend(Box::pin(run_in_sidecar(runner, rest)).await);
     }
     results
 }
 
-async fn run_in_sidecar(executor: &Executor, mut own: OptimisticCommands) -> Vec<CommandResult> {
-    own.sets = executor.cluster.sets_of(&own.keys);
-    own.recent_sets = executor.recent_sets.borrow().clone();
-    own.recipients = executor.session.recipients().to_vec();
+async fn run_in_sidecar(runner: &CommandRunner, mut own: OptimisticCommands) -> Vec<CommandResult> {
+    own.sets = runner.cluster.sets_of(&own.keys);
+    own.recent_sets = runner.recent_sets.borrow().clone();
+    own.recipients = runner.session.recipients().to_vec();
     let fail = |error| vec![Err(error); own.commands.len()];
-    let results = match await_role(executor, &own).await {
-        GroupRole::Leader(held) => GroupRunner { executor, held }.lead(&own).await,
+    let results = match await_role(runner, &own).await {
+        GroupRole::Leader(held) => GroupRunner { runner, held }.lead(&own).await,
         GroupRole::Member(replies) => replies.await.unwrap_or_else(|_| {
             Some(fail(RespReply::Error(Failure::Unknown("the sidecar is shutting down".into()))))
         }),
@@ -63,31 +66,31 @@ async fn run_in_sidecar(executor: &Executor, mut own: OptimisticCommands) -> Vec
         return results;
     }
     // The group was disbanded.
-    match HeldKeys::lock(&executor.cluster, own.keys.clone()).await {
-        Ok(held) => Box::pin(GroupRunner { executor, held }.run_own(&own)).await,
+    match HeldKeys::lock(&runner.cluster, own.keys.clone()).await {
+        Ok(held) => Box::pin(GroupRunner { runner, held }.run_own(&own)).await,
         Err(error) => fail(error),
     }
 }
 
 /// Runs a command that a primary has refused as too large. Its reads then take several requests,
 /// and its writes are staged if they do not fit in a batch (rule 61).
-pub async fn run_oversized(executor: &Executor, command: ParsedCommand) -> CommandResult {
+pub async fn run_oversized(runner: &CommandRunner, command: ParsedCommand) -> CommandResult {
     let keys = command
         .operations()
         .take(LOCKED_KEYS_MAX + 1)
         .map(|operation| operation.key.clone())
         .collect();
-    let held = HeldKeys::lock(&executor.cluster, keys).await?;
+    let held = HeldKeys::lock(&runner.cluster, keys).await?;
     // The keys of its steps have their database already.
-    GroupRunner { executor, held }.run_one((command, Database::DEFAULT)).await
+    GroupRunner { runner, held }.run_one((command, Database::DEFAULT)).await
 }
 
-async fn await_role<'a>(executor: &'a Executor, own: &OptimisticCommands) -> GroupRole<'a> {
-    let mut offer = executor.cluster.shared.waiting_scripts.offer(own.clone());
+async fn await_role<'a>(runner: &'a CommandRunner, own: &OptimisticCommands) -> GroupRole<'a> {
+    let mut offer = runner.cluster.shared.waiting_scripts.offer(own.clone());
     let locked = tokio::select! {
         biased;
         Ok(replies) = &mut offer.taken => return GroupRole::Member(replies),
-        locked = HeldKeys::lock(&executor.cluster, own.keys.clone()) => locked,
+        locked = HeldKeys::lock(&runner.cluster, own.keys.clone()) => locked,
     };
     // Another thread may have taken the commands since the offer was checked.
     match (offer.withdraw(), locked) {
@@ -99,14 +102,14 @@ async fn await_role<'a>(executor: &'a Executor, own: &OptimisticCommands) -> Gro
 
 /// A connection that has queued for its keys, and may run commands on them.
 struct GroupRunner<'a> {
-    executor: &'a Executor,
+    runner: &'a CommandRunner,
     held: HeldKeys<'a>,
 }
 
 impl GroupRunner<'_> {
     /// Runs the connection's commands together with those that wait for the same keys.
     async fn lead(&mut self, own: &OptimisticCommands) -> GroupResults {
-        let shared = &self.executor.cluster.shared;
+        let shared = &self.runner.cluster.shared;
         let members = match self.held.has_locks() {
             true => shared.waiting_scripts.take_overlapping(own, &shared.key_locks),
             false => Vec::new(),
@@ -171,34 +174,34 @@ impl GroupRunner<'_> {
         &mut self,
         parts: &[&OptimisticCommands],
     ) -> Result<Vec<RespReply>, RespReply> {
-        let executor = self.executor;
-        let cluster = &executor.cluster;
+        let runner = self.runner;
+        let cluster = &runner.cluster;
         let is_shared = parts.len() > 1;
         let keys = BTreeSet::from_iter(parts.iter().flat_map(|part| &part.keys));
         let keys = Vec::from_iter(keys.into_iter().cloned());
         let is_foreign = |set: &KeySet| parts.iter().any(|part| !part.may_depend_on(*set));
         let commands = || parts.iter().flat_map(|part| &part.commands).cloned().collect();
-        let prediction = dry_run::predict(executor, &keys, commands()).await;
+        let prediction = dry_run::predict(runner, &keys, commands()).await;
         let mut all = parts.iter().flat_map(|part| &part.commands);
         let may_write = prediction.writes || all.any(|(command, _)| is_writing_script(command));
         // A retry reads the keys of the previous attempt instead.
         let prediction = Cell::new(Some(prediction));
         let apply = async |transaction: &mut Transaction| {
             if let Some(prediction) = prediction.take() {
-                prediction.read(executor, &keys, transaction).await;
+                prediction.read(runner, &keys, transaction).await;
             }
             read_in_advance(cluster, keys.clone(), transaction).await?;
-            let results = apply_all(executor, commands(), Unit::EachCommand, transaction).await?;
+            let results = apply_all(runner, commands(), Unit::EachCommand, transaction).await?;
             // A script may have used keys that it did not declare.
             let sets = cluster.sets_of(transaction.committed_keys());
             if !is_shared {
-                executor.note_used(&sets);
+                runner.note_used(&sets);
             } else if sets.last().is_some_and(is_foreign) {
                 return Err(contended().into());
             }
             Ok(results)
         };
-        let mut session = executor.session.clone();
+        let mut session = runner.session.clone();
         if is_shared {
             session = session
                 .with_timeout(cluster.stall_timeout())

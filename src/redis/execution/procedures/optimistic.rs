@@ -18,17 +18,16 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
 use super::at_primary;
-use super::cluster::ClusterAccess;
 use super::evaluation::{Unit, apply_all, read_in_advance};
-use super::executor::Executor;
-use super::key_cache::Contention;
-use super::key_locks::KeyLock;
-use super::multi::parse_all;
-use super::offload::offload;
 use crate::commands::errors::{commit_failed, contended, error_reply};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::transactional::Abort;
 use crate::commands::{CommandCall, CommandFlag};
+use crate::execution::cluster::ClusterAccess;
+use crate::execution::runner::CommandRunner;
+use crate::execution::shared::key_cache::Contention;
+use crate::execution::shared::key_locks::KeyLock;
+use crate::execution::shared::offload::offload;
 use crate::resp::reply::RespReply;
 
 /// A transaction with more keys is large. It takes no locks in the sidecar, and its commit is
@@ -48,12 +47,12 @@ pub type TransactionResults = Option<Vec<ParsedCommand>>;
 /// Runs commands atomically, and retries conflicts until the timeout. Each attempt parses them
 /// again, because an absolute expiry time is converted to a TTL.
 pub async fn run_calls(
-    executor: &Executor,
+    runner: &CommandRunner,
     calls: &[CommandCall],
     guards: &BTreeMap<Bytes, Only>,
 ) -> Result<TransactionResults, RespReply> {
-    let Executor { cluster, session, .. } = executor;
-    if let Some(results) = Box::pin(at_primary::run_transaction(executor, calls, guards)).await? {
+    let CommandRunner { cluster, session, .. } = runner;
+    if let Some(results) = Box::pin(at_primary::run_transaction(runner, calls, guards)).await? {
         return Ok(results);
     }
     // A key that is overwritten first need not be read.
@@ -72,8 +71,8 @@ pub async fn run_calls(
         cluster.shared.key_cache.add_hints(&read_keys, transaction);
         read_in_advance(cluster, read_keys.clone(), transaction).await?;
         let databases = calls.iter().map(|call| call.database);
-        let commands = parse_all(cluster, calls).await.into_iter().zip(databases).collect();
-        apply_all(executor, commands, Unit::AllCommands, transaction).await
+        let commands = cluster.parse_all(calls).await.into_iter().zip(databases).collect();
+        apply_all(runner, commands, Unit::AllCommands, transaction).await
     };
     let may_write = calls.iter().any(|call| call.spec.is_write);
     held.commit_with_retries(session, guards, may_write, apply).await
@@ -152,7 +151,7 @@ impl<'a> HeldKeys<'a> {
                     }
                     Err(Abort::Failed(error) | Abort::Killed(error)) => Err(error),
                     Err(Abort::WrongGuess) => unreachable!("the evaluation has run again"),
-                    Err(Abort::Declined(_)) => unreachable!("only an executor declines"),
+                    Err(Abort::Declined(_)) => unreachable!("only an runner declines"),
                     Ok(results) => Ok((transaction, Ok(results))),
                 }
             };

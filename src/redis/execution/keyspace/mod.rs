@@ -1,17 +1,19 @@
 //! Commands on all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 
+pub mod database_range;
+
 use bytes::Bytes;
 use tandem_client::Operation;
 use tandem_protocol::collections::{ValueKind, glob};
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
 
-use super::cluster::check_reply_size;
-use super::cursors::ScanPosition;
-use super::database_range::{DatabaseRange, RangePageSize};
-use super::executor::{CommandResult, Executor};
+use self::database_range::{DatabaseRange, RangePageSize};
 use crate::commands::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
+use crate::execution::cluster::check_reply_size;
+use crate::execution::runner::{CommandResult, CommandRunner};
+use crate::execution::shared::cursors::ScanPosition;
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
@@ -24,29 +26,29 @@ const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_pe
 /// # Errors
 /// The cluster did not serve a read or a delete.
 pub async fn run(
-    executor: &Executor,
+    runner: &CommandRunner,
     database: Database,
     command: &KeyspaceCommand,
 ) -> CommandResult {
-    executor.check_may_run(database, command)?;
+    check_may_run(runner, database, command)?;
     let reply = match command {
         KeyspaceCommand::Matching(pattern) => {
-            let mut names = matching(executor, database, pattern).await?;
+            let mut names = matching(runner, database, pattern).await?;
             names.sort_unstable();
             RespReply::bulks(names)
         }
         KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
-            let (next, names) = scan(executor, database, *cursor, pattern, *count, *kind).await?;
+            let (next, names) = scan(runner, database, *cursor, pattern, *count, *kind).await?;
             scan_reply(next, names)
         }
-        KeyspaceCommand::Count => RespReply::Integer(count(executor, database).await?),
+        KeyspaceCommand::Count => RespReply::Integer(count(runner, database).await?),
         KeyspaceCommand::Random => {
-            random(executor, database).await?.map_or(RespReply::Null, RespReply::Bulk)
+            random(runner, database).await?.map_or(RespReply::Null, RespReply::Bulk)
         }
-        KeyspaceCommand::DeleteDatabase => delete(executor, &[database]).await?,
-        KeyspaceCommand::DeleteAll => delete(executor, &Database::ALL).await?,
+        KeyspaceCommand::DeleteDatabase => delete(runner, &[database]).await?,
+        KeyspaceCommand::DeleteAll => delete(runner, &Database::ALL).await?,
     };
-    Ok(executor.cluster.limit_reply(reply))
+    Ok(runner.cluster.limit_reply(reply))
 }
 
 /// A stored key without the prefix of its database.
@@ -56,23 +58,23 @@ pub fn name_of(key: &Key) -> Bytes {
 
 /// The keys with the pattern's prefix that the user may read.
 async fn range(
-    executor: &Executor,
+    runner: &CommandRunner,
     database: Database,
     pattern: &[u8],
 ) -> Result<DatabaseRange, RespReply> {
-    let range = DatabaseRange::new(&executor.session, database, &glob::prefix(pattern)).await;
-    let restriction = executor.cluster.user().restriction();
+    let range = DatabaseRange::new(&runner.session, database, &glob::prefix(pattern)).await;
+    let restriction = runner.cluster.user().restriction();
     Ok(range.map_err(|error| error_reply(&error))?.restricted(restriction.as_deref()))
 }
 
 /// All names that match, in no particular order.
 pub async fn matching(
-    executor: &Executor,
+    runner: &CommandRunner,
     database: Database,
     pattern: &[u8],
 ) -> Result<Vec<Bytes>, RespReply> {
-    let session = &executor.session;
-    let mut scan = range(executor, database, pattern).await?.scan();
+    let session = &runner.session;
+    let mut scan = range(runner, database, pattern).await?.scan();
     let (mut found, mut bytes) = (Vec::new(), 0);
     let reservation = session.reserve_memory();
     while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
@@ -81,7 +83,7 @@ pub async fn matching(
             // A slice would keep the page's other keys in memory.
             found.push(Bytes::copy_from_slice(&name));
         }
-        check_reply_size(executor.cluster.reply_bytes_max(), bytes)?;
+        check_reply_size(runner.cluster.reply_bytes_max(), bytes)?;
         if let Some(reservation) = &reservation {
             reservation.grow(bytes, session).await.map_err(|error| error_reply(&error))?;
         }
@@ -90,14 +92,14 @@ pub async fn matching(
 }
 
 /// Servers count only whole databases, so the keys under a user's prefixes are scanned.
-pub async fn count(executor: &Executor, database: Database) -> Result<i64, RespReply> {
-    let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
+pub async fn count(runner: &CommandRunner, database: Database) -> Result<i64, RespReply> {
+    let (session, restriction) = (&runner.session, runner.cluster.user().restriction());
     let failed = |error| error_reply(&error);
     if restriction.is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
         let keys = session.count_keys_in(Some(database)).await.map_err(failed)?;
         return Ok(i64::try_from(keys).unwrap_or(i64::MAX));
     }
-    let (mut scan, mut count) = (range(executor, database, b"*").await?.scan(), 0);
+    let (mut scan, mut count) = (range(runner, database, b"*").await?.scan(), 0);
     while let Some(keys) = scan.next(session).await.map_err(failed)? {
         count += keys.len() as i64;
     }
@@ -106,18 +108,18 @@ pub async fn count(executor: &Executor, database: Database) -> Result<i64, RespR
 
 /// The next cursor, and the names of one page.
 pub async fn scan(
-    executor: &Executor,
+    runner: &CommandRunner,
     database: Database,
     cursor: u64,
     pattern: &[u8],
     count: u32,
     kind: Option<ValueKind>,
 ) -> Result<(u64, Vec<Bytes>), RespReply> {
-    let (session, cursors) = (&executor.session, &executor.cluster.shared.cursors);
+    let (session, cursors) = (&runner.session, &runner.cluster.shared.cursors);
     let start = cursors.lock().find(cursor);
     let count = count.min(SCAN_COUNT_MAX);
     let size = RangePageSize { keys_wanted: count, keys_per_set_max: count };
-    let page = range(executor, database, pattern).await?.page(session, start, size).await;
+    let page = range(runner, database, pattern).await?.page(session, start, size).await;
     let (found, next) = page.map_err(|error| error_reply(&error))?;
     let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
     let names = found.map(|it| name_of(&it.key)).filter(|name| glob::matches(pattern, name));
@@ -129,9 +131,12 @@ pub fn scan_reply(next: u64, names: Vec<Bytes>) -> RespReply {
 }
 
 /// One of the first keys of a random key set.
-pub async fn random(executor: &Executor, database: Database) -> Result<Option<Bytes>, RespReply> {
-    let session = &executor.session;
-    for range in range(executor, database, b"*").await?.split_randomly(random_number() as usize) {
+pub async fn random(
+    runner: &CommandRunner,
+    database: Database,
+) -> Result<Option<Bytes>, RespReply> {
+    let session = &runner.session;
+    for range in range(runner, database, b"*").await?.split_randomly(random_number() as usize) {
         let page = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await;
         let (found, _) = page.map_err(|error| error_reply(&error))?;
         if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
@@ -142,9 +147,9 @@ pub async fn random(executor: &Executor, database: Database) -> Result<Option<By
 }
 
 /// Deletes the keys that the user may write.
-async fn delete(executor: &Executor, databases: &[Database]) -> Result<RespReply, RespReply> {
-    let (session, restriction) = (&executor.session, executor.cluster.user().restriction());
-    let permissions = executor.cluster.user().permissions();
+async fn delete(runner: &CommandRunner, databases: &[Database]) -> Result<RespReply, RespReply> {
+    let (session, restriction) = (&runner.session, runner.cluster.user().restriction());
+    let permissions = runner.cluster.user().permissions();
     let may_write = |key: &Key| permissions.as_ref().is_none_or(|it| it.grant.writes(key));
     if let ([database], Some(permissions)) = (databases, &permissions)
         && permissions.grant.written_prefixes().all(|it| Database::split(&it).0 != *database)
@@ -168,4 +173,25 @@ async fn delete(executor: &Executor, databases: &[Database]) -> Result<RespReply
         }
     }
     Ok(RespReply::OK)
+}
+
+/// # Errors
+/// The command deletes all keys, which is disabled.
+pub(super) fn check_may_run(
+    runner: &CommandRunner,
+    database: Database,
+    command: &KeyspaceCommand,
+) -> Result<(), RespReply> {
+    let options = &runner.cluster.options;
+    let remedy = match command {
+        _ if options.may_flush => return Ok(()),
+        KeyspaceCommand::DeleteAll => "--resp-flush".to_owned(),
+        KeyspaceCommand::DeleteDatabase if !options.flushable_databases.contains(&database) => {
+            format!("--resp-flush-databases {database}, or --resp-flush")
+        }
+        _ => return Ok(()),
+    };
+    Err(RespReply::error(format!(
+        "ERR this command deletes all keys and is disabled; enable it with {remedy}"
+    )))
 }

@@ -9,7 +9,7 @@ use tandem_protocol::system::RESERVED_PREFIX;
 use tandem_replication::effect::ScriptRun;
 
 use super::*;
-use crate::format_2::{Sent, update};
+use crate::primary::{Sent, update};
 
 const CALL: ScriptCall =
     ScriptCall { program: Key::from_static(b"program"), is_read_only: false, is_retry: false };
@@ -177,7 +177,7 @@ fn an_invalid_step_declines_the_whole_script() {
 fn a_script_has_a_bounded_number_of_keys() {
     let (mut node, a) = (node(), key(0, 0));
     let (sent, run) = start(&mut node, &a, CALL);
-    let mut keys = crate::format_2::keys(0);
+    let mut keys = crate::primary::keys(0);
     let used = keys.position(|key| run_step(&mut node, run, Step::get(key)).is_none());
     assert_eq!(used, Some(SCRIPT_KEYS_MAX));
     assert_eq!(result_of(&mut node, sent).0, ScriptResult::Declined(DeclineReason::Limit));

@@ -11,11 +11,11 @@ use tandem_protocol::collections::glob;
 use tandem_protocol::database::{Database, is_functions_key};
 
 use super::buffered_keys::check_transaction_size;
-use super::executor::{CommandResult, Executor};
-use super::keyspace::{self, name_of};
-use super::reads::{RevisionAtPosition, submit_all};
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::KeyspaceCommand;
+use crate::execution::keyspace::{self, name_of};
+use crate::execution::runner::{CommandResult, CommandRunner};
+use crate::execution::steps::reads::{RevisionAtPosition, submit_all};
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
@@ -34,21 +34,21 @@ pub struct ListingCache {
 type StoredKeys = HashMap<Bytes, bool>;
 
 pub async fn run(
-    executor: &Executor,
+    runner: &CommandRunner,
     transaction: &mut Transaction,
     cache: &mut ListingCache,
     database: Database,
     command: &KeyspaceCommand,
 ) -> CommandResult {
-    if let Err(error) = executor.check_may_run(database, command) {
+    if let Err(error) = keyspace::check_may_run(runner, database, command) {
         return Ok(error);
     }
-    let listing = Listing { executor, transaction, database };
+    let listing = Listing { runner, transaction, database };
     Ok(match command {
         KeyspaceCommand::Matching(pattern) => RespReply::bulks(listing.matching(pattern).await?),
         KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
             let (next, mut names) =
-                keyspace::scan(executor, database, *cursor, pattern, *count, *kind).await?;
+                keyspace::scan(runner, database, *cursor, pattern, *count, *kind).await?;
             let is_listed = |written: &WrittenKey| {
                 written.kind.is_some_and(|it| kind.is_none_or(|kind| kind == it))
             };
@@ -75,33 +75,33 @@ pub async fn run(
                     i64::from(written.kind.is_some()) - i64::from(is_stored)
                 })
                 .sum();
-            RespReply::Integer((keyspace::count(executor, database).await? + growth).max(0))
+            RespReply::Integer((keyspace::count(runner, database).await? + growth).max(0))
         }
         KeyspaceCommand::Random => listing
             .random(cache.undrawn.entry(database).or_default())
             .await?
             .map_or(RespReply::Null, RespReply::Bulk),
-        KeyspaceCommand::DeleteDatabase => delete(executor, transaction, &[database]).await?,
-        KeyspaceCommand::DeleteAll => delete(executor, transaction, &Database::ALL).await?,
+        KeyspaceCommand::DeleteDatabase => delete(runner, transaction, &[database]).await?,
+        KeyspaceCommand::DeleteAll => delete(runner, transaction, &Database::ALL).await?,
     })
 }
 
 async fn delete(
-    executor: &Executor,
+    runner: &CommandRunner,
     transaction: &mut Transaction,
     databases: &[Database],
 ) -> CommandResult {
     for &database in databases {
-        for name in (Listing { executor, transaction, database }).matching(b"*").await? {
+        for name in (Listing { runner, transaction, database }).matching(b"*").await? {
             transaction.delete_blind(database.key(&name));
         }
-        check_transaction_size(transaction, executor.cluster.options.transaction_bytes_max)?;
+        check_transaction_size(transaction, runner.cluster.options.transaction_bytes_max)?;
     }
     Ok(RespReply::OK)
 }
 
 struct Listing<'a> {
-    executor: &'a Executor,
+    runner: &'a CommandRunner,
     transaction: &'a Transaction,
     database: Database,
 }
@@ -134,7 +134,7 @@ impl<'a> Listing<'a> {
         let unread = Vec::from_iter(blind.filter(|key| !is_stored.contains_key(*key)));
         for keys in unread.chunks(PARALLEL_READS) {
             let reads = keys.iter().map(|&key| (key, &KeyOp::Stat));
-            for (&key, answer) in keys.iter().zip(submit_all(&self.executor.session, reads).await) {
+            for (&key, answer) in keys.iter().zip(submit_all(&self.runner.session, reads).await) {
                 is_stored.insert(key.clone(), RevisionAtPosition::of(&answer)?.revision.is_some());
             }
         }
@@ -145,7 +145,7 @@ impl<'a> Listing<'a> {
 
     async fn matching(&self, pattern: &[u8]) -> Result<BTreeSet<Bytes>, RespReply> {
         let mut names =
-            BTreeSet::from_iter(keyspace::matching(self.executor, self.database, pattern).await?);
+            BTreeSet::from_iter(keyspace::matching(self.runner, self.database, pattern).await?);
         for written in self.written_matching(pattern) {
             match written.kind {
                 Some(_) => names.insert(name_of(written.key)),
@@ -166,7 +166,7 @@ impl<'a> Listing<'a> {
         if let Some(name) = std::iter::from_fn(|| draw(undrawn)).find(exists) {
             return Ok(Some(name));
         }
-        if let Some(name) = keyspace::random(self.executor, self.database).await?.filter(exists) {
+        if let Some(name) = keyspace::random(self.runner, self.database).await?.filter(exists) {
             return Ok(Some(name));
         }
         undrawn.extend(self.matching(b"*").await?);

@@ -2,6 +2,7 @@
 //! Method: requests at and beyond each limit.
 
 use tandem_protocol::message::{BATCH_STEPS_MAX, Refusal, StepResult};
+use tandem_protocol::system::SYSTEM_PREFIX;
 
 use super::*;
 

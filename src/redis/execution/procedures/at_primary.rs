@@ -2,28 +2,26 @@
 //!
 //! A primary may decline them, with no effect. The caller then runs them in the sidecar.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tandem_client::Only;
-use tandem_protocol::database::Database;
 use tandem_protocol::message::{
     Condition, DeclineReason, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult,
 };
 use tandem_protocol::types::KeySet;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::ClusterAccess;
 use super::evaluation::Unit;
-use super::executor::{CommandResult, Executor};
-use super::multi::{WatchGuards, parse_all};
 use super::optimistic::TransactionResults;
 use crate::commands::CommandCall;
 use crate::commands::dump::is_large_restore;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::ParsedCommand;
+use crate::execution::cluster::ClusterAccess;
+use crate::execution::runner::WatchGuards;
+use crate::execution::runner::{CommandResult, CommandRunner};
+use crate::execution::shared::declined_scripts::{ParsedCall, name_of};
 use crate::executor::program::{Program, ProgramCommand};
 use crate::executor::replies;
 use crate::resp::failure::Failure;
@@ -35,29 +33,6 @@ const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// A pipeline that would need more requests, one after the other, is one transaction instead.
 const PIPELINE_REQUESTS_MAX: usize = 4;
 
-/// A script that is always declined is still offered once in this many calls.
-const SKIPPED_CALLS_MAX: u32 = 1_024;
-
-/// The most scripts whose declines are remembered.
-const DECLINED_SCRIPTS_MAX: usize = 10_000;
-
-/// A command as it was sent, and as it was parsed.
-pub type ParsedCall = (CommandCall, ParsedCommand);
-
-/// Exponential backoff, counted in calls, for the scripts and procedures that primaries decline.
-#[derive(Default)]
-pub struct DeclinedScripts(Mutex<HashMap<ScriptName, Backoff>>);
-
-/// The hash of a script's digest or of a procedure's name, in a database.
-type ScriptName = (u64, Database);
-
-#[derive(Default)]
-struct Backoff {
-    /// The calls to skip after the next decline.
-    next: u32,
-    left: u32,
-}
-
 enum Answer {
     /// The replies of all commands, or of the first transactions of a pipeline.
     Finished(Vec<RespReply>),
@@ -67,51 +42,10 @@ enum Answer {
     Crashed,
 }
 
-impl DeclinedScripts {
-    /// Counts a call of each command, and returns whether one of them is backing off.
-    fn skips<'a>(&self, commands: impl Iterator<Item = &'a ParsedCall>) -> bool {
-        let (mut all, mut skips) = (self.0.lock(), false);
-        for name in commands.filter_map(name_of) {
-            if let Some(backoff) = all.get_mut(&name).filter(|backoff| backoff.left > 0) {
-                backoff.left -= 1;
-                skips = true;
-            }
-        }
-        skips
-    }
-
-    fn on_answer(&self, commands: &[&ParsedCall], is_declined: bool) {
-        let mut all = self.0.lock();
-        if all.len() >= DECLINED_SCRIPTS_MAX {
-            all.clear();
-        }
-        for name in commands.iter().copied().filter_map(name_of) {
-            if !is_declined {
-                all.remove(&name);
-            } else if let backoff @ Backoff { left: 0, .. } = all.entry(name).or_default() {
-                backoff.left = backoff.next;
-                backoff.next = (2 * backoff.next + 1).min(SKIPPED_CALLS_MAX);
-            }
-        }
-    }
-}
-
-fn name_of((call, parsed): &ParsedCall) -> Option<ScriptName> {
-    let name = match parsed {
-        ParsedCommand::Eval(script) if let Some(function) = &script.function => {
-            return Some((xxh3_64(function), call.database));
-        }
-        ParsedCommand::Eval(script) => &script.program.digest,
-        ParsedCommand::Atomic(_) => call.spec.name,
-        _ => return None,
-    };
-    Some((xxh3_64(name.as_bytes()), call.database))
-}
-
 /// Runs pipelined scripts and procedures, each as a transaction. Returns the results of the first
 /// commands; the caller runs the others.
-pub async fn run_pipeline(executor: &Executor, commands: &[ParsedCall]) -> Vec<CommandResult> {
-    let cluster = &executor.cluster;
+pub async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Vec<CommandResult> {
+    let cluster = &runner.cluster;
     let mut sets = Vec::with_capacity(commands.len());
     for (call, _) in commands {
         if is_large_restore(call.spec, &call.args) {
@@ -132,9 +66,9 @@ pub async fn run_pipeline(executor: &Executor, commands: &[ParsedCall]) -> Vec<C
     while let Some(same_set) = sets[results.len()..].chunk_by(KeySet::eq).next() {
         let next = commands[results.len()..].iter().take(same_set.len().min(count_max));
         let next = Vec::from_iter(next);
-        match send(executor, &next, Unit::EachCommand, &BTreeMap::new()).await {
+        match send(runner, &next, Unit::EachCommand, &BTreeMap::new()).await {
             Ok(Answer::Finished(replies)) => {
-                executor.note_used(&[same_set[0]].into());
+                runner.note_used(&[same_set[0]].into());
                 results.extend(replies.into_iter().map(Ok));
             }
             Ok(Answer::Declined | Answer::GuardFailed) => break,
@@ -152,11 +86,11 @@ pub async fn run_pipeline(executor: &Executor, commands: &[ParsedCall]) -> Vec<C
 
 /// Runs commands as one transaction, if all guards hold. Returns `None` if the caller must do that.
 pub async fn run_transaction(
-    executor: &Executor,
+    runner: &CommandRunner,
     calls: &[CommandCall],
     guards: &WatchGuards,
 ) -> Result<Option<TransactionResults>, RespReply> {
-    let cluster = &executor.cluster;
+    let cluster = &runner.cluster;
     let keys =
         calls.iter().flat_map(|call| cluster.stored_keys(call)).chain(guards.keys().cloned());
     // Parsing `SCRIPT` changes the script cache, so it must happen only once.
@@ -170,7 +104,7 @@ pub async fn run_transaction(
     {
         return Ok(None);
     }
-    let commands = Vec::from_iter(calls.iter().cloned().zip(parse_all(cluster, calls).await));
+    let commands = Vec::from_iter(calls.iter().cloned().zip(cluster.parse_all(calls).await));
     let stays_here =
         |parsed: &_| matches!(parsed, ParsedCommand::Reply(_) | ParsedCommand::Local(..));
     let sent = Vec::from_iter(commands.iter().filter(|(_, parsed)| !stays_here(parsed)));
@@ -180,7 +114,7 @@ pub async fn run_transaction(
     {
         return Ok(None);
     }
-    let mut replies = match send(executor, &sent, Unit::AllCommands, guards).await? {
+    let mut replies = match send(runner, &sent, Unit::AllCommands, guards).await? {
         Answer::Finished(replies) => replies.into_iter(),
         Answer::GuardFailed => return Ok(Some(None)),
         Answer::Declined => return Ok(None),
@@ -217,12 +151,12 @@ async fn only_key_set(
 
 /// Sends one program. An `Err` is a timeout or an unknown outcome.
 async fn send(
-    executor: &Executor,
+    runner: &CommandRunner,
     commands: &[&ParsedCall],
     unit: Unit,
     guards: &WatchGuards,
 ) -> Result<Answer, RespReply> {
-    let Executor { cluster, session, .. } = executor;
+    let CommandRunner { cluster, session, .. } = runner;
     let keys = commands.iter().flat_map(|(call, _)| cluster.stored_keys(call));
     let mut conditions = BTreeMap::from_iter(keys.map(|key| (key, Only::Always)));
     conditions.extend(guards.clone());

@@ -11,7 +11,7 @@ use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::harness::open_primary;
 
 use super::*;
-use crate::format_2::{SETS, update};
+use crate::primary::{SETS, update};
 
 const VALUE_BYTES: u64 = 100_000;
 const FULL: Reply = Reply::Refused(Refusal::Full { server: ServerId(1) });
