@@ -117,6 +117,12 @@ pub struct CommandCall {
 }
 
 impl CommandCall {
+    /// Whether parsing the command may change the sidecar's scripts or functions.
+    #[must_use]
+    pub fn changes_scripts(&self) -> bool {
+        matches!(self.spec.name, "function" | "script")
+    }
+
     /// A command that the sidecar has built itself.
     pub fn internal(args: Vec<Bytes>, database: Database) -> CommandCall {
         let spec = find(&args[0]).expect("the sidecar builds only commands that exist");

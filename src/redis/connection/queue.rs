@@ -15,7 +15,7 @@ use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::alone::run_batch;
 use crate::execution::cluster::buffers_full;
-use crate::execution::procedures::groups;
+use crate::execution::procedures::{self, Atomicity};
 use crate::execution::runner::CommandRunner;
 use crate::execution::shared::declined_scripts::ParsedCall;
 use crate::execution::shared::pipelines::{PipelineQueue, RespPipeline, needs_reservation};
@@ -146,8 +146,9 @@ impl CommandQueue {
 
     async fn run_scripts(&mut self, socket: &mut ClientSocket) {
         let scripts = std::mem::take(&mut self.scripts);
-        let run = async || groups::run(&self.runner, scripts).await;
-        let results = socket.while_connected(run).await;
+        let count = scripts.len();
+        let run = async || procedures::run(&self.runner, scripts, Atomicity::EachCommand).await;
+        let results = socket.while_connected(run).await.into_results(count);
         let has_failed = results.iter().any(|result| result.as_ref().is_err_and(is_unavailable));
         if has_failed && !self.is_cancelled(socket, None) {
             self.on_failure(socket);
@@ -208,7 +209,7 @@ impl CommandQueue {
                 CommandOutcome::Failed(error) if is_large_read(&error) || error.is_oversized() => {
                     let run = async || match is_large_read(&error) {
                         true => Box::pin(run_batch(runner, command)).await,
-                        false => Box::pin(groups::run_oversized(runner, command)).await,
+                        false => Box::pin(procedures::run_oversized(runner, command)).await,
                     };
                     let result = socket.while_connected(run).await;
                     socket.now = clock::now();

@@ -8,7 +8,7 @@ use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::plan::{Mode, Route, StepsStrategy, plan};
 
 use super::keyspace;
-use super::procedures::{groups, optimistic};
+use super::procedures::{self, Atomicity};
 use super::runner::{CommandResult, CommandRunner};
 
 /// Runs a command that is not local, without blocking and without sharing its commit.
@@ -30,11 +30,11 @@ pub async fn run_alone(
             runner.put_new(pairs).await.map_err(|error| error_reply(&error))
         }
         (Route::Steps(Batch), parsed) => run_batch(runner, parsed).await,
-        _ => {
-            let calls = std::slice::from_ref(call);
-            let results = optimistic::run_calls(runner, calls, &BTreeMap::new()).await?;
-            let result = results.and_then(|mut all| all.pop()).expect("no key is watched");
-            Ok(result.reply(&mut std::iter::empty()))
+        (_, parsed) => {
+            let commands = vec![(call.clone(), parsed)];
+            let guards = BTreeMap::new();
+            let outcome = procedures::run(runner, commands, Atomicity::AllCommands(&guards)).await;
+            outcome.into_results(1).remove(0)
         }
     }
 }
@@ -46,7 +46,7 @@ pub async fn run_batch(runner: &CommandRunner, parsed: ParsedCommand) -> Command
             Ok(runner.reply_to(parsed, &mut results.expect("there is no condition")).await)
         }
         (Err(error), parsed) if error.is_oversized() => {
-            Box::pin(groups::run_oversized(runner, parsed)).await
+            Box::pin(procedures::run_oversized(runner, parsed)).await
         }
         (Err(error), _) => Err(error_reply(&error)),
     }

@@ -14,7 +14,7 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::{Condition, StepResult, TRANSACTION_KEYS_MAX};
 
 use super::cluster::ClusterAccess;
-use super::procedures::optimistic::{TransactionResults, run_calls};
+use super::procedures::{self, Atomicity, Outcome};
 use super::runner::{CommandRunner, WatchGuards};
 use super::steps::reads::{RevisionAtPosition, submit_all};
 use crate::commands::databases::check_name;
@@ -28,12 +28,6 @@ pub enum ExecOutcome {
     /// For each command, its reply or a local command that has not run.
     Committed(Vec<ParsedCommand>),
     WatchedKeyChanged,
-}
-
-impl From<TransactionResults> for ExecOutcome {
-    fn from(results: TransactionResults) -> ExecOutcome {
-        results.map_or(ExecOutcome::WatchedKeyChanged, ExecOutcome::Committed)
-    }
 }
 
 /// Adds a guard for each key that has none.
@@ -87,15 +81,45 @@ pub async fn exec(
     calls: &[CommandCall],
     guards: &WatchGuards,
 ) -> Result<ExecOutcome, RespReply> {
-    if let Some(commands) = parse_steps(&runner.cluster, calls) {
-        let conditions = guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
-        match runner.execute_steps(&commands, conditions.collect()).await {
-            Ok(results) => return Ok(results.map(|results| replies(commands, results)).into()),
-            Err(error) if error.is_oversized() => {}
-            Err(error) => return Err(error_reply(&error)),
+    let Some(commands) = parse_steps(&runner.cluster, calls) else {
+        let commands = runner.cluster.parse_all(calls).await;
+        return exec_as_procedure(runner, calls, commands, guards).await;
+    };
+    let conditions = guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
+    match runner.execute_steps(&commands, conditions.collect()).await {
+        Ok(Some(results)) => Ok(ExecOutcome::Committed(replies(commands, results))),
+        Ok(None) => Ok(ExecOutcome::WatchedKeyChanged),
+        Err(error) if error.is_oversized() => {
+            exec_as_procedure(runner, calls, commands, guards).await
+        }
+        Err(error) => Err(error_reply(&error)),
+    }
+}
+
+async fn exec_as_procedure(
+    runner: &CommandRunner,
+    calls: &[CommandCall],
+    commands: Vec<ParsedCommand>,
+    guards: &WatchGuards,
+) -> Result<ExecOutcome, RespReply> {
+    // The connection runs the local commands after the commit, so they only keep their places.
+    let mut places = Vec::with_capacity(calls.len());
+    let mut others = Vec::with_capacity(calls.len());
+    for (call, command) in calls.iter().zip(commands) {
+        if let ParsedCommand::Local(..) = command {
+            places.push(Some(command));
+        } else {
+            places.push(None);
+            others.push((call.clone(), command));
         }
     }
-    Ok(run_calls(runner, calls, guards).await?.into())
+    let mut results = match procedures::run(runner, others, Atomicity::AllCommands(guards)).await {
+        Outcome::Finished(results) => results.into_iter().flatten().map(ParsedCommand::Reply),
+        Outcome::GuardFailed => return Ok(ExecOutcome::WatchedKeyChanged),
+        Outcome::Failed(error) => return Err(error),
+    };
+    let all = places.into_iter().filter_map(|local| local.or_else(|| results.next()));
+    Ok(ExecOutcome::Committed(all.collect()))
 }
 
 /// Parses the commands, unless one of them needs an optimistic transaction.

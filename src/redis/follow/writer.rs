@@ -29,7 +29,7 @@ use crate::commands::transactional::Abort;
 use crate::execution::alone::run_alone;
 use crate::execution::cluster::{ClusterAccess, SharedExecution};
 use crate::execution::keyspace::name_of;
-use crate::execution::procedures::evaluation::{Unit, apply_all, read_in_advance};
+use crate::execution::procedures::{Unit, apply_all, read_in_advance};
 use crate::execution::runner::CommandRunner;
 use crate::options::SidecarOptions;
 use crate::random::random_number;
@@ -397,8 +397,7 @@ impl CheckpointWriter {
                 Err(abort) => unreachable!("no script has run: {abort:?}"),
             };
         let outcome = transaction.commit().await.map_err(|error| commit_failed(&error))?;
-        let replies = replies.into_iter().map(|reply| reply.reply(&mut std::iter::empty()));
-        Ok((outcome != Commit::Conflict).then(|| replies.collect()))
+        Ok((outcome != Commit::Conflict).then_some(replies))
     }
 
     /// Marks those of the keys as stale that have expired, or were evicted or deleted in Tandem.

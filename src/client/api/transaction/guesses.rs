@@ -33,11 +33,11 @@ impl Transaction {
         self.guesses.push(key);
     }
 
-    /// Treats a key that was not read as it is cached. The transaction can then never commit.
+    /// Treats a key that was not read as it is cached, until `restart`.
     #[doc(hidden)]
     pub fn guess_cached(&mut self, key: Key, cached: &CachedKey) {
         self.read_ahead.insert(key.clone(), cached.state.clone());
-        self.stale = Some(key);
+        self.guesses.push(key);
     }
 
     /// Expects the operations of the transaction that has cached a key.

@@ -12,15 +12,14 @@ use tandem_protocol::message::{
 use tandem_protocol::types::KeySet;
 
 use super::evaluation::Unit;
-use super::optimistic::TransactionResults;
+use super::{Atomicity, Outcome};
 use crate::commands::CommandCall;
 use crate::commands::dump::is_large_restore;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
 use crate::commands::key_command::KeyOp;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::cluster::ClusterAccess;
-use crate::execution::runner::WatchGuards;
-use crate::execution::runner::{CommandResult, CommandRunner};
+use crate::execution::runner::{CommandResult, CommandRunner, WatchGuards};
 use crate::execution::shared::declined_scripts::{ParsedCall, name_of};
 use crate::executor::program::{Program, ProgramCommand};
 use crate::executor::replies;
@@ -33,6 +32,13 @@ const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// A pipeline that would need more requests, one after the other, is one transaction instead.
 const PIPELINE_REQUESTS_MAX: usize = 4;
 
+pub enum Offer {
+    Answered(Outcome),
+    /// The results of the first commands of a pipeline, if any. The caller must run the others.
+    DeclinedAfter(Vec<CommandResult>),
+}
+
+/// The reply to one request.
 enum Answer {
     /// The replies of all commands, or of the first transactions of a pipeline.
     Finished(Vec<RespReply>),
@@ -42,9 +48,25 @@ enum Answer {
     Crashed,
 }
 
-/// Runs pipelined scripts and procedures, each as a transaction. Returns the results of the first
-/// commands; the caller runs the others.
-pub async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Vec<CommandResult> {
+/// Sends the commands to their primaries, if those can run them.
+pub async fn offer(
+    runner: &CommandRunner,
+    commands: &[ParsedCall],
+    atomicity: Atomicity<'_>,
+) -> Offer {
+    match atomicity {
+        Atomicity::EachCommand => match run_pipeline(runner, commands).await {
+            all if all.len() == commands.len() => Offer::Answered(Outcome::Finished(all)),
+            first => Offer::DeclinedAfter(first),
+        },
+        Atomicity::AllCommands(guards) => run_transaction(runner, commands, guards)
+            .await
+            .unwrap_or_else(|error| Offer::Answered(Outcome::Failed(error))),
+    }
+}
+
+/// Returns the results of the commands before the first one that is declined.
+async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Vec<CommandResult> {
     let cluster = &runner.cluster;
     let mut sets = Vec::with_capacity(commands.len());
     for (call, _) in commands {
@@ -84,47 +106,42 @@ pub async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Ve
     results
 }
 
-/// Runs commands as one transaction, if all guards hold. Returns `None` if the caller must do that.
-pub async fn run_transaction(
+async fn run_transaction(
     runner: &CommandRunner,
-    calls: &[CommandCall],
+    commands: &[ParsedCall],
     guards: &WatchGuards,
-) -> Result<Option<TransactionResults>, RespReply> {
+) -> Result<Offer, RespReply> {
     let cluster = &runner.cluster;
-    let keys =
-        calls.iter().flat_map(|call| cluster.stored_keys(call)).chain(guards.keys().cloned());
-    // Parsing `SCRIPT` changes the script cache, so it must happen only once.
-    if calls.len() > SCRIPT_KEYS_MAX
-        || !fit_in_program(calls.iter())
-        || calls.iter().any(|call| {
-            matches!(call.spec.name, "function" | "script")
-                || is_large_restore(call.spec, &call.args)
-        })
+    let declined = Offer::DeclinedAfter(Vec::new());
+    let calls = || commands.iter().map(|(call, _)| call);
+    let keys = calls().flat_map(|call| cluster.stored_keys(call)).chain(guards.keys().cloned());
+    if commands.len() > SCRIPT_KEYS_MAX
+        || !fit_in_program(calls())
+        || calls().any(|call| call.changes_scripts() || is_large_restore(call.spec, &call.args))
         || only_key_set(cluster, keys).await?.is_none()
     {
-        return Ok(None);
+        return Ok(declined);
     }
-    let commands = Vec::from_iter(calls.iter().cloned().zip(cluster.parse_all(calls).await));
-    let stays_here =
-        |parsed: &_| matches!(parsed, ParsedCommand::Reply(_) | ParsedCommand::Local(..));
-    let sent = Vec::from_iter(commands.iter().filter(|(_, parsed)| !stays_here(parsed)));
+    // Parsing has already produced the replies of the others.
+    let sent = commands.iter().filter(|(_, parsed)| !matches!(parsed, ParsedCommand::Reply(_)));
+    let sent = Vec::from_iter(sent);
     if !sent.iter().any(|command| name_of(command).is_some())
         || sent.iter().any(|(_, parsed)| needs_sidecar(parsed))
         || cluster.shared.declined_scripts.skips(sent.iter().copied())
     {
-        return Ok(None);
+        return Ok(declined);
     }
     let mut replies = match send(runner, &sent, Unit::AllCommands, guards).await? {
         Answer::Finished(replies) => replies.into_iter(),
-        Answer::GuardFailed => return Ok(Some(None)),
-        Answer::Declined => return Ok(None),
+        Answer::GuardFailed => return Ok(Offer::Answered(Outcome::GuardFailed)),
+        Answer::Declined => return Ok(declined),
         Answer::Crashed => return Err(crashed()),
     };
-    let results = commands.into_iter().map(|(_, parsed)| match stays_here(&parsed) {
-        true => parsed,
-        false => ParsedCommand::Reply(replies.next().expect("`send` has counted the replies")),
+    let results = commands.iter().map(|(_, parsed)| match parsed {
+        ParsedCommand::Reply(reply) => Ok(reply.clone()),
+        _ => Ok(replies.next().expect("`send` has counted the replies")),
     });
-    Ok(Some(Some(results.collect())))
+    Ok(Offer::Answered(Outcome::Finished(results.collect())))
 }
 
 fn needs_sidecar(parsed: &ParsedCommand) -> bool {

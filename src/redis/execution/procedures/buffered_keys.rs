@@ -1,13 +1,16 @@
 //! The keys of an evaluation in a sidecar: the buffer of an optimistic transaction (rule 58).
 //!
 //! The evaluation does not wait for each undeclared key. It guesses that the key is absent, and all
-//! commands run again if a guess was wrong.
+//! commands run again if a guess was wrong. A first run may instead guess every key from the
+//! sidecar's cache. That run always counts as wrong, and only shows which keys and pages to read.
+//!
+//! Invariant: no result of a run leaves the evaluation before `check_guesses` has passed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use tandem_client::{MissingData, Transaction};
+use tandem_client::{MissingData, PageHint, Transaction};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
@@ -15,6 +18,8 @@ use tandem_protocol::message::{Step, StepResult};
 use crate::commands::errors::{is_unavailable, out_of_memory};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::commands::transactional::{Abort, EvaluatedKeys, SidecarQuery};
+use crate::execution::cluster::SharedExecution;
+use crate::execution::shared::key_cache::CACHED_KEYS_MAX;
 use crate::resp::reply::RespReply;
 
 /// This many runs guess all keys. Each further one first waits for four times as many keys as the
@@ -28,9 +33,25 @@ const GUESSES_MIN: usize = 4_096;
 /// They are also checked after this many steps without a new guess, which may be an endless loop.
 const STEPS_PER_CHECK: usize = 4_096;
 
+/// A run on the cache ends when it has written this much.
+const CACHED_RUN_BYTES_MAX: usize = 4 << 20;
+
+/// Who evaluates a step.
+#[derive(Clone, Copy)]
+enum Caller {
+    /// A command that consists of steps, in a script or by itself.
+    Command,
+    Procedure,
+}
+
 /// What an evaluation needs from its connection's thread.
 pub enum ClusterRequest {
     Keys(Vec<Bytes>),
+    /// The keys that a run on the cache has used, each with its operations.
+    Predicted {
+        declared: Vec<Bytes>,
+        used: Vec<(Bytes, PageHint)>,
+    },
     Data(MissingData),
     /// Fails if a key has changed since it was read.
     CheckReads,
@@ -78,6 +99,13 @@ pub struct BufferLimits {
     pub skips_oversized_writes: bool,
 }
 
+/// The source of the guesses of a first run.
+pub struct CacheGuesses {
+    pub shared: Arc<SharedExecution>,
+    /// The keys that are read after that run, whether it has used them or not.
+    pub declared: Vec<Bytes>,
+}
+
 /// A transaction and its way to the cluster.
 pub struct BufferedKeys {
     /// `None` only after the connection has ended.
@@ -85,6 +113,8 @@ pub struct BufferedKeys {
     link: ClusterLink,
     signals: Arc<EvaluationSignals>,
     limits: BufferLimits,
+    /// Set during a run on the cache, which sends no request.
+    cache: Option<CacheGuesses>,
     /// The runs that a wrong guess has ended.
     restarts: u32,
     /// The reads that this run still waits for, before it guesses.
@@ -102,12 +132,14 @@ impl BufferedKeys {
         link: ClusterLink,
         signals: Arc<EvaluationSignals>,
         limits: BufferLimits,
+        cache: Option<CacheGuesses>,
     ) -> BufferedKeys {
         BufferedKeys {
             transaction: Some(transaction),
             link,
             signals,
             limits,
+            cache,
             restarts: 0,
             awaited_reads: 0,
             guesses_at_signal: 0,
@@ -129,6 +161,15 @@ impl BufferedKeys {
 
     /// Reads the guessed keys. If one exists, the transaction is ready for the next run.
     pub fn check_guesses(&mut self) -> Result<(), Abort> {
+        if let Some(CacheGuesses { declared, .. }) = self.cache.take() {
+            let transaction = self.transaction()?;
+            let used = transaction.used_keys().collect();
+            transaction.take_guesses();
+            transaction.restart();
+            self.steps_since_guess = 0;
+            self.request(ClusterRequest::Predicted { declared, used })?;
+            return Err(Abort::WrongGuess);
+        }
         let keys = self.transaction()?.take_guesses();
         if keys.is_empty() {
             return Ok(());
@@ -154,6 +195,16 @@ impl BufferedKeys {
     /// Reads or guesses those of the keys that were not read yet.
     fn read_or_guess(&mut self, keys: impl Iterator<Item = Bytes>) -> Result<(), Abort> {
         let transaction = self.transaction.as_deref_mut().ok_or_else(disconnected)?;
+        if let Some(CacheGuesses { shared, .. }) = &self.cache {
+            for key in keys.take(CACHED_KEYS_MAX + 1) {
+                match shared.key_cache.get(&key) {
+                    _ if transaction.has_read(&key) => {}
+                    Some(entry) => transaction.guess_cached(key, &entry.key),
+                    None => transaction.guess_absent(key),
+                }
+            }
+            return Ok(());
+        }
         if self.awaited_reads > 0 {
             let unread = Vec::from_iter(keys.filter(|key| !transaction.has_read(key)));
             if !unread.is_empty() {
@@ -178,11 +229,35 @@ impl BufferedKeys {
         Ok(())
     }
 
-    fn buffer(&mut self, step: &Step) -> Result<StepResult, Abort> {
+    /// Evaluates a step on the cache, or ends that run.
+    fn guess(&mut self, step: &Step, caller: Caller) -> Result<StepResult, Abort> {
+        if self.transaction()?.lacks_key(step) {
+            self.read_or_guess(std::iter::once(step.key.clone()))?;
+        }
+        let transaction = self.transaction()?;
+        let is_small = transaction.known_keys() <= CACHED_KEYS_MAX
+            && transaction.written_bytes() <= CACHED_RUN_BYTES_MAX;
+        let result = is_small.then(|| match (transaction.guess_step(step), caller) {
+            // A script continues past a collection whose pages are not cached, to find its other
+            // keys. A procedure relies on results that agree with each other.
+            (None, Caller::Command) => transaction.result_if_empty(step),
+            (result, _) => result,
+        });
+        result.flatten().ok_or_else(|| self.end_cached_run())
+    }
+
+    fn end_cached_run(&mut self) -> Abort {
+        self.check_guesses().expect_err("a run on the cache always counts as wrong")
+    }
+
+    fn buffer(&mut self, step: &Step, caller: Caller) -> Result<StepResult, Abort> {
         self.check_signals()?;
         self.steps_since_guess += 1;
         if self.steps_since_guess == STEPS_PER_CHECK {
             self.check_guesses()?;
+        }
+        if self.cache.is_some() {
+            return self.guess(step, caller);
         }
         let result = loop {
             match self.transaction()?.try_step(step) {
@@ -217,7 +292,7 @@ impl EvaluatedKeys for BufferedKeys {
         self.read_or_guess(unread.into_iter())?;
         let (mut results, reserved_bytes) = (Vec::with_capacity(steps.len()), self.reserved_bytes);
         for step in &steps {
-            let result = self.buffer(step)?;
+            let result = self.buffer(step, Caller::Command)?;
             // A command can name one key many times. Only a plain string is shared.
             let is_copy = matches!(result, StepResult::Collection(..))
                 || matches!(result, StepResult::Found(..)) && self.is_paged_string(&step.key);
@@ -240,6 +315,9 @@ impl EvaluatedKeys for BufferedKeys {
         }
         self.reserved_bytes = bytes;
         while let Err(missing) = self.transaction()?.try_reserve(bytes) {
+            if self.cache.is_some() {
+                return Err(self.end_cached_run());
+            }
             self.request(ClusterRequest::Data(missing))?;
         }
         Ok(())
@@ -247,12 +325,15 @@ impl EvaluatedKeys for BufferedKeys {
 
     /// A procedure has announced its keys, and waits for any other.
     fn run_step(&mut self, step: Step) -> Result<StepResult, Abort> {
-        self.buffer(&step)
+        self.buffer(&step, Caller::Procedure)
     }
 
     fn move_collection(&mut self, from: &Bytes, to: &Bytes) -> Result<bool, Abort> {
         if !self.transaction()?.kind_of(from).is_collection() {
             return Ok(false);
+        }
+        if self.cache.is_some() {
+            return Err(self.end_cached_run());
         }
         let request = ClusterRequest::CanMove { from: from.clone(), to: to.clone() };
         let can_move = matches!(self.request(request)?, ClusterAnswer::CanMove(true));
@@ -301,7 +382,8 @@ impl EvaluatedKeys for BufferedKeys {
             self.signals.should_check_reads.store(false, Relaxed);
             // A wrong guess may have led into an endless loop.
             let guesses = self.transaction()?.guesses().len();
-            if guesses == std::mem::replace(&mut self.guesses_at_signal, guesses) {
+            let is_stuck = guesses == std::mem::replace(&mut self.guesses_at_signal, guesses);
+            if is_stuck || self.cache.is_some() {
                 self.check_guesses()?;
             }
             self.request(ClusterRequest::CheckReads)?;

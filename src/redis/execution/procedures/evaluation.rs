@@ -18,17 +18,16 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, Transaction};
+use tandem_client::{Error, PageHint, Transaction};
 use tandem_os::clock::LentClock;
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::buffered_keys::{
-    BufferLimits, BufferedKeys, ClusterAnswer, ClusterLink, ClusterRequest, EvaluationSignals,
-    check_transaction_size,
+    BufferLimits, BufferedKeys, CacheGuesses, ClusterAnswer, ClusterLink, ClusterRequest,
+    EvaluationSignals, check_transaction_size,
 };
 use super::listing::{self, ListingCache};
 use crate::commands::errors::{contended, error_reply, is_unavailable, out_of_memory};
-use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
 use crate::execution::cluster::{ClusterAccess, check_buffer_space, check_reply_size};
@@ -51,8 +50,7 @@ pub enum Unit {
     EachCommand,
 }
 
-/// Each result is a reply, or a local command that has not run.
-type EvaluationResult = Result<Vec<ParsedCommand>, Abort>;
+type EvaluationResult = Result<Vec<RespReply>, Abort>;
 
 enum Message {
     Request(Box<Transaction>, ClusterRequest),
@@ -92,11 +90,33 @@ pub async fn read_in_advance(
     Ok(())
 }
 
-/// Applies commands in order.
+/// Applies commands that are not local, in order.
 pub async fn apply_all(
     runner: &CommandRunner,
     commands: Vec<BoundCommand>,
     unit: Unit,
+    transaction: &mut Transaction,
+) -> EvaluationResult {
+    apply(runner, commands, unit, None, transaction).await
+}
+
+/// Like `apply_all` for a pipeline whose sorted `declared` keys have not been read. The first run
+/// guesses all keys from the cache, so that one round trip reads them and their pages.
+pub async fn apply_from_cache(
+    runner: &CommandRunner,
+    commands: Vec<BoundCommand>,
+    declared: Vec<Bytes>,
+    transaction: &mut Transaction,
+) -> EvaluationResult {
+    let cache = CacheGuesses { shared: runner.cluster.shared.clone(), declared };
+    apply(runner, commands, Unit::EachCommand, Some(cache), transaction).await
+}
+
+async fn apply(
+    runner: &CommandRunner,
+    commands: Vec<BoundCommand>,
+    unit: Unit,
+    cache: Option<CacheGuesses>,
     transaction: &mut Transaction,
 ) -> EvaluationResult {
     let cluster = &runner.cluster;
@@ -119,7 +139,7 @@ pub async fn apply_all(
     };
     let signals = CancelOnDrop(Arc::default());
     let lent = Box::new(std::mem::replace(transaction, runner.session.transaction()));
-    let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits));
+    let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits, cache));
     let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
     let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
     let reply_limits = ReplyLimits {
@@ -139,11 +159,11 @@ pub async fn apply_all(
         RespReply::no_effect(format!("not applied: cannot start a thread: {error}"))
     })?;
     let mut serving = pin!(async {
-        let mut cache = ListingCache::default();
+        let mut listings = ListingCache::default();
         loop {
             match inbox.receive().await {
                 Message::Request(mut lent, request) => {
-                    let answer = Box::pin(serve(runner, &mut lent, &mut cache, request)).await;
+                    let answer = Box::pin(serve(runner, &mut lent, &mut listings, request)).await;
                     let clock = LentClock::of_current_thread();
                     answers
                         .send((lent, answer, clock))
@@ -173,6 +193,9 @@ async fn serve(
     let failed = |error| read_failed(&runner.cluster, &error);
     match request {
         ClusterRequest::Keys(keys) => read_in_advance(&runner.cluster, keys, transaction).await?,
+        ClusterRequest::Predicted { declared, used } => {
+            read_predicted(&runner.cluster, declared, used, transaction).await?;
+        }
         ClusterRequest::Data(missing) => transaction.fetch(&missing).await.map_err(failed)?,
         ClusterRequest::CheckReads => transaction.check_reads().await.map_err(failed)?,
         ClusterRequest::CanMove { from, to } => {
@@ -193,6 +216,33 @@ async fn serve(
     }
     check_transaction_size(transaction, runner.cluster.options.transaction_bytes_max)?;
     if transaction.is_stale() { Err(contended()) } else { Ok(ClusterAnswer::Done) }
+}
+
+/// Reads the sorted `declared` keys, together with those that a run on the cache has `used`.
+async fn read_predicted(
+    cluster: &ClusterAccess,
+    declared: Vec<Bytes>,
+    used: Vec<(Bytes, PageHint)>,
+    transaction: &mut Transaction,
+) -> Result<(), RespReply> {
+    cluster.shared.key_cache.add_hints(&declared, transaction);
+    let mut keys = declared.clone();
+    for (key, hint) in used {
+        transaction.expect(&key, hint);
+        keys.extend(declared.binary_search(&key).is_err().then_some(key));
+    }
+    // The cache may be outdated, so the commands may not need the undeclared keys. Those must
+    // neither fail them, nor delay them for long, nor use up the transaction's limit.
+    if keys.len() > declared.len() {
+        let read = read_in_advance(cluster, keys, transaction);
+        let result = tokio::time::timeout(cluster.stall_timeout() / 2, read).await;
+        let is_large = transaction.read_bytes() > cluster.options.transaction_bytes_max / 16;
+        if is_large || !matches!(result, Ok(Ok(()))) {
+            transaction.discard_read_ahead();
+            cluster.shared.key_cache.remove(declared.iter());
+        }
+    }
+    read_in_advance(cluster, declared, transaction).await
 }
 
 fn buffer_of(evaluation: &mut Evaluation) -> &mut BufferedKeys {
@@ -244,10 +294,6 @@ fn run_once(
         let result;
         (result, evaluation) = match command {
             _ if let Some(error) = stopped.get(&results.len()) => (Ok(error.clone()), evaluation),
-            ParsedCommand::Local(..) => {
-                results.push(command.clone());
-                continue;
-            }
             command => crate::script::evaluate(command, *database, evaluation),
         };
         match result {
@@ -262,7 +308,7 @@ fn run_once(
                 if let Err(abort) = kept {
                     return (Err(abort), evaluation);
                 }
-                results.push(ParsedCommand::Reply(reply));
+                results.push(reply);
             }
             Err(ref abort @ (Abort::ScriptLimit(ref error) | Abort::Killed(ref error)))
                 if is_group

@@ -13,9 +13,7 @@ use tandem_client::Transaction;
 use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
-use super::at_primary;
-use super::dry_run;
-use super::evaluation::{Unit, apply_all, read_in_advance};
+use super::evaluation::{Unit, apply_all, apply_from_cache, read_in_advance};
 use super::optimistic::{HeldKeys, LOCKED_KEYS_MAX};
 use crate::commands::errors::{cancelled, contended, is_unavailable};
 use crate::commands::parsed::ParsedCommand;
@@ -38,19 +36,15 @@ enum GroupRole<'a> {
 
 /// Runs consecutive scripts and procedures of one connection, and returns a result for each.
 pub async fn run(runner: &CommandRunner, commands: Vec<ParsedCall>) -> Vec<CommandResult> {
-    let mut results = at_primary::run_pipeline(runner, &commands).await;
-    let mut rest = OptimisticCommands::default();
-    for (call, command) in commands.into_iter().skip(results.len()) {
-        rest.keys.extend(runner.cluster.stored_keys(&call));
-        rest.commands.push((command, call.database));
+    let mut own = OptimisticCommands::default();
+    for (call, command) in commands {
+        own.keys.extend(runner.cluster.stored_keys(&call));
+        own.may_write |= match &command {
+            ParsedCommand::Eval(script) => !script.is_read_only,
+            _ => call.spec.is_write,
+        };
+        own.commands.push((command, call.database));
     }
-    if !rest.commands.is_empty() {
-        results.extend(Box::pin(run_in_sidecar(runner, rest)).await);
-    }
-    results
-}
-
-async fn run_in_sidecar(runner: &CommandRunner, mut own: OptimisticCommands) -> Vec<CommandResult> {
     own.sets = runner.cluster.sets_of(&own.keys);
     own.recent_sets = runner.recent_sets.borrow().clone();
     own.recipients = runner.session.recipients().to_vec();
@@ -82,7 +76,8 @@ pub async fn run_oversized(runner: &CommandRunner, command: ParsedCommand) -> Co
         .collect();
     let held = HeldKeys::lock(&runner.cluster, keys).await?;
     // The keys of its steps have their database already.
-    GroupRunner { runner, held }.run_one((command, Database::DEFAULT)).await
+    let may_write = command.has_write_step();
+    GroupRunner { runner, held }.run_one((command, Database::DEFAULT), may_write).await
 }
 
 async fn await_role<'a>(runner: &'a CommandRunner, own: &OptimisticCommands) -> GroupRole<'a> {
@@ -122,7 +117,7 @@ impl GroupRunner<'_> {
         self.held.sets.extend(parts.iter().flat_map(|part| &part.sets));
         let count = parts.iter().map(|part| part.commands.len()).sum();
         let mut results = match self.run_together(&parts).await {
-            Ok(replies) => Some(Vec::from_iter(replies.into_iter().map(Ok)).into_iter()),
+            Ok(results) => Some(results.into_iter()),
             Err(error @ RespReply::Error(Failure::Unknown(_))) => {
                 Some(vec![Err(error); count].into_iter())
             }
@@ -142,30 +137,30 @@ impl GroupRunner<'_> {
     /// Runs the connection's commands without those of other connections.
     async fn run_own(&mut self, own: &OptimisticCommands) -> Vec<CommandResult> {
         match self.run_together(&[own]).await {
-            Ok(replies) => replies.into_iter().map(Ok).collect(),
+            Ok(results) => results,
             // Nothing was applied, and the cause may concern only one command.
             Err(error) if own.commands.len() > 1 && !is_unavailable(&error) => {
-                self.run_each(own.commands.clone()).await
+                self.run_each(own).await
             }
             Err(error) => vec![Err(error); own.commands.len()],
         }
     }
 
     /// Runs each command as its own transaction. None runs after a timeout (rule 44).
-    async fn run_each(&mut self, commands: Vec<BoundCommand>) -> Vec<CommandResult> {
-        let mut results: Vec<CommandResult> = Vec::with_capacity(commands.len());
-        for command in commands {
+    async fn run_each(&mut self, own: &OptimisticCommands) -> Vec<CommandResult> {
+        let mut results: Vec<CommandResult> = Vec::with_capacity(own.commands.len());
+        for command in &own.commands {
             results.push(match results.last() {
                 Some(Err(error)) if is_unavailable(error) => Err(cancelled()),
-                _ => self.run_one(command).await,
+                _ => self.run_one(command.clone(), own.may_write).await,
             });
         }
         results
     }
 
-    async fn run_one(&mut self, command: BoundCommand) -> CommandResult {
-        let alone = OptimisticCommands { commands: vec![command], ..Default::default() };
-        self.run_together(&[&alone]).await.map(|mut replies| replies.remove(0))
+    async fn run_one(&mut self, command: BoundCommand, may_write: bool) -> CommandResult {
+        let alone = OptimisticCommands { commands: vec![command], may_write, ..Default::default() };
+        self.run_together(&[&alone]).await?.remove(0)
     }
 
     /// Runs the commands of one or more connections in one transaction. With several, it fails with
@@ -173,7 +168,7 @@ impl GroupRunner<'_> {
     async fn run_together(
         &mut self,
         parts: &[&OptimisticCommands],
-    ) -> Result<Vec<RespReply>, RespReply> {
+    ) -> Result<Vec<CommandResult>, RespReply> {
         let runner = self.runner;
         let cluster = &runner.cluster;
         let is_shared = parts.len() > 1;
@@ -181,17 +176,18 @@ impl GroupRunner<'_> {
         let keys = Vec::from_iter(keys.into_iter().cloned());
         let is_foreign = |set: &KeySet| parts.iter().any(|part| !part.may_depend_on(*set));
         let commands = || parts.iter().flat_map(|part| &part.commands).cloned().collect();
-        let prediction = dry_run::predict(runner, &keys, commands()).await;
-        let mut all = parts.iter().flat_map(|part| &part.commands);
-        let may_write = prediction.writes || all.any(|(command, _)| is_writing_script(command));
-        // A retry reads the keys of the previous attempt instead.
-        let prediction = Cell::new(Some(prediction));
+        let may_write = parts.iter().any(|part| part.may_write);
+        // A retry reads the keys of the previous attempt instead. Without locks, a key set may be
+        // down, and an evaluation must not keep its thread while it waits for declared keys.
+        let uses_cache =
+            Cell::new(self.held.has_locks() && cluster.shared.key_cache.has_any(&keys));
         let apply = async |transaction: &mut Transaction| {
-            if let Some(prediction) = prediction.take() {
-                prediction.read(runner, &keys, transaction).await;
-            }
-            read_in_advance(cluster, keys.clone(), transaction).await?;
-            let results = apply_all(runner, commands(), Unit::EachCommand, transaction).await?;
+            let results = if uses_cache.take() {
+                apply_from_cache(runner, commands(), keys.clone(), transaction).await?
+            } else {
+                read_in_advance(cluster, keys.clone(), transaction).await?;
+                apply_all(runner, commands(), Unit::EachCommand, transaction).await?
+            };
             // A script may have used keys that it did not declare.
             let sets = cluster.sets_of(transaction.committed_keys());
             if !is_shared {
@@ -208,13 +204,8 @@ impl GroupRunner<'_> {
                 .with_commit_timeout(cluster.options.timeout)
                 .with_recipients(parts.iter().flat_map(|part| part.recipients.clone()));
         }
-        let results =
+        let outcome =
             self.held.commit_with_retries(&session, &BTreeMap::new(), may_write, apply).await?;
-        let results = results.expect("no key is watched").into_iter();
-        Ok(results.map(|result| result.reply(&mut std::iter::empty())).collect())
+        Ok(outcome.into_results(parts.iter().map(|part| part.commands.len()).sum()))
     }
-}
-
-fn is_writing_script(command: &ParsedCommand) -> bool {
-    matches!(command, ParsedCommand::Eval(script) if !script.is_read_only)
 }

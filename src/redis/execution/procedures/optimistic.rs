@@ -7,24 +7,26 @@
 //!
 //! The commit validates all reads, also if nothing was written or a script has failed.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::{Commit, Error, Only, Session, Transaction, TransactionAttempts};
+use tandem_client::{Commit, Error, Session, Transaction, TransactionAttempts};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
-use super::at_primary;
+use super::Outcome;
 use super::evaluation::{Unit, apply_all, read_in_advance};
 use crate::commands::errors::{commit_failed, contended, error_reply};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::transactional::Abort;
 use crate::commands::{CommandCall, CommandFlag};
 use crate::execution::cluster::ClusterAccess;
-use crate::execution::runner::CommandRunner;
+use crate::execution::runner::{CommandRunner, WatchGuards};
+use crate::execution::shared::declined_scripts::ParsedCall;
 use crate::execution::shared::key_cache::Contention;
 use crate::execution::shared::key_locks::KeyLock;
 use crate::execution::shared::offload::offload;
@@ -40,24 +42,20 @@ const LARGE_BYTES_MIN: usize = 4 << 20;
 /// A transaction gets this many attempts even if they take longer than the timeout.
 const ATTEMPTS_MIN: u32 = 4;
 
-/// For each command, its reply or a local command that has not run. `None` if a guard does not
-/// hold.
-pub type TransactionResults = Option<Vec<ParsedCommand>>;
-
-/// Runs commands atomically, and retries conflicts until the timeout. Each attempt parses them
-/// again, because an absolute expiry time is converted to a TTL.
-pub async fn run_calls(
+/// Runs commands atomically, and retries conflicts until the timeout.
+pub async fn run(
     runner: &CommandRunner,
-    calls: &[CommandCall],
-    guards: &BTreeMap<Bytes, Only>,
-) -> Result<TransactionResults, RespReply> {
+    commands: Vec<ParsedCall>,
+    guards: &WatchGuards,
+) -> Result<Outcome, RespReply> {
     let CommandRunner { cluster, session, .. } = runner;
-    if let Some(results) = Box::pin(at_primary::run_transaction(runner, calls, guards)).await? {
-        return Ok(results);
-    }
+    let (calls, parsed): (Vec<CommandCall>, Vec<ParsedCommand>) = commands.into_iter().unzip();
+    // Each attempt parses the commands again, because an absolute expiry time is converted to a
+    // TTL. But a script must not exist before the `SCRIPT LOAD` that follows it.
+    let parsed = Cell::new(calls.iter().any(CommandCall::changes_scripts).then_some(parsed));
     // A key that is overwritten first need not be read.
     let mut is_read = BTreeMap::new();
-    for call in calls {
+    for call in &calls {
         for key in cluster.stored_keys(call) {
             is_read.entry(key).or_insert(!call.spec.has(CommandFlag::Overwrites));
         }
@@ -71,7 +69,11 @@ pub async fn run_calls(
         cluster.shared.key_cache.add_hints(&read_keys, transaction);
         read_in_advance(cluster, read_keys.clone(), transaction).await?;
         let databases = calls.iter().map(|call| call.database);
-        let commands = cluster.parse_all(calls).await.into_iter().zip(databases).collect();
+        let commands = match parsed.take() {
+            Some(commands) => commands,
+            None => cluster.parse_all(&calls).await,
+        };
+        let commands = commands.into_iter().zip(databases).collect();
         apply_all(runner, commands, Unit::AllCommands, transaction).await
     };
     let may_write = calls.iter().any(|call| call.spec.is_write);
@@ -120,10 +122,10 @@ impl<'a> HeldKeys<'a> {
     pub async fn commit_with_retries(
         &mut self,
         session: &Session,
-        guards: &BTreeMap<Bytes, Only>,
+        guards: &WatchGuards,
         may_write: bool,
-        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, Abort>,
-    ) -> Result<TransactionResults, RespReply> {
+        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<RespReply>, Abort>,
+    ) -> Result<Outcome, RespReply> {
         let cluster = self.cluster;
         let guarded = |mut transaction: Transaction| {
             guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
@@ -173,12 +175,12 @@ impl<'a> HeldKeys<'a> {
                 .map_err(|error| results.as_ref().err().cloned().unwrap_or(error_reply(&error)))?;
             cluster.shared.key_locks.clear_suspicion(&self.sets);
             if has_committed {
-                return results.map(Some);
+                return Ok(Outcome::Finished(results?.into_iter().map(Ok).collect()));
             }
             let check_guards = Box::pin(guarded(session.transaction()).commit());
             let checked = self.release_on_stall(check_guards).await;
             if checked.map_err(|error| commit_failed(&error))? == Commit::Conflict {
-                return Ok(None);
+                return Ok(Outcome::GuardFailed);
             }
             (conflicts, contention) = (conflicts + 1, Contention::AFTER_CONFLICT);
             let is_overdue = clock::now() >= self.deadline;

@@ -63,6 +63,11 @@ impl KeyCache {
         self.0.get(key)
     }
 
+    /// Whether a transaction that declares `keys` can start from the cache.
+    pub fn has_any(&self, keys: &[Bytes]) -> bool {
+        keys.len() <= CACHED_KEYS_MAX && keys.iter().any(|key| self.get(key).is_some())
+    }
+
     pub fn contention<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Contention {
         let entries = keys.filter_map(|key| self.get(key));
         Contention(entries.map(|entry| entry.contention).max().unwrap_or(0))

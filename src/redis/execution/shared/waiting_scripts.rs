@@ -36,6 +36,7 @@ pub type BoundCommand = (ParsedCommand, Database);
 #[derive(Clone, Debug, Default)]
 pub struct OptimisticCommands {
     pub commands: Vec<BoundCommand>,
+    pub may_write: bool,
     /// The keys that the commands declare.
     pub keys: BTreeSet<Bytes>,
     /// The key sets of `keys`.
