@@ -9,12 +9,14 @@ mod summary;
 use std::panic::catch_unwind;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Parser;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_sim::random::features::{Feature, Features};
@@ -174,6 +176,7 @@ struct Shared {
     options: SimulationOptions,
     next: AtomicU64,
     stop: AtomicBool,
+    is_interrupted: Arc<AtomicBool>,
     summary: Mutex<Summary>,
 }
 
@@ -204,18 +207,25 @@ fn run(arguments: Arguments) -> Result<bool> {
         options,
         next: AtomicU64::new(first),
         stop: AtomicBool::new(false),
+        is_interrupted: Arc::default(),
         summary: Mutex::new(Summary::new(first, jobs)),
     };
+    // The first signal lets the current seeds finish, and a second one ends the process.
+    for signal in [SIGINT, SIGTERM] {
+        flag::register_conditional_default(signal, shared.is_interrupted.clone())?;
+        flag::register(signal, shared.is_interrupted.clone())?;
+    }
     thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(|| work(&shared))).collect();
         let ends = workers.into_iter().map(|it| it.join().expect("a run does not panic"));
         ends.collect::<Result<Vec<()>>>()
     })?;
-    let Shared { arguments, summary, .. } = shared;
+    let Shared { arguments, summary, is_interrupted, .. } = shared;
     let mut summary = summary.into_inner().expect("no run panicked");
     let enough = summary.failovers >= FAILOVERS_COVERED;
     summary.demand(arguments.least.unwrap_or(if enough { 20 } else { 0 }));
     summary.print(json);
+    ensure!(!is_interrupted.load(Ordering::Relaxed), "it was interrupted");
     Ok(summary.holds())
 }
 
@@ -223,7 +233,7 @@ fn run(arguments: Arguments) -> Result<bool> {
 fn work(shared: &Shared) -> Result<()> {
     let arguments = &shared.arguments;
     let began = clock::now();
-    while !shared.stop.load(Ordering::Relaxed) {
+    while !shared.stop.load(Ordering::Relaxed) && !shared.is_interrupted.load(Ordering::Relaxed) {
         let seed = shared.next.fetch_add(1, Ordering::Relaxed);
         let twice = seed.is_multiple_of(TWICE);
         let options = SimulationOptions { hash: twice, ..shared.options };
