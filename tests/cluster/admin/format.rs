@@ -105,7 +105,7 @@ fn a_cluster_is_at_format_3_whatever_its_file_says_and_refuses_older_servers() {
     assert_eq!((code, serde_json::from_str(&text).ok()), (Some(0), Some(expected)), "{text}");
     for peer in [None, Some(tandem_local::testbed::member(&status.servers[1]))] {
         let error = connect_older(&cluster, peer).map(drop).expect_err("it is too old");
-        assert!(error.contains("0.2.0"), "{error}");
+        assert!(error.contains("the cluster needs format 3"), "{error}");
     }
     until_healthy(&client(&cluster));
 }

@@ -7,9 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tandem::client::{
-    AttachAnswer, Error, KeySet, NotDone, Only, Refusal, Ttl, WatchEvent, WatchFrom, block_on,
-};
+use tandem::client::{AttachAnswer, Error, KeySet, Only, Ttl, WatchEvent, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, key_in};
 
 use super::{
@@ -194,15 +192,13 @@ fn a_large_lease_is_listed_and_revoked_completely() {
 }
 
 #[test]
-fn an_oversized_attach_reports_the_limit_in_the_released_field() {
+fn an_attach_may_exceed_a_batch() {
     let (_made, session) = start();
     let mut lease = grant(&session, "web");
     let key = |index| key_in(KeySet(1), ClusterSpec::default().key_sets, &format!("key/{index}"));
     let items = (0..10).map(|index| (key(index), vec![b'v'; 1 << 20]));
-    let error = block_on(lease.put_all(items)).expect_err("it exceeds a batch");
-    let bytes_max = error.size_limit().expect("a limit on bytes");
-    let released = NotDone::Refused(Refusal::ValueTooLarge { bytes_max });
-    assert!(matches!(&error, Error::NotDone { why, .. } if *why == released), "{error:?}");
+    assert_eq!(block_on(lease.put_all(items)), Ok(true));
+    assert_eq!(keys(&find(&session, "web")).len(), 10);
 }
 
 #[test]

@@ -186,23 +186,21 @@ fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     let cluster = open_and_verify("d42ed80", D42ED80_SETTINGS);
     unpack("d42ed80", cluster.directory(), &["archive"]);
     let archive = cluster.directory().join("archive");
-    // Nothing was written since its last checkpoint, so the segment continues without a gap.
-    let archiver = archiving_until(&cluster, &archive, "000001");
+    // A segment of format 1 has no room for system rows, so a new one starts.
+    let archiver = archiving_until(&cluster, &archive, "000002");
     let verify = || {
         let mut command = cluster.client(ADMIN);
         json_lines(&output(command.args(["admin", "verify-backup", "-o", "json"]).arg(&archive)))
     };
-    wait::until("a new checkpoint", Duration::from_secs(60), || {
-        let ranges = verify();
-        if ranges[0]["to"] != LAST_MOMENT { Ok(()) } else { Err(format!("{ranges:?}")) }
-    });
     output(cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
     let (code, log) = stop(archiver);
     assert_eq!(code, Some(0), "{log}");
-    let first = &verify()[0];
-    assert_eq!(first["from"], "2026-12-26T06:08:32.146Z");
-    assert_eq!((&first["changes"], &first["end"]), (&json!(892), &json!("closed")));
+    let [old, new] = &verify()[..] else { panic!("two ranges") };
+    assert_eq!(old["from"], "2026-12-26T06:08:32.146Z");
+    assert_eq!((&old["changes"], &old["to"]), (&json!(891), &json!(LAST_MOMENT)));
+    assert_eq!(new["end"], "closed");
     assert_restores(&archive, &[], &scan(&cluster));
+    assert_restores(&archive, &["--at", LAST_MOMENT], &expected("d42ed80"));
 }
 
 /// All keys and collections of all databases, with the fields that 0.1.2 exported.

@@ -222,6 +222,8 @@ fn no_transaction_fails_on_a_hot_key() {
     let connect = |options| {
         let sidecar = Sidecar::start(&cluster, options);
         let connections: Vec<Redis> = (0..CONNECTIONS / 2).map(|_| sidecar.connect()).collect();
+        // The sidecar still looks at the file just after it has started to listen.
+        sidecar.connect().ask(&["PING"]);
         std::fs::remove_file(&sidecar.socket).expect("the socket exists");
         (sidecar, connections)
     };
