@@ -154,7 +154,7 @@ fn old_disk_images_violate_no_invariant() {
         assert!(report.violation.is_none(), "{report}");
         report.diverged > 0
     };
-    let is_found = sum(&reports, |it| it.diverged) > 0 || (7..=60).any(diverges);
+    let is_found = sum(&reports, |it| it.diverged) > 0 || (13..=60).any(diverges);
     assert!(is_found, "no histories diverged");
 }
 

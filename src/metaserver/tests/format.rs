@@ -102,15 +102,15 @@ fn the_format_is_durable_before_a_server_is_admitted_although_others_are_down() 
         cluster.slow_disk = true;
         cluster.start(ServerId(1));
         confirm(&mut cluster, 1);
-        cluster.run(SETTLED);
+        // This outlasts the wait for a second wall clock.
+        cluster.run(SETTLED.scaled(3, 1));
         assert!(!cluster.meta.has_outdated_format());
         assert_eq!((admissions(&cluster), has_guard(&cluster)), (0, false));
 
         cluster.slow_disk = false;
         cluster.finish_writing();
-        cluster.run(SETTLED);
         assert!(has_guard(&cluster));
-        assert_ne!(admissions(&cluster), 0);
+        cluster.until("the server is admitted", |it| admissions(it) > 0);
         let done = FormatStatus { version: LATEST, blockers: Vec::new(), pending: Vec::new() };
         assert_eq!(cluster.ask(ClusterRequest::FinalizeFormat), ClusterAnswer::Format(done));
     }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use super::keyspace;
+use super::procedures::{self, Atomicity};
+use super::runner::{CommandResult, CommandRunner};
 use crate::commands::CommandCall;
 use crate::commands::errors::error_reply;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::plan::{Mode, Route, StepsStrategy, plan};
-
-use super::keyspace;
-use super::procedures::{self, Atomicity};
-use super::runner::{CommandResult, CommandRunner};
 
 /// Runs a command that is not local, without blocking and without sharing its commit.
 pub async fn run_alone(

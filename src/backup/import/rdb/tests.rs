@@ -118,13 +118,14 @@ fn what_cannot_be_imported_is_named() {
     assert_contain(
         &read(include_bytes!("fixtures/unsupported.rdb")),
         &[
-            "fine=value",
-            "#!lua name=library",
             r"$'\x00tandem{db0}/'=value",
+            "#!lua name=library",
+            "fine=value",
             "'high' in database 16: it is in a database above 15",
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",
             "'session' in database 0: it has fields with a TTL",
+            "note: the functions replace the shared ones",
             "visitors=$'HYLL",
         ],
     );

@@ -8,13 +8,12 @@ use tandem_session::coordinator::TransactionLimits;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{ParsedCommand, ReplyAggregation};
 use crate::commands::reply_format::ReplyFormat;
+use crate::execution::runner::{CommandResult, CommandRunner};
 use crate::execution::shared::offload::build_reply;
 use crate::execution::shared::pipelines::{execute_unreserved, needs_reservation};
 use crate::execution::steps::coalescing::CoalescedCommands;
 use crate::execution::steps::lease_ttls::LeaseTtlResolver;
 use crate::resp::reply::RespReply;
-
-use crate::execution::runner::{CommandResult, CommandRunner};
 
 impl CommandRunner {
     pub(in crate::execution) async fn send(&self, command: KeyCommand) -> CommandResult {

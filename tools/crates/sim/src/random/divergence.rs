@@ -24,8 +24,9 @@ use crate::{ClientId, Node};
 /// Keys of each key set: enough for some of them to be written in one of the histories only.
 const KEYS: usize = 6;
 
-/// Long enough for the metaserver to continue without the servers that stay down.
-const ALONE: Span = Span::from_millis(8_000);
+/// Long enough for the metaserver to continue without the servers that stay down, and without a
+/// second wall clock (rule 78).
+const ALONE: Span = Span::from_millis(20_000);
 
 /// How long a write may take.
 const WRITE_TIMEOUT: Span = Span::from_millis(400);
