@@ -2,7 +2,8 @@
 //! that a check detects it.
 //!
 //! Mutants exist only in builds with the feature `mutants`, which releases do not enable. One such
-//! build contains all mutants, and each thread selects one at run time. Without the feature,
+//! build contains all mutants, and each thread selects one at run time. `TANDEM_MUTANT` names the
+//! mutant with which every thread starts, so that any test can run with a bug. Without the feature,
 //! `planted` is constantly false and the compiler removes the mutated code.
 
 /// Declares every mutant with its name and with the rule that it breaks.
@@ -17,6 +18,12 @@ macro_rules! mutants {
         impl Mutant {
             /// All mutants, in declaration order.
             pub const ALL: &[Mutant] = &[$(Mutant::$mutant,)*];
+
+            /// The mutant that has this `name`.
+            #[must_use]
+            pub fn named(name: &str) -> Option<Mutant> {
+                Mutant::ALL.iter().copied().find(|mutant| mutant.name() == name)
+            }
 
             /// The mutant's name on the command line.
             #[must_use]
@@ -507,7 +514,12 @@ mod chosen {
     use super::Mutant;
 
     thread_local! {
-        static CHOSEN: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static CHOSEN: Cell<Option<Mutant>> = Cell::new(from_environment());
+    }
+
+    fn from_environment() -> Option<Mutant> {
+        let name = std::env::var("TANDEM_MUTANT").ok()?;
+        Some(Mutant::named(&name).unwrap_or_else(|| panic!("no mutant is called {name}")))
     }
 
     /// Selects the mutant for the state machines on this thread, or disables mutation.

@@ -9,21 +9,20 @@ use tandem_protocol::message::{
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, LossEpoch};
+use tandem_sim::clients::collections::standalone;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
 use tandem_sim::{World, WorldSettings};
 
-const TIMEOUT: Span = Span::from_millis(20_000);
+use crate::world::{Scripted, start_healthy};
 
 #[test]
 fn a_key_is_deleted_although_its_lease_does_not_list_it() {
-    let mut world = World::new(WorldSettings::quiet(3, 2, 2), 1, Trace::default());
+    let mut world = start_healthy(WorldSettings::quiet(3, 2, 2));
     // The invariants reject this state, unless data was lost.
     world.is_checked = false;
-    world.start_all();
-    assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));
     let client = world.add_client(None, None);
     let (set, lease) = (KeySet(0), LeaseId { set: KeySet(1), nonce: 7 });
     let (kind, value) = (LeaseKind::Named, "holder".into());
@@ -31,13 +30,8 @@ fn a_key_is_deleted_although_its_lease_does_not_list_it() {
     let acquire = LeaseCommand { key: key_in(lease.set, 2, "lease"), nonce: lease.nonce, action };
     let action = StepAction::PutWithLease { value: "x".into(), lease };
     let steps = vec![Step { key: key_in(set, 2, "a"), action }];
-    let attach = BatchCommand {
-        batch: Batch { conditions: Vec::new(), steps },
-        role: BatchRole::Standalone,
-    };
-    world.submit(client, Command::Lease(Box::new(acquire)), TIMEOUT);
-    world.submit(client, Command::Batch(Box::new(attach)), TIMEOUT);
-    assert!(world.run_until(TIMEOUT, |it| it.clients[&client].running.outcomes.len() == 2));
+    world.call(client, Command::Lease(Box::new(acquire)));
+    world.call(client, standalone(steps));
 
     // The operator repeats the request until it has taken effect.
     let is_raised = (0..20).any(|_| {
@@ -49,6 +43,5 @@ fn a_key_is_deleted_although_its_lease_does_not_list_it() {
     assert!(world.truth.state(lease.set).holds(lease.nonce));
     assert_eq!(world.truth.state(set).keys.len(), 1, "the key lives as long as its lease");
 
-    let is_deleted = world.run_until(TIMEOUT, |it| it.truth.state(set).keys.is_empty());
-    assert!(is_deleted, "the key has outlived its lease");
+    world.until("the deletion of the key", |world| world.truth.state(set).keys.is_empty());
 }

@@ -13,26 +13,19 @@ use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
 use tandem_sim::{ClientId, World, WorldSettings};
 
+use crate::world::{Scripted, start_healthy};
+
 const SETS: u16 = 24;
 
 /// The longest pause that a handover may cause for a write to its key set.
 const PAUSE_MAX: Span = Span::from_millis(25);
-
-/// Far longer than any acceptable pause.
-const TIMEOUT: Span = Span::from_millis(10_000);
 
 /// Writes to `set` once, and returns how long it took.
 fn write(world: &mut World, client: ClientId, set: KeySet) -> Span {
     let key = key_in(set, SETS, "written");
     let started = world.now();
     let put = Command::Put { key, value: Value::from_static(b"value") };
-    let operation = world.submit(client, put, TIMEOUT);
-    let known = |world: &World| {
-        let running = &world.clients.get(&client).expect("a client").running;
-        running.outcomes.get(&operation).cloned()
-    };
-    world.run_until(TIMEOUT, |world| known(world).is_some());
-    assert!(matches!(known(world), Some(SessionCallOutcome::Done(_))), "{:?}", known(world));
+    world.call(client, put);
     world.now().since(started)
 }
 
@@ -48,12 +41,10 @@ fn a_planned_handover_waits_for_one_sync() {
     let mut longest = Span::ZERO;
     // Each run observes another key set, because a write only meets the pause of its own.
     for round in 0..4 {
-        let mut world = World::new(settings.clone(), 1, Trace::default());
-        world.start_all();
-        world.run_until(TIMEOUT, |world| healed::obstacle(world).is_none());
+        let mut world = start_healthy(settings.clone());
         let client = world.add_client(None, None);
         let led = (0..SETS).map(KeySet).filter(|&it| primary_of(&world, it) == Some(ServerId(1)));
-        let set = led.clone().nth(round * led.count() / 4).expect("server 1 primary_of key sets");
+        let set = led.clone().nth(round * led.count() / 4).expect("server 1 is a primary");
         write(&mut world, client, set);
         world.ask_to_stop(ServerId(1));
         while primary_of(&world, set) == Some(ServerId(1)) {

@@ -19,7 +19,7 @@ use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
 use tandem_sim::{World, WorldSettings};
 
-const TIMEOUT: Span = Span::from_millis(10_000);
+use crate::world::{Scripted, start_healthy};
 
 /// A prepare in the first of two key sets.
 fn prepare(step: Step) -> Command {
@@ -55,18 +55,12 @@ fn a_prepare_at_the_limit_of_intents_conflicts_without_a_lease() {
 
 #[test]
 fn a_locked_key_does_not_expire_early_after_the_clock_has_moved_back() {
-    let mut world = World::new(WorldSettings::quiet(3, 2, 2), 1, Trace::default());
-    world.start_all();
-    assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));
+    let mut world = start_healthy(WorldSettings::quiet(3, 2, 2));
     let (client, set) = (world.add_client(None, None), KeySet(0));
     let key = key_in(set, 2, "a");
     let put = Command::PutWithTtl { key: key.clone(), value: "x".into(), ttl_ms: 100 };
-    for command in [put, prepare(Step::get(key.clone()))] {
-        let id = world.submit(client, command, TIMEOUT);
-        assert!(
-            world.run_until(TIMEOUT, |it| it.clients[&client].running.outcomes.contains_key(&id))
-        );
-    }
+    world.call(client, put);
+    world.call(client, prepare(Step::get(key)));
     world.run(Span::from_millis(200));
     assert_eq!(world.truth.state(set).intents.len(), 1, "the expiry waits for the shared lock");
 
@@ -78,7 +72,6 @@ fn a_locked_key_does_not_expire_early_after_the_clock_has_moved_back() {
     let earlier = TtlClock::from_wall_clock(ahead_ms - 2_000);
     worker.handle(now, WorkerInput::InheritClock(earlier), &mut Vec::new());
 
-    let has_expired = world.run_until(TIMEOUT, |it| it.truth.state(set).keys.is_empty());
-    assert_eq!(world.violation, None);
-    assert!(has_expired);
+    world.until("the expiry", |world| world.truth.state(set).keys.is_empty());
+    world.assert_sound();
 }

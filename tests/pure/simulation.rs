@@ -111,34 +111,8 @@ fn full_and_drained_servers_give_up_replicas() {
 }
 
 #[test]
-fn placement_that_ignores_reported_sizes_is_detected() {
-    use tandem_protocol::mutants::{Mutant, plant};
-
-    let options = SimulationOptions { failovers: 3, hash: false, ..only([Feature::Space]) };
-    for (mutant, check) in [(Mutant::SizeFromDiskUsage, "healed"), (Mutant::SizesAveraged, "fits")]
-    {
-        plant(Some(mutant));
-        let violation = (1..=60).find_map(|seed| simulate(seed, options).violation);
-        plant(None);
-        assert_eq!(violation.map(|it| it.invariant), Some(check), "{}", mutant.name());
-    }
-}
-
-#[test]
-fn wrong_counts_are_detected() {
-    use tandem_protocol::mutants::{Mutant, plant};
-
-    let options = SimulationOptions { hash: false, ..only([Feature::Counts, Feature::CrossShard]) };
-    run(3, options);
-    for (mutant, check) in [
-        (Mutant::CountIncludesWindow, "linearizable"),
-        (Mutant::CountPassesIntent, "commits-visible"),
-    ] {
-        plant(Some(mutant));
-        let violation = (1..=60).find_map(|seed| simulate(seed, options).violation);
-        plant(None);
-        assert_eq!(violation.map(|it| it.invariant), Some(check), "{}", mutant.name());
-    }
+fn counts_are_linearizable() {
+    run(3, only([Feature::Counts, Feature::CrossShard]));
 }
 
 #[test]
@@ -158,16 +132,30 @@ fn old_disk_images_violate_no_invariant() {
     assert!(is_found, "no histories diverged");
 }
 
-#[test]
-fn a_takeover_without_a_grace_period_is_detected() {
-    use tandem_protocol::mutants::{Mutant, plant};
+/// Runs short worlds, which must hold every invariant.
+fn check(seeds: std::ops::Range<u64>, options: SimulationOptions) {
+    for seed in seeds {
+        let report = simulate(seed, SimulationOptions { hash: false, ..options });
+        assert!(report.violation.is_none(), "{report}");
+    }
+}
 
-    let options = SimulationOptions { failovers: 20, hash: false, ..only([Feature::Majority]) };
-    run(4, options);
-    plant(Some(Mutant::SuspectsAtOnce));
-    let violation = (1..=4).find_map(|seed| simulate(seed, options).violation);
-    plant(None);
-    assert_eq!(violation.map(|it| it.invariant), Some("takeover-grace"));
+#[test]
+fn metaservers_that_commit_by_majority_violate_no_invariant() {
+    check(0..16, SimulationOptions { failovers: 20, ..only([Feature::Majority]) });
+}
+
+/// Some of these worlds have a fast wall clock.
+#[test]
+fn the_ttl_clock_survives_power_cuts() {
+    check(1..9, SimulationOptions { power_cuts: 5, ..only([]) });
+}
+
+/// These worlds end with the loss of a host. With standbys, no server is spawned.
+#[test]
+fn the_replicas_of_a_lost_host_are_replaced() {
+    let features = [Feature::Rebuild, Feature::Revive, Feature::Standbys];
+    check(1..4, SimulationOptions { failovers: 1, ..only(features) });
 }
 
 #[test]

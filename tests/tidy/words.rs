@@ -122,7 +122,8 @@ pub fn occurrences<'a>(
 }
 
 fn pure_crate(file: &SourceFile) -> Vec<Finding> {
-    if !file.is_rust() || !file.is_pure() {
+    // Only builds for tests select a mutant, which they take from the environment.
+    if !file.is_rust() || !file.is_pure() || file.path == "src/protocol/mutants.rs" {
         return Vec::new();
     }
     let banned = [

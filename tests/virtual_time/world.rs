@@ -102,8 +102,6 @@ pub struct RunResult {
 pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
     let directory = WorldDirectory::make();
     let panics = super::panics::PanicCounter::new(settings.seed);
-    #[cfg(feature = "mutants")]
-    plant_mutant();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -126,15 +124,6 @@ pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
     });
     panics.assert_none();
     ran.expect("the simulation completed")
-}
-
-/// Plants the mutant that the environment names, to show that a check finds it.
-#[cfg(feature = "mutants")]
-fn plant_mutant() {
-    use tandem_protocol::mutants::{Mutant, plant};
-    let Ok(name) = std::env::var("TANDEM_VIRTUAL_MUTANT") else { return };
-    let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == name);
-    plant(Some(mutant.unwrap_or_else(|| panic!("no mutant is called {name}"))));
 }
 
 impl World {

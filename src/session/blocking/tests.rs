@@ -162,3 +162,14 @@ fn a_key_is_counted_while_a_client_waits_for_it() {
     world.input(WaitInput::Leave { id: WaiterId(1) });
     assert_eq!(world.queues.key_count(), 1);
 }
+
+#[test]
+fn a_client_that_leaves_during_its_attempt_wakes_the_next() {
+    let (mut world, key) = (BlockingWorld::default(), Key::from("queue"));
+    (1..=2).for_each(|id| world.join(id, &["queue"], ONE_ELEMENT));
+    world.change(&key, 1);
+    let observation = world.lists.get(&key).copied();
+    world.input(WaitInput::Observed { key: key.clone(), observation });
+    world.input(WaitInput::Leave { id: WaiterId(1) });
+    assert!(world.requests.contains(&WaitEffect::Attempt { id: WaiterId(2), key }));
+}

@@ -1,6 +1,7 @@
 //! Directed tests of staged transactions, reservations, moves and scripts (rules 53, 61, 62, 68).
 //! Most run on the single worker of `primary`.
 
+mod concurrent;
 mod failovers;
 mod moves;
 mod reservations;

@@ -223,3 +223,12 @@ fn an_old_sidecar_cannot_find_the_functions_that_its_flush_would_delete() {
     let scanned = page(&[SHARED_FUNCTIONS_KEY, b"a"]);
     assert_eq!(reply_before_format_3(&scanned), Some(page(&[b"a"])));
 }
+
+/// The backup of version 0.1.1 reads a key set's changes, which may be part of a transaction.
+#[test]
+fn the_backup_of_an_older_client_is_refused() {
+    let (set, after) = (crate::types::KeySet(0), Default::default());
+    let changes = Command::Changes { set, after, items_max: 1, bytes_max: 1 };
+    let checked = compat::check_backup_command(&changes, crate::message::FEATURE_COMMANDS - 1);
+    assert_eq!(checked, Err(Refusal::Unsupported));
+}

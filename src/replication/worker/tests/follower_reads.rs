@@ -2,8 +2,10 @@
 //! Method: one secondary. The test acts as its primary and the client.
 
 use tandem_protocol::Machine;
-use tandem_protocol::row::{Expiration, StoredValue, ValueKind};
-use tandem_protocol::types::{KeySet, Revision};
+use tandem_protocol::message::{TransactionId, TransactionNonce};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
+use tandem_protocol::system::{Intent, ResidentRow};
+use tandem_protocol::types::{EntryChange, KeySet, ReplicationLogEntry, Revision, RowsChange};
 
 use super::*;
 
@@ -140,4 +142,33 @@ fn reads_stay_monotonic_with_a_slow_store() {
     assert_eq!(position(read(Some(Op(3)))), Some(Op(3)), "it was written meanwhile");
     let absent = read(None);
     assert!(matches!(absent, Some(Reply::Refused(Refusal::NotPrimary { .. }))), "{absent:?}");
+}
+
+#[test]
+fn a_read_waits_for_what_its_client_has_seen() {
+    let mut harness = secondary();
+    let read = harness.follower_read(0, 3);
+    harness.peer(20, send_index(harness.now, 1, 2));
+    assert_eq!(harness.answer(read), None);
+}
+
+#[test]
+fn a_read_is_refused_if_its_key_is_locked_while_it_waits() {
+    let mut harness = secondary();
+    let id = TransactionId {
+        nonce: TransactionNonce(1),
+        record_set: KeySet(1),
+        start: Revision::default(),
+    };
+    let rows = vec![RowChange::put("k".into(), "new".into())];
+    let intent = Intent { id, timeout_ms: 500, shared: Vec::new(), rows };
+    let rows = vec![ResidentRow::Intent(intent).put()];
+    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
+    let entry = ReplicationLogEntry { change, ..ReplicationLogEntry::no_op(Epoch(1), Op(3)) };
+    let read = harness.follower_read(0, 0);
+    harness.peer(20, harness.prepare(1, vec![entry.into()], 3));
+    harness.settle();
+    harness.peer(20, send_index(index_requests(&harness)[0], 1, 3));
+    harness.settle();
+    assert!(matches!(harness.answer(read), Some(Reply::Refused(_))));
 }

@@ -4,6 +4,7 @@
 mod backups;
 mod clock;
 mod confirmed_reads;
+mod epochs;
 mod follower_reads;
 mod halting;
 mod idle;

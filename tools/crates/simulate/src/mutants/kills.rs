@@ -1,6 +1,6 @@
-//! The file of known kills: for each mutant the check that found it, and the seed or case.
+//! The file of known kills: for each mutant the check that found it, and the seed or test.
 //!
-//! Each mutant has one line: `name  check  seed:N tried:N` or `name  check  case:NAME`. The search
+//! Each mutant has one line: `name  check  seed:N tried:N` or `name  test  test:PATH`. The search
 //! writes the file, and every change replays it. A change of the simulator may turn seeds into
 //! other runs; a new search then replaces the kills that do not find their bug.
 
@@ -22,8 +22,8 @@ const HEAD: &str = "\
 pub enum KillSite {
     /// The simulator's run of this seed, and how many seeds the search tried.
     Seed { seed: u64, tried: u64 },
-    /// A case for this bug.
-    Case(String),
+    /// An ordinary test: the name of its program, and its path in that program.
+    Test(String),
 }
 
 /// The check and the run that found a bug.
@@ -64,7 +64,7 @@ impl Kills {
         for (mutant, Kill { check, site }) in &self.by_mutant {
             let site = match site {
                 KillSite::Seed { seed, tried } => format!("seed:{seed} tried:{tried}"),
-                KillSite::Case(name) => format!("case:{name}"),
+                KillSite::Test(path) => format!("test:{path}"),
             };
             writeln!(text, "{:<26} {check:<20} {site}", mutant.name())?;
         }
@@ -85,16 +85,15 @@ fn parse(line: &str) -> Result<(Mutant, Kill)> {
     let [name, check, site, rest @ ..] = fields.as_slice() else {
         bail!("a kill is a name, a check and a place: fix or delete this line");
     };
-    let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == *name);
-    let mutant = mutant.with_context(|| format!("no mutant is called '{name}'"))?;
+    let mutant = Mutant::named(name).with_context(|| format!("no mutant is called '{name}'"))?;
     let site = match site.split_once(':') {
         Some(("seed", seed)) => {
             let tried = rest.first().and_then(|it| it.strip_prefix("tried:"));
             let tried = tried.context("how many seeds were tried is missing")?.parse()?;
             KillSite::Seed { seed: seed.parse()?, tried }
         }
-        Some(("case", name)) => KillSite::Case((*name).to_owned()),
-        _ => bail!("'{site}' is neither seed:N nor case:NAME"),
+        Some(("test", path)) => KillSite::Test(path.to_owned()),
+        _ => bail!("'{site}' is neither seed:N nor test:PATH"),
     };
     Ok((mutant, Kill { check: (*check).to_owned(), site }))
 }

@@ -1,16 +1,16 @@
 //! `tandem-mutants`: plants each protocol bug in turn, and demands that a check finds it.
 //!
 //! ```text
-//!   kills.txt --> replay: the seed or the case that found the bug finds it again, and finds
+//!   kills.txt --> replay: the seed or the test that found the bug finds it again, and finds
 //!                         nothing where no bug is planted
-//!   search    --> directed cases, then seed after seed, until a property is broken; also where a
-//!                 replayed seed has become another run, as each change of the protocol has it
+//!   search    --> ordinary tests, and seed after seed, until one fails; also if a change of the
+//!                 protocol has turned the recorded seed into another run
 //! ```
 //!
 //! A test suite that detects every planted bug is evidence; one that only passes is not.
 
-mod cases;
 mod kills;
+mod programs;
 mod report;
 mod search;
 
@@ -26,8 +26,9 @@ use tandem_protocol::mutants::Mutant;
 use tandem_simulate::Output;
 
 use crate::kills::Kills;
+use crate::programs::TestPrograms;
 use crate::report::MutantResult;
-use crate::search::{SearchLimits, replay, search};
+use crate::search::{Checks, SearchLimits};
 
 /// Plants protocol bugs in the production machines, one at a time, and requires that a check in
 /// the suite finds each bug.
@@ -41,6 +42,9 @@ struct Arguments {
     /// The file of known kills.
     #[arg(long, hide = true)]
     kills: PathBuf,
+    /// The compiled test programs of the pure crates.
+    #[arg(long, hide = true)]
+    test_program: Vec<PathBuf>,
     /// Test only these mutants, by name (default: all).
     #[arg(long, value_delimiter = ',')]
     mutant: Vec<String>,
@@ -105,8 +109,8 @@ fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
         return Ok(Mutant::ALL.to_vec());
     }
     let by_name = |name: &String| {
-        let found = Mutant::ALL.iter().copied().find(|it| it.name() == name);
-        found.with_context(|| format!("no mutant is called '{name}': --list names them"))
+        Mutant::named(name)
+            .with_context(|| format!("no mutant is called '{name}': --list names them"))
     };
     names.iter().map(by_name).collect()
 }
@@ -120,6 +124,9 @@ fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Mut
     bar.set_style(style.expect("the template is well-formed"));
     let waiting = Mutex::new(mutants.iter().copied().enumerate());
     let rows = Mutex::new(Vec::new());
+    let Arguments { seed: first, seconds, power_cuts, .. } = *arguments;
+    let programs = TestPrograms::new(&arguments.test_program, seconds);
+    let checks = Checks::new(programs, SearchLimits { first, seconds, power_cuts });
     // Assertions of the state machines find mutants too; the table has their messages.
     std::panic::set_hook(Box::new(|_| ()));
     thread::scope(|scope| {
@@ -128,14 +135,13 @@ fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Mut
                 loop {
                     let next = waiting.lock().expect("no test thread panics").next();
                     let Some((index, mutant)) = next else { return };
-                    let Arguments { seed: first, seconds, power_cuts, .. } = *arguments;
-                    let limits = SearchLimits { first, seconds, power_cuts };
+                    let kill = known.of(mutant);
                     let row = if arguments.search {
-                        search(mutant, limits)
+                        checks.search(mutant, kill)
                     } else {
-                        replay(mutant, known.of(mutant)).unwrap_or_else(|| MutantResult {
+                        checks.replay(mutant, kill).unwrap_or_else(|| MutantResult {
                             moved: true,
-                            ..search(mutant, limits)
+                            ..checks.search(mutant, kill)
                         })
                     };
                     rows.lock().expect("no test thread panics").push((index, row));

@@ -32,6 +32,10 @@ impl MutantResult {
         }
     }
 
+    pub fn killed(mutant: Mutant, kill: Kill, message: String) -> MutantResult {
+        MutantResult { kill: Some(kill), message, ..MutantResult::survivor(mutant, 0) }
+    }
+
     pub fn is_killed(&self) -> bool {
         self.kill.is_some() && self.alarm.is_none()
     }
@@ -39,7 +43,7 @@ impl MutantResult {
     fn site(&self) -> String {
         match self.kill.as_ref().map(|it| &it.site) {
             Some(KillSite::Seed { seed, tried }) => format!("seed {seed}, {tried} tried"),
-            Some(KillSite::Case(name)) => format!("case {name}"),
+            Some(KillSite::Test(path)) => path.clone(),
             None => format!("{} seeds in vain", self.tried),
         }
     }

@@ -1,6 +1,7 @@
-//! The search for one mutant: first the check that is known to find it, then all cases and seeds.
+//! The search for one mutant: first the check that is known to find it, then all tests and seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
 
 use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
@@ -9,12 +10,15 @@ use tandem_sim::SimulationOptions;
 use tandem_sim::random::features::{Feature, Features};
 use tandem_simulate::simulate;
 
-use crate::cases;
 use crate::kills::{Kill, KillSite};
+use crate::programs::TestPrograms;
 use crate::report::MutantResult;
 
 /// The name for an assertion of a state machine, as a check.
-pub const ASSERTION: &str = "assertion";
+const ASSERTION: &str = "assertion";
+
+/// The name for an ordinary test, as a check.
+const TEST: &str = "test";
 
 /// The bugs that only a world with collections can reveal.
 const NEED_COLLECTIONS: &[Mutant] = &[
@@ -138,72 +142,71 @@ fn with(mutant: Option<Mutant>, act: impl FnOnce() -> Broken) -> Broken {
     })
 }
 
-fn run_seed(mutant: Mutant, seed: u64, power_cuts: u64) -> Broken {
+fn run_seed(features: Features, seed: u64, power_cuts: u64) -> Broken {
     let usual = SimulationOptions { hash: false, text: false, ..SimulationOptions::default() };
-    let (with, without) = (needed_features(mutant), SPECIAL_FEATURES.iter().copied().collect());
-    let report = simulate(seed, SimulationOptions { power_cuts, with, without, ..usual });
+    let without = SPECIAL_FEATURES.iter().copied().collect();
+    let report = simulate(seed, SimulationOptions { power_cuts, with: features, without, ..usual });
     report.violation.map(|it| (it.invariant.to_owned(), it.message))
 }
 
-fn run_case(name: &str) -> Broken {
-    let case = cases::ALL.iter().find(|it| it.name == name)?;
-    (case.run)().err().map(|message| (case.check.to_owned(), message))
+/// The ordinary tests and the simulator's random worlds.
+pub struct Checks {
+    programs: TestPrograms,
+    limits: SearchLimits,
+    /// The worlds that have passed without a bug. Many kills have the same seed.
+    sound_worlds: Mutex<Vec<(Features, u64)>>,
 }
 
-/// Replays the known kill of `mutant`, with the bug and without it. None if there is no known kill,
-/// or if it does not find the bug.
-pub fn replay(mutant: Mutant, kill: Option<&Kill>) -> Option<MutantResult> {
-    let kill = kill?;
-    let act = || match &kill.site {
-        KillSite::Seed { seed, .. } => run_seed(mutant, *seed, 0),
-        KillSite::Case(name) => run_case(name),
-    };
-    let sound = with(None, act);
-    let broken = with(Some(mutant), act);
-    match (sound, broken) {
-        (Some((check, message)), _) => Some(MutantResult {
-            alarm: Some(format!("{check}: {message}")),
-            ..MutantResult::survivor(mutant, 0)
-        }),
-        (None, Some((check, message))) => {
-            let kill = Kill { check, site: kill.site.clone() };
-            Some(MutantResult { kill: Some(kill), message, ..MutantResult::survivor(mutant, 0) })
-        }
-        (None, None) => None,
+impl Checks {
+    pub fn new(programs: TestPrograms, limits: SearchLimits) -> Checks {
+        Checks { programs, limits, sound_worlds: Mutex::default() }
     }
-}
 
-/// Searches for `mutant`: with the cases for it, then seed after seed.
-pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
-    let began = clock::now();
-    for case in cases::ALL.iter().filter(|case| case.against == mutant) {
-        let broken = with(Some(mutant), || run_case(case.name));
-        if let Some((check, message)) = broken
-            && with(None, || run_case(case.name)).is_none()
-        {
-            let kill = Kill { check, site: KillSite::Case(case.name.to_owned()) };
-            return MutantResult { kill: Some(kill), message, ..MutantResult::survivor(mutant, 0) };
-        }
+    /// Runs the check at `site` with the bug, and then without it. None if it misses the bug.
+    fn try_site(&self, mutant: Mutant, site: KillSite) -> Option<MutantResult> {
+        let ((check, message), alarm) = match &site {
+            KillSite::Seed { seed, .. } => {
+                let world = (needed_features(mutant), *seed);
+                let run = || run_seed(world.0, *seed, self.limits.power_cuts);
+                let broken = with(Some(mutant), run)?;
+                let sound_worlds = || self.sound_worlds.lock().expect("its holders do not panic");
+                let is_known = sound_worlds().contains(&world);
+                let alarm = if is_known { None } else { with(None, run) };
+                sound_worlds().extend(alarm.is_none().then_some(world));
+                (broken, alarm.map(|(check, message)| format!("{check}: {message}")))
+            }
+            KillSite::Test(path) => {
+                let message = self.programs.run(path, Some(mutant))?.err()?;
+                ((TEST.to_owned(), message), self.programs.run(path, None)?.err())
+            }
+        };
+        Some(MutantResult { alarm, ..MutantResult::killed(mutant, Kill { check, site }, message) })
     }
-    let mut tried = 0;
-    for seed in limits.first.. {
-        tried += 1;
-        let run = || run_seed(mutant, seed, limits.power_cuts);
-        let broken = with(Some(mutant), run);
-        // A seed that breaks a property without the bug proves nothing about the mutant.
-        if let Some((check, message)) = broken
-            && with(None, run).is_none()
-        {
-            let kill = Kill { check, site: KillSite::Seed { seed, tried } };
-            return MutantResult {
-                kill: Some(kill),
-                message,
-                ..MutantResult::survivor(mutant, tried)
-            };
-        }
-        if clock::now().since(began) >= Span::from_millis(limits.seconds * 1_000) {
-            break;
-        }
+
+    /// Replays the known kill of `mutant`. None if there is none, or if it misses the bug.
+    pub fn replay(&self, mutant: Mutant, kill: Option<&Kill>) -> Option<MutantResult> {
+        self.try_site(mutant, kill?.site.clone())
     }
-    MutantResult::survivor(mutant, tried)
+
+    /// Searches the tests and the seeds for `mutant`. A check that also fails without the bug
+    /// proves nothing, and is skipped.
+    pub fn search(&self, mutant: Mutant, known: Option<&Kill>) -> MutantResult {
+        let kills = |site| self.try_site(mutant, site).filter(MutantResult::is_killed);
+        let in_tests = || self.programs.failures(mutant).map(KillSite::Test).find_map(kills);
+        let mut tried = 0;
+        let mut in_seeds = || {
+            let deadline = clock::now() + Span::from_millis(self.limits.seconds * 1_000);
+            (self.limits.first..).take_while(|_| clock::now() < deadline).find_map(|seed| {
+                tried += 1;
+                kills(KillSite::Seed { seed, tried })
+            })
+        };
+        // A kill by a seed also shows that an invariant of the simulator can fail, so it is kept
+        // if possible.
+        let found = match known {
+            Some(Kill { site: KillSite::Seed { .. }, .. }) => in_seeds().or_else(in_tests),
+            _ => in_tests().or_else(in_seeds),
+        };
+        found.unwrap_or_else(|| MutantResult::survivor(mutant, tried))
+    }
 }

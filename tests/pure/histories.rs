@@ -1,5 +1,6 @@
-//! Cases of watch histories (rule 24), and of the cuts that archives find in them (rule 42). The
-//! simulator's invariants check each step.
+//! Goal: watch histories date each change correctly (rule 24), and archives find ordered cuts in
+//! them (rule 42).
+//! Method: a watched cluster with delays and failovers. The simulator's invariants check each step.
 
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Command, Only, Step, Ttl, Update};
@@ -13,35 +14,21 @@ use tandem_sim::clients::workload::key_in;
 use tandem_sim::invariants::healed;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
 
-use super::disks::verdict;
-use super::metaserver::{current_configuration, node, start_cluster, until};
+use crate::world::{Scripted, TIMEOUT, node, start_healthy};
 
 const KEY: Key = Key::from_static(b"key");
-const TIMEOUT: Span = Span::from_millis(60_000);
 
 /// Longer than a failover, and than the error that an age may have.
 const PAUSE: Span = Span::from_millis(2_000);
 
 /// A healthy cluster whose keys are watched, and a client.
-fn watched_cluster(settings: WorldSettings) -> Result<(World, ClientId), String> {
-    let mut world = start_cluster(settings)?;
-    until(&mut world, "replication", |world| healed::obstacle(world).is_none())?;
+fn watched_cluster(settings: WorldSettings) -> (World, ClientId) {
+    let mut world = start_healthy(settings);
     let consumer = Consumer { pause_max: Span::ZERO, resume_ppm: 0, timeout: TIMEOUT };
     world.add_watcher(WatchScope::Prefix(Key::new()), WatchStart::Now, consumer);
     world.run(Span::from_millis(100));
     let client = world.add_client(None, None);
-    Ok((world, client))
-}
-
-/// Runs a command, and returns the position in its reply.
-fn call(world: &mut World, client: ClientId, command: Command) -> Result<Position, String> {
-    let operation = world.submit(client, command, TIMEOUT);
-    let outcome = |world: &World| world.clients[&client].running.outcomes.get(&operation).cloned();
-    until(world, "a reply", |world| outcome(world).is_some())?;
-    match outcome(world) {
-        Some(SessionCallOutcome::Done(reply)) if let Some(at) = reply.position() => Ok(at),
-        other => Err(format!("{operation:?} has failed: {other:?}")),
-    }
+    (world, client)
 }
 
 fn put(key: Key, value: impl ToString) -> Command {
@@ -49,50 +36,54 @@ fn put(key: Key, value: impl ToString) -> Command {
 }
 
 /// Runs `case` with a fault at each stage of a write.
-fn at_each_stage(case: impl Fn(Span) -> Result<(), String>) -> Result<(), String> {
-    (1..=10).map(|step| Span::from_micros(200 * step)).try_for_each(case)
+fn at_each_stage(case: impl Fn(Span)) {
+    (1..=10).map(|step| Span::from_micros(200 * step)).for_each(case);
 }
 
 /// Three transactions write one key in one batch.
-pub fn merged_writes() -> Result<(), String> {
-    let (mut world, client) = watched_cluster(WorldSettings::quiet(2, 2, 1))?;
+#[test]
+fn merged_transactions_are_separate_events() {
+    let (mut world, client) = watched_cluster(WorldSettings::quiet(2, 2, 1));
     let update = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
     let mut steps = ["1", "2", "3"].map(|it| Step::update(KEY, update.clone(), it.into())).into();
     mark_merged(&mut steps, 0..);
-    call(&mut world, client, standalone(steps))?;
+    world.call(client, standalone(steps));
     world.run(PAUSE);
-    verdict(&world)
+    world.assert_sound();
 }
 
 /// A primary is paused during a write, and commits it long after its successor has.
-pub fn commit_after_a_pause() -> Result<(), String> {
+#[test]
+fn a_paused_primary_dates_its_late_commit() {
     at_each_stage(|delay| {
-        let (mut world, client) = watched_cluster(WorldSettings::quiet(2, 2, 1))?;
-        call(&mut world, client, put(KEY, 0))?;
+        let (mut world, client) = watched_cluster(WorldSettings::quiet(2, 2, 1));
+        world.call(client, put(KEY, 0));
         world.submit(client, put(KEY, 1), TIMEOUT);
         world.run(delay);
-        world.freeze(node(current_configuration(&world)?.primary), Span::from_millis(900));
+        world.freeze(node(world.configuration().primary), Span::from_millis(900));
         world.run(PAUSE);
-        verdict(&world)
+        world.assert_sound();
     })
 }
 
 /// The primary fails before its secondaries know that a write has committed. Its successor sends
 /// the write again, and fails too.
-pub fn two_failovers() -> Result<(), String> {
+#[test]
+fn a_change_keeps_its_date_across_two_failovers() {
     at_each_stage(|delay| read_after_two_failovers(delay, false))
 }
 
 /// The same, but the last replica restarts in between, while the metaserver is down.
-pub fn two_failovers_and_a_restart() -> Result<(), String> {
+#[test]
+fn a_change_keeps_its_date_across_a_restart() {
     at_each_stage(|delay| read_after_two_failovers(delay, true))
 }
 
-fn read_after_two_failovers(delay: Span, restarts: bool) -> Result<(), String> {
+fn read_after_two_failovers(delay: Span, restarts: bool) {
     let settings = WorldSettings { durable: true, ..WorldSettings::quiet(3, 3, 1) };
-    let (mut world, client) = watched_cluster(settings)?;
-    let before = call(&mut world, client, put(KEY, 0))?;
-    let members = Vec::from_iter(current_configuration(&world)?.members().map(node));
+    let (mut world, client) = watched_cluster(settings);
+    let before = world.call(client, put(KEY, 0)).position();
+    let members = Vec::from_iter(world.configuration().members().map(node));
     let (first, last) = (members[0], members[2]);
     world.submit(client, put(KEY, 1), TIMEOUT);
     world.run(delay);
@@ -111,35 +102,37 @@ fn read_after_two_failovers(delay: Span, restarts: bool) -> Result<(), String> {
     }
     // The allowance for clock drift grows with the age, so the second failure follows soon.
     world.run(Span::from_millis(600));
-    let second = current_configuration(&world)?;
+    let second = world.configuration();
     if second.copies() > 1 {
         world.kill(node(second.primary));
     }
-    let (set, after) = (KeySet(0), Some(before));
+    let (set, after) = (KeySet(0), before);
     let watch = Command::WatchRows { set, after, bytes_max: 1 << 20 };
     world.submit(client, watch, TIMEOUT);
     world.run(PAUSE);
-    verdict(&world)
+    world.assert_sound();
 }
 
 /// The archiver's messages are delayed while a client writes two key sets in turn.
-pub fn delayed_archiver() -> Result<(), String> {
+#[test]
+fn a_delayed_archiver_finds_ordered_cuts() {
     archive_under_delays(false)
 }
 
 /// The same, but another client uses up the time for which primaries hold their commits.
-pub fn delayed_archiver_without_holds() -> Result<(), String> {
+#[test]
+fn cuts_are_ordered_without_holds() {
     archive_under_delays(true)
 }
 
-fn archive_under_delays(has_rival: bool) -> Result<(), String> {
+fn archive_under_delays(has_rival: bool) {
     const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
-    let (mut world, writer) = watched_cluster(WorldSettings::quiet(2, 2, 2))?;
+    let (mut world, writer) = watched_cluster(WorldSettings::quiet(2, 2, 2));
     let (archiver, rival) = (Node::Client(world.add_archiver()), world.add_client(None, None));
     let (mut writes, mut pending) = (0, None);
     let mut write_for = |world: &mut World, ms: u64| {
         for _ in 0..ms {
-            if pending.is_none_or(|it| world.clients[&writer].running.outcomes.contains_key(&it)) {
+            if pending.is_none_or(|it| world.outcomes(writer).contains_key(&it)) {
                 writes += 1;
                 let key = key_in(SETS[writes % 2], 2, "key");
                 pending = Some(world.submit(writer, put(key, writes), TIMEOUT));
@@ -158,5 +151,5 @@ fn archive_under_delays(has_rival: bool) -> Result<(), String> {
         world.mend(from, to);
         write_for(&mut world, 40);
     }
-    verdict(&world)
+    world.assert_sound();
 }

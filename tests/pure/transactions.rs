@@ -1,5 +1,5 @@
-//! Cases of transactions, TTLs and leases. The test plays the coordinator, and the simulator's
-//! invariants check each step.
+//! Goal: transactions, TTLs and leases are correct in orders that random worlds rarely reach.
+//! Method: the test acts as the coordinator. The simulator's invariants check each step.
 
 use std::rc::Rc;
 
@@ -15,7 +15,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, RowsChange, ServerId, Value,
 };
-use tandem_replication::worker::harness::{SET, open_primary};
+use tandem_replication::worker::harness::open_primary;
 use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
@@ -23,12 +23,9 @@ use tandem_sim::invariants::{healed, quiescent};
 use tandem_sim::oracle::OperationId;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
 
-use super::consistency::follower;
-use super::ensure;
-use super::metaserver::{start_cluster, until};
+use crate::world::{SET, Scripted, TIMEOUT, start_healthy};
 
 const KEY_SETS: u16 = 3;
-const TIMEOUT: Span = Span::from_millis(10_000);
 
 /// Long enough for recovery to resolve an intent, and to delete its record.
 const CLEANUP: Span = Span::from_millis(3_000);
@@ -40,50 +37,30 @@ struct Script {
 }
 
 impl Script {
-    fn new() -> Result<Script, String> {
-        let mut world = start_cluster(WorldSettings::quiet(3, 2, KEY_SETS))?;
-        until(&mut world, "replication", |world| healed::obstacle(world).is_none())?;
+    fn new() -> Script {
+        let mut world = start_healthy(WorldSettings::quiet(3, 2, KEY_SETS));
         let mut script = Script { client: world.add_client(None, None), world };
         for set in 0..KEY_SETS {
-            script.call(Command::Get { key: key(set, "a") })?;
+            script.call(Command::Get { key: key(set, "a") });
         }
-        Ok(script)
+        script
     }
 
     fn begin(&mut self, command: Command) -> OperationId {
         self.world.submit(self.client, command, TIMEOUT)
     }
 
-    fn end(&mut self, operation: OperationId) -> Result<SessionCallOutcome, String> {
-        let client = self.client;
-        let outcome =
-            |world: &World| world.clients[&client].running.outcomes.get(&operation).cloned();
-        until(&mut self.world, "a reply", |world| outcome(world).is_some())?;
-        outcome(&self.world).ok_or_else(|| "no outcome".to_owned())
-    }
-
     /// Executes a command that must succeed, and returns the revision of its reply.
-    fn call(&mut self, command: Command) -> Result<Revision, String> {
-        let operation = self.begin(command);
-        let position = match self.end(operation)? {
-            SessionCallOutcome::Done(Reply::Executed { outcome, .. }) if outcome.is_conflict() => {
-                None
-            }
-            SessionCallOutcome::Done(reply) => reply.position(),
-            SessionCallOutcome::NotDone(_) | SessionCallOutcome::Unknown(_) => None,
-        };
-        position.map(|it| it.revision()).ok_or_else(|| format!("{operation:?} has failed"))
+    fn call(&mut self, command: Command) -> Revision {
+        let reply = self.world.call(self.client, command);
+        assert!(!matches!(&reply, Reply::Executed { outcome, .. } if outcome.is_conflict()));
+        reply.position().expect("the command was executed").revision()
     }
 
-    fn prepare(
-        &mut self,
-        id: TransactionId,
-        timeout: Span,
-        step: Step,
-    ) -> Result<SetRevision, String> {
+    fn prepare(&mut self, id: TransactionId, timeout: Span, step: Step) -> SetRevision {
         let (set, timeout_ms) = (self.world.truth.key_set(&step.key), timeout.as_millis() as u32);
         let role = BatchRole::Prepare { id, may_wait: true, timeout_ms };
-        Ok(SetRevision { set, revision: self.call(batch(Vec::new(), vec![step], role))? })
+        SetRevision { set, revision: self.call(batch(Vec::new(), vec![step], role)) }
     }
 
     fn primary(&self, set: u16) -> ServerId {
@@ -91,10 +68,10 @@ impl Script {
     }
 
     /// Lets recovery run, and checks that it leaves nothing behind.
-    fn finish(mut self) -> Result<(), String> {
+    fn finish(mut self) {
         self.world.run(CLEANUP);
-        let violation = self.world.violation.as_ref().map(|it| it.message.clone());
-        violation.or_else(|| quiescent::obstacle(&self.world)).map_or(Ok(()), Err)
+        self.world.assert_sound();
+        assert_eq!(quiescent::obstacle(&self.world), None);
     }
 }
 
@@ -133,161 +110,128 @@ fn acquire(key: Key, nonce: u64) -> Command {
     lease(key, nonce, LeaseAction::Acquire { kind, value, ttl_ms: 60_000, waits: true })
 }
 
-/// A write is applied, and its reply is lost. Its retry is refused, because the key set is lost.
-pub fn retry_is_refused() -> Result<(), String> {
-    let mut script = Script::new()?;
-    let members: Vec<_> = script.world.truth.configurations[&KeySet(0)].members().collect();
-    script.world.cut(Node::Server(script.primary(0)), Node::Client(script.client));
-    let write = script.begin(batch(
-        Vec::new(),
-        vec![put(key(0, "a"), Ttl::Endless)],
-        BatchRole::Standalone,
-    ));
-    script.world.run(Span::from_millis(10));
-    members.iter().for_each(|it| script.world.kill(Node::Server(it.server)));
-    members.iter().for_each(|it| script.world.start(Node::Server(it.server)));
-    let outcome = script.end(write)?;
-    ensure(
-        matches!(outcome, SessionCallOutcome::Unknown(_)),
-        "an applied write was called not done",
-    )
-}
-
-/// An intent commits while a follower read waits for its read index.
-pub fn intent_commits_during_a_follower_read() -> Result<(), String> {
-    let mut harness = follower();
-    let rows = vec![RowChange::put("k".into(), "new".into())];
-    let intent = Intent { id: attempt(1, 1), timeout_ms: 500, shared: Vec::new(), rows };
-    let rows =
-        vec![ResidentRow::Format(FormatVersion::V2).put(), ResidentRow::Intent(intent).put()];
-    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
-    let entry = ReplicationLogEntry { change, ..ReplicationLogEntry::no_op(Epoch(1), Op(2)) };
-    let read = harness.follower_read(0, 0);
-    let (asked, prepare) = (harness.now, harness.prepare(1, vec![Rc::new(entry)], 2));
-    harness.peer(20, prepare);
-    harness.settle();
-    harness.peer(20, PeerMessage::ReadIndex { asked, sets: vec![(SET, Epoch(1), Op(2))] });
-    harness.settle();
-    ensure(matches!(harness.answer(read), Some(Reply::Refused(_))), "reads a key that is locked")
-}
-
 /// A server is asked to stop while a write waits for a lock.
-pub fn waiter_during_a_handover() -> Result<(), String> {
-    let mut script = Script::new()?;
-    script.prepare(attempt(1, 1), INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Endless))?;
+#[test]
+fn a_waiter_for_a_lock_does_not_block_a_handover() {
+    let mut script = Script::new();
+    script.prepare(attempt(1, 1), INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Endless));
     script.begin(Command::Put { key: key(0, "a"), value: "y".into() });
     script.world.run(Span::from_millis(10));
     let primary = script.primary(0);
     script.world.ask_to_stop(primary);
     script.world.run(INTENT_TIMEOUT_MIN);
-    ensure(script.primary(0) != primary, "a handover waits for a lock")
+    assert!(script.primary(0) != primary, "a handover waits for a lock");
 }
 
 /// A coordinator gives up while its prepare waits for a lock.
-pub fn abort_overtakes_a_prepare() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn an_abort_cancels_a_waiting_prepare() {
+    let mut script = Script::new();
     let (holder, waiter, write) = (attempt(1, 1), attempt(2, 1), put(key(0, "a"), Ttl::Endless));
-    script.prepare(holder, INTENT_TIMEOUT_MAX, write.clone())?;
+    script.prepare(holder, INTENT_TIMEOUT_MAX, write.clone());
     let timeout_ms = INTENT_TIMEOUT_MAX.as_millis() as u32;
     let role = BatchRole::Prepare { id: waiter, may_wait: true, timeout_ms };
     script.begin(batch(Vec::new(), vec![write], role));
     script.world.run(Span::from_millis(10));
     for id in [waiter, holder] {
-        script.call(resolve(KeySet(0), id, Decision::Abort))?;
+        script.call(resolve(KeySet(0), id, Decision::Abort));
     }
     script.world.run(INTENT_TIMEOUT_MIN);
     let is_unlocked = script.world.truth.state(KeySet(0)).intents.is_empty();
-    ensure(is_unlocked, "an aborted transaction locks its key")
+    assert!(is_unlocked, "an aborted transaction locks its key");
 }
 
 /// A commit waits for a lock for longer than its intent's timeout.
-pub fn commit_waits_past_its_timeout() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_commit_that_waits_past_its_timeout_aborts() {
+    let mut script = Script::new();
     let (blocker, id) = (attempt(1, 2), attempt(2, 1));
-    script.prepare(blocker, INTENT_TIMEOUT_MAX, put(key(1, "a"), Ttl::Endless))?;
-    let intent = script.prepare(id, INTENT_TIMEOUT_MIN, put(key(0, "a"), Ttl::Endless))?;
+    script.prepare(blocker, INTENT_TIMEOUT_MAX, put(key(1, "a"), Ttl::Endless));
+    let intent = script.prepare(id, INTENT_TIMEOUT_MIN, put(key(0, "a"), Ttl::Endless));
     script.begin(commit(id, intent, put(key(1, "a"), Ttl::Endless)));
     script.world.run(INTENT_TIMEOUT_MIN.scaled(2, 1));
-    script.call(resolve(KeySet(1), blocker, Decision::Abort))?;
+    script.call(resolve(KeySet(1), blocker, Decision::Abort));
     script.finish()
 }
 
 /// A deposed primary is asked to confirm an intent that only its successor has.
-pub fn intent_beyond_the_log() -> Result<(), String> {
+#[test]
+fn an_intent_beyond_the_log_is_not_confirmed() {
     let mut harness = open_primary(ServerLimits::default());
     let beyond = Revision { op: Op(1_000_000), ..Revision::default() };
     let decision = Decision::Commit { record: beyond, intent: beyond };
     let request = harness.request(resolve(SET, attempt(1, 1), decision));
     let is_confirmed =
         matches!(harness.answer(request), Some(Reply::Executed { outcome: Outcome::Resolved, .. }));
-    ensure(!is_confirmed, "confirms an intent that it has never had, without its secondary")
+    assert!(!is_confirmed, "confirms an intent that it has never had, without its secondary");
 }
 
 /// A query arrives while the transaction record is only in the primary's window.
-pub fn query_before_the_commit() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_query_waits_for_the_commit_of_the_record() {
+    let mut script = Script::new();
     let id = attempt(1, 1);
-    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Endless))?;
+    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Endless));
     let secondary = script.world.truth.configurations[&KeySet(1)].secondaries[0].server;
     script.world.inject(Fault::Stall(secondary, Span::from_millis(50)));
     script.begin(commit(id, intent, put(key(1, "a"), Ttl::Endless)));
     script.world.run(Span::from_millis(5));
-    script.call(Command::QueryTransaction { id: Box::new(id), may_abort: false })?;
+    script.call(Command::QueryTransaction { id: Box::new(id), may_abort: false });
     script.finish()
 }
 
 /// A renewal directly follows the overwrite of its lock's key with the same value.
-pub fn renewal_follows_an_overwrite() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_renewal_fails_after_an_overwrite_with_the_same_value() {
+    let mut script = Script::new();
     let lock = key(0, "lock");
-    script.call(acquire(lock.clone(), 1))?;
+    script.call(acquire(lock.clone(), 1));
     script.world.inject(Fault::Stall(script.primary(0), Span::from_millis(10)));
     script.begin(Command::PutWithTtl { key: lock.clone(), value: "holder".into(), ttl_ms: 100 });
     let renewal = script.begin(lease(lock, 1, LeaseAction::Renew));
-    script.end(renewal)?;
-    script.world.invariants.linearizable.finish(&script.world.truth)
+    script.world.complete(script.client, renewal);
+    assert_eq!(script.world.invariants.linearizable.finish(&script.world.truth), Ok(()));
 }
 
 /// An intent with a short TTL is resolved after keys with later deadlines have expired.
-pub fn late_resolution_with_a_ttl() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_late_resolution_still_expires() {
+    let mut script = Script::new();
     let id = attempt(1, 1);
-    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Milliseconds(50)))?;
-    script.call(Command::PutWithTtl { key: key(0, "b"), value: "x".into(), ttl_ms: 100 })?;
+    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, put(key(0, "a"), Ttl::Milliseconds(50)));
+    script.call(Command::PutWithTtl { key: key(0, "b"), value: "x".into(), ttl_ms: 100 });
     script.world.run(Span::from_millis(300));
-    script.call(commit(id, intent, put(key(1, "a"), Ttl::Endless)))?;
+    script.call(commit(id, intent, put(key(1, "a"), Ttl::Endless)));
     script.finish()
 }
 
 /// A lease is revoked after an attach has committed, and before its intent is resolved.
-pub fn revocation_overtakes_an_attach() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_revocation_deletes_the_key_of_an_unresolved_intent() {
+    let mut script = Script::new();
     let (id, name, nonce) = (attempt(1, 1), key(1, "lease"), 7);
-    script.call(acquire(name.clone(), nonce))?;
+    script.call(acquire(name.clone(), nonce));
     let action =
         StepAction::PutWithLease { value: "x".into(), lease: LeaseId { set: KeySet(1), nonce } };
-    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, Step { key: key(0, "a"), action })?;
+    let intent = script.prepare(id, INTENT_TIMEOUT_MAX, Step { key: key(0, "a"), action });
     let is_held = Condition {
         key: name.clone(),
         requires: Requirement::Lease { nonce, attaches: KeySet(0) },
     };
-    script.call(batch(
-        vec![is_held],
-        Vec::new(),
-        BatchRole::Commit { id, intents: vec![intent] },
-    ))?;
-    script.call(lease(name, nonce, LeaseAction::Revoke))?;
+    script.call(batch(vec![is_held], Vec::new(), BatchRole::Commit { id, intents: vec![intent] }));
+    script.call(lease(name, nonce, LeaseAction::Revoke));
     script.finish()
 }
 
 /// A new contender arrives between the release of a lock and its grant to a waiter.
-pub fn contender_follows_a_release() -> Result<(), String> {
-    let mut script = Script::new()?;
+#[test]
+fn a_new_contender_does_not_pass_the_queue() {
+    let mut script = Script::new();
     let lock = key(0, "lock");
-    script.call(acquire(lock.clone(), 1))?;
-    script.call(acquire(lock.clone(), 2))?;
+    script.call(acquire(lock.clone(), 1));
+    script.call(acquire(lock.clone(), 2));
     script.world.inject(Fault::Stall(script.primary(0), Span::from_millis(10)));
     script.begin(lease(lock.clone(), 1, LeaseAction::Revoke));
-    script.call(acquire(lock, 3))?;
+    script.call(acquire(lock, 3));
     script.finish()
 }

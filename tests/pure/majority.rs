@@ -1,5 +1,5 @@
-//! Cases for metaservers that commit by majority: the model checker's counterexamples, random
-//! worlds of the simulator, and two single histories.
+//! Goal: metaservers that commit by majority keep every committed batch (rule 64).
+//! Method: the model checker's counterexamples for the planted bugs, and two single histories.
 
 use tandem_metaserver::majority::{
     CHECK_TIMEOUT, MajorityInput, MajorityOptions, MajorityStore, Register,
@@ -8,47 +8,30 @@ use tandem_protocol::Machine;
 use tandem_protocol::majority::{MetaserverId, Stamp, Term, Vote, VoterDisk, VoterDiskId};
 use tandem_protocol::time::Time;
 use tandem_sim::majority::steps::RegisterWorld;
-use tandem_sim::majority::steps::VoterStep::*;
+use tandem_sim::majority::steps::VoterStep::{self, *};
 use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::{SimulationOptions, simulate};
 
-/// The seeds of `random_worlds`.
-const SEEDS: u64 = 16;
-
-/// Short runs of servers, clients and metaservers that commit by majority.
-pub fn random_worlds() -> Result<(), String> {
-    let options = SimulationOptions {
-        failovers: 20,
-        with: Feature::Majority.into(),
-        without: Features::ALL,
-        hash: false,
-        ..SimulationOptions::default()
-    };
-    let violation = (0..SEEDS).find_map(|seed| simulate(seed, options).violation);
-    violation.map_or(Ok(()), |violation| Err(violation.to_string()))
-}
-
 /// Metaserver 2 may have had a committed batch on its lost disk, so its promise proves nothing.
-pub fn promise_of_an_empty_disk() -> Result<(), String> {
+#[test]
+fn the_promise_of_an_empty_disk_does_not_count() {
     let mut register = Register::intact(MetaserverId(1), VoterDisk::empty(VoterDiskId(1)));
     let voters = [1, 2, 3].map(|id| (MetaserverId(id), VoterDiskId(id.into())));
     register.create(1, voters.into(), Default::default());
     let promise = Term { round: 1, process: 0 };
     register.start_term(promise);
-    register.start_sync().ok_or("the promise needs a sync")?;
+    register.start_sync().expect("the promise needs a sync");
     register.on_synced();
     let vote =
         Vote { disk: VoterDiskId(9), promise, stamp: Stamp::default(), origin: None, counts: true };
     register.on_vote(MetaserverId(2), &vote, None, &Default::default());
     register.poll();
-    match register.latest().stamp().term == promise {
-        true => Err("a candidate has counted the promise of an empty disk".to_owned()),
-        false => Ok(()),
-    }
+    assert_ne!(register.latest().stamp().term, promise);
 }
 
 /// The silent metaservers may have the cluster's state.
-pub fn first_starts_alone() -> Result<(), String> {
+#[test]
+fn the_first_metaserver_creates_nothing_alone() {
     let options = MajorityOptions {
         id: MetaserverId::FIRST,
         listed: [1, 2, 3].map(MetaserverId).into(),
@@ -59,22 +42,21 @@ pub fn first_starts_alone() -> Result<(), String> {
     let mut store = MajorityStore::new(options, VoterDisk::empty(VoterDiskId(1)), Time(0));
     let now = Time(0) + CHECK_TIMEOUT;
     store.handle(now, MajorityInput::Tick, &mut Vec::new());
-    match store.are_all_empty(now) {
-        true => Err("metaserver 1 would create a snapshot without the others".to_owned()),
-        false => Ok(()),
-    }
+    assert!(!store.are_all_empty(now));
 }
 
 /// The copy is a quorum by itself, and the original with metaserver 0.
-pub fn clone_votes_twice() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_copied_disk_has_no_second_vote() {
+    replay(
         "vote-same-disk",
         &[Propose(0, None), StartTerm(2, 2), Poll(2), HearSnapshot(1, 1, 3), HearVote(0, 1)],
     )
 }
 
-pub fn commits_alone() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_batch_on_one_disk_is_not_committed() {
+    replay(
         "vote-takeovers",
         &[
             Propose(0, None),
@@ -88,8 +70,9 @@ pub fn commits_alone() -> Result<(), String> {
     )
 }
 
-pub fn keeps_own_rows() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_candidate_adopts_a_later_snapshot() {
+    replay(
         "vote-takeovers",
         &[
             Propose(0, None),
@@ -105,8 +88,9 @@ pub fn keeps_own_rows() -> Result<(), String> {
     )
 }
 
-pub fn higher_promise_ignored() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_vote_with_a_higher_promise_does_not_count() {
+    replay(
         "vote-takeovers",
         &[
             Propose(0, None),
@@ -121,8 +105,9 @@ pub fn higher_promise_ignored() -> Result<(), String> {
     )
 }
 
-pub fn late_batch_overwrites() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_delayed_snapshot_replaces_no_later_one() {
+    replay(
         "vote-takeovers",
         &[
             Propose(0, None),
@@ -139,8 +124,9 @@ pub fn late_batch_overwrites() -> Result<(), String> {
     )
 }
 
-pub fn no_write_back() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_candidate_writes_its_snapshot_in_its_own_term() {
+    replay(
         "vote-takeovers",
         &[
             Propose(0, None),
@@ -156,8 +142,9 @@ pub fn no_write_back() -> Result<(), String> {
     )
 }
 
-pub fn no_joint_list() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn voters_change_through_a_joint_list() {
+    replay(
         "vote-grow",
         &[
             Propose(0, Some(1)),
@@ -172,8 +159,9 @@ pub fn no_joint_list() -> Result<(), String> {
     )
 }
 
-pub fn joint_needs_only_old() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_joint_list_needs_the_new_voters() {
+    replay(
         "vote-grow",
         &[
             Propose(0, Some(1)),
@@ -191,8 +179,9 @@ pub fn joint_needs_only_old() -> Result<(), String> {
     )
 }
 
-pub fn joint_needs_only_new() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_joint_list_needs_the_old_voters() {
+    replay(
         "vote-shrink",
         &[
             Propose(0, Some(0)),
@@ -206,8 +195,9 @@ pub fn joint_needs_only_new() -> Result<(), String> {
     )
 }
 
-pub fn no_startup_check() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn a_restarted_voter_checks_its_disk() {
+    replay(
         "vote-rollback",
         &[
             Propose(0, None),
@@ -224,8 +214,9 @@ pub fn no_startup_check() -> Result<(), String> {
     )
 }
 
-pub fn check_asks_a_majority() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn the_check_asks_more_than_a_majority() {
+    replay(
         "vote-rollback",
         &[
             Propose(0, None),
@@ -242,8 +233,9 @@ pub fn check_asks_a_majority() -> Result<(), String> {
     )
 }
 
-pub fn check_skips_promise() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn the_check_recovers_the_promise() {
+    replay(
         "vote-rollback",
         &[
             Propose(0, None),
@@ -262,8 +254,9 @@ pub fn check_skips_promise() -> Result<(), String> {
     )
 }
 
-pub fn check_asks_only_voters() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn the_check_asks_more_than_the_known_voters() {
+    replay(
         "vote-back-change",
         &[
             HearSnapshot(3, 1, 2),
@@ -287,8 +280,9 @@ pub fn check_asks_only_voters() -> Result<(), String> {
     )
 }
 
-pub fn most_batches_win() -> Result<(), String> {
-    RegisterWorld::replay(
+#[test]
+fn the_latest_term_wins_over_more_batches() {
+    replay(
         "vote-four-terms",
         &[
             Propose(0, None),
@@ -310,4 +304,8 @@ pub fn most_batches_win() -> Result<(), String> {
             HearVote(0, 1),
         ],
     )
+}
+
+fn replay(world: &str, steps: &[VoterStep]) {
+    assert_eq!(RegisterWorld::replay(world, steps), Ok(()));
 }

@@ -1,4 +1,5 @@
-//! Random runs of the pipeline scheduler (rule 44), against a model of the cluster.
+//! Goal: the pipeline scheduler keeps the order and the isolation of connections (rule 44).
+//! Method: random runs against a model of the cluster.
 //!
 //! Every step has a unique key, which names its command. The model completes batches in any order
 //! and after any delay. It refuses forbidden keys, and fails batches on an unavailable key set,
@@ -17,8 +18,6 @@ use tandem_session::pipeline::{
     PipelineScheduler, RecentKeySets, SchedulerEffect, SchedulerInput,
 };
 use tandem_sim::rng::Rng;
-
-use super::ensure;
 
 const SEEDS: u64 = 300;
 const CONNECTIONS: u64 = 5;
@@ -80,14 +79,16 @@ struct PipelineModel {
 
 /// Commands take effect once, whole and in order, their outcomes are true, none runs after a failed
 /// write, and none fails or stays locked because of another connection.
-pub fn random_pipelines() -> Result<(), String> {
+#[test]
+fn random_pipelines_keep_their_order() {
     let mut shared_commits = 0;
     for seed in 0..SEEDS {
+        println!("seed {seed}");
         let mut model = PipelineModel::new(seed);
-        model.run().map_err(|message| format!("seed {seed}: {message}"))?;
+        model.run();
         shared_commits += model.shared_commits;
     }
-    ensure(shared_commits > SEEDS, "connections hardly ever share a commit")
+    assert!(shared_commits > SEEDS, "connections hardly ever share a commit");
 }
 
 impl PipelineModel {
@@ -110,26 +111,26 @@ impl PipelineModel {
         }
     }
 
-    fn run(&mut self) -> Result<(), String> {
+    fn run(&mut self) {
         let mut pipelines = 0;
         while pipelines < PIPELINES || !self.connections.is_empty() {
-            ensure(
+            assert!(
                 self.connections.is_empty()
                     || !self.running.is_empty()
                     || self.scheduler.deadline().is_some(),
                 "a pipeline waits forever",
-            )?;
+            );
             let delay = if self.rng.below(100) == 0 { 1_000 } else { self.rng.below(20) };
             self.now += Span::from_millis(delay);
             let connection = ConnectionId(self.rng.below(CONNECTIONS));
             match self.rng.weighted(&[40, 40, 20, 1]) {
                 0 if pipelines < PIPELINES && !self.connections.contains_key(&connection) => {
                     pipelines += 1;
-                    self.send_pipeline(connection)?;
+                    self.send_pipeline(connection);
                 }
-                1 if !self.running.is_empty() => self.complete_batch()?,
+                1 if !self.running.is_empty() => self.complete_batch(),
                 2 if self.scheduler.deadline().is_some_and(|it| it <= self.now) => {
-                    self.feed(SchedulerInput::Tick)?;
+                    self.feed(SchedulerInput::Tick);
                 }
                 3 => {
                     let set = KeySet(self.rng.below(3 * u64::from(PARTITIONER.count)) as u16);
@@ -138,10 +139,9 @@ impl PipelineModel {
                 _ => {}
             }
         }
-        Ok(())
     }
 
-    fn send_pipeline(&mut self, connection: ConnectionId) -> Result<(), String> {
+    fn send_pipeline(&mut self, connection: ConnectionId) {
         let (first, writes_in_4) = (self.commands.len(), self.rng.below(5));
         let recent_sets = self.recent_sets.remove(&connection).unwrap_or_default();
         let mut pipeline = OrderedPipeline::new(PARTITIONER, 0).with_recent_sets(recent_sets);
@@ -178,38 +178,37 @@ impl PipelineModel {
         self.used_sets[connection.0 as usize] >> set.0 & 1 == 1
     }
 
-    fn feed(&mut self, input: SchedulerInput<ModelError>) -> Result<(), String> {
+    fn feed(&mut self, input: SchedulerInput<ModelError>) {
         let mut effects = Vec::new();
         self.scheduler.handle(self.now, input, &mut effects);
         for effect in effects {
             match effect {
                 SchedulerEffect::Execute { id, batch, owner } => {
-                    for index in self.commands_of(&batch)? {
+                    for index in self.commands_of(&batch) {
                         self.commands[index].batch = Some(id);
                     }
                     self.running.push((id, batch, owner));
                 }
                 SchedulerEffect::Return { connection, pipeline } => {
-                    self.on_returned(connection, pipeline)?;
+                    self.on_returned(connection, pipeline);
                 }
             }
         }
-        Ok(())
     }
 
     /// The commands of a batch, which must be whole.
-    fn commands_of(&self, batch: &Batch) -> Result<Vec<usize>, String> {
+    fn commands_of(&self, batch: &Batch) -> Vec<usize> {
         let mut commands: Vec<usize> = batch.steps.iter().map(|it| self.by_key[&it.key]).collect();
         commands.dedup();
         let whole = commands.iter().flat_map(|&index| &self.commands[index].steps);
-        ensure(whole.eq(&batch.steps), "a batch has only a part of a command")?;
-        Ok(commands)
+        assert!(whole.eq(&batch.steps), "a batch has only a part of a command");
+        commands
     }
 
-    fn complete_batch(&mut self) -> Result<(), String> {
+    fn complete_batch(&mut self) {
         let index = self.rng.below(self.running.len() as u64) as usize;
         let (id, batch, owner) = self.running.swap_remove(index);
-        let commands = self.commands_of(&batch)?;
+        let commands = self.commands_of(&batch);
         let is_unavailable =
             batch.keys().any(|it| Some(PARTITIONER.key_set(it)) == self.unavailable);
         // Only a commit can have an unknown outcome, which leaves the batch's keys locked.
@@ -220,26 +219,26 @@ impl PipelineModel {
             Err(BatchFailure::Refused(ModelError::Forbidden))
         } else if may_be_unknown && self.rng.below(2) == 0 {
             if self.rng.below(2) == 0 {
-                self.apply(&commands, false)?;
+                self.apply(&commands, false);
             }
             let uses = |&it: &usize| {
                 record_set.is_some_and(|set| self.uses(self.commands[it].connection, set))
             };
-            ensure(commands.iter().all(uses), "a client of healthy key sets waits for an outage")?;
+            assert!(commands.iter().all(uses), "a client of healthy key sets waits for an outage");
             Err(BatchFailure::Unknown(ModelError::Unknown))
         } else if is_unavailable || has_conflict {
             // Only a group may fail without a fault of its own commands.
             let error = if has_conflict { ModelError::Forbidden } else { ModelError::TimedOut };
             Err(BatchFailure::Unavailable(error))
         } else {
-            self.apply(&commands, true)?;
+            self.apply(&commands, true);
             Ok(batch.steps.iter().map(|it| result_of(&it.key, self.by_key[&it.key])).collect())
         };
         self.feed(SchedulerInput::Executed { id, result })
     }
 
     /// Without a reply, reads have no effect.
-    fn apply(&mut self, commands: &[usize], replies: bool) -> Result<(), String> {
+    fn apply(&mut self, commands: &[usize], replies: bool) {
         let first = self.commands[commands[0]].connection;
         self.shared_commits +=
             u64::from(commands.iter().any(|&it| self.commands[it].connection != first));
@@ -247,25 +246,20 @@ impl PipelineModel {
             let command = &mut self.commands[index];
             if replies || command.is_write() {
                 let previous = self.applied.insert(command.connection, index);
-                ensure(
+                assert!(
                     previous < Some(index),
                     "a command takes effect twice, or after a later one",
-                )?;
-                ensure(!command.is_reported_undone, "a write takes effect after it has failed")?;
+                );
+                assert!(!command.is_reported_undone, "a write takes effect after it has failed");
                 command.is_applied = true;
             }
         }
-        Ok(())
     }
 
-    fn on_returned(
-        &mut self,
-        connection: ConnectionId,
-        mut pipeline: OrderedPipeline<ModelError>,
-    ) -> Result<(), String> {
-        let state = self.connections.get_mut(&connection).ok_or("a pipeline is returned twice")?;
+    fn on_returned(&mut self, connection: ConnectionId, mut pipeline: OrderedPipeline<ModelError>) {
+        let state = self.connections.get_mut(&connection).expect("a pipeline is returned twice");
         while let Some(outcome) = pipeline.next_outcome() {
-            let index = state.commands.next().ok_or("a pipeline has too many outcomes")?;
+            let index = state.commands.next().expect("a pipeline has too many outcomes");
             let command = &self.commands[index];
             if let Some(failed) = state.failed_write {
                 let was_together = command.batch == self.commands[failed].batch;
@@ -273,26 +267,26 @@ impl PipelineModel {
                     outcome,
                     CommandOutcome::Cancelled | CommandOutcome::Failed(ModelError::Unknown)
                 );
-                ensure(
+                assert!(
                     has_failed && (was_together || !command.is_applied),
                     "a command runs after a failed write",
-                )?;
+                );
             }
             match outcome {
                 CommandOutcome::Done => {
                     let is_own =
                         |it: &Step| pipeline.next_result() == Some(result_of(&it.key, index));
-                    ensure(
+                    assert!(
                         command.is_applied && command.steps.iter().all(is_own),
                         "a command gets the wrong results",
-                    )?;
+                    );
                 }
                 CommandOutcome::Failed(ModelError::Unknown) => {}
                 CommandOutcome::Failed(ModelError::Forbidden) if !command.is_forbidden => {
-                    return Err("a command fails because of another one".to_owned());
+                    panic!("a command fails because of another one");
                 }
                 CommandOutcome::Failed(_) | CommandOutcome::Cancelled => {
-                    ensure(!command.is_applied, "a command is reported as not applied")?;
+                    assert!(!command.is_applied, "a command is reported as not applied");
                     self.commands[index].is_reported_undone = true;
                 }
             }
@@ -308,13 +302,12 @@ impl PipelineModel {
             return self.feed(SchedulerInput::Submit { connection, pipeline });
         }
         let cancels_later = pipeline.cancellation().clone().cancels(None, false);
-        ensure(
+        assert!(
             state.failed_write.is_none() || cancels_later,
             "the backlog runs after a failed write",
-        )?;
+        );
         self.connections.remove(&connection);
         self.recent_sets.insert(connection, pipeline.into_recent_sets());
-        Ok(())
     }
 }
 

@@ -1,4 +1,6 @@
-//! Cases for the space that large transactions need, and for their watches (rules 79 and 24).
+//! Goal: concurrent large transactions fit on every replica, and watches deliver each as a whole
+//! (rules 79 and 24).
+//! Method: a quiet cluster. The simulator's invariants check each step.
 
 use tandem_protocol::message::{Action, Batch, Only, Step, Ttl, Update};
 use tandem_protocol::time::Span;
@@ -11,13 +13,13 @@ use tandem_sim::clients::workload::key_in;
 use tandem_sim::storage::intent_space::IntentSpace;
 use tandem_sim::{World, WorldSettings};
 
-use super::metaserver::{start_cluster, until};
+use crate::world::{Scripted, start_cluster};
 
 const KEY_SETS: u16 = 6;
 const TIMEOUT: Span = Span::from_millis(5_000);
 
 /// Each server is a replica of every key set, and the primary of two.
-fn cluster() -> Result<World, String> {
+fn cluster() -> World {
     let quiet = WorldSettings::quiet(3, 3, KEY_SETS);
     start_cluster(quiet)
 }
@@ -39,25 +41,27 @@ fn watch(world: &mut World) {
     world.add_watcher(WatchScope::Prefix(Key::new()), WatchStart::Now, consumer);
 }
 
-fn finish(mut world: World) -> Result<(), String> {
+fn finish(mut world: World) {
     world.run(Span::from_millis(1_000));
-    world.violation.map_or(Ok(()), |violation| Err(violation.to_string()))
+    world.assert_sound();
 }
 
 /// The smallest server has space for about one of the transactions of all key sets.
-pub fn concurrent_transactions() -> Result<(), String> {
-    let mut world = cluster()?;
+#[test]
+fn intents_fit_on_the_smallest_server() {
+    let mut world = cluster();
     world.set_intent_space(Some(IntentSpace { bytes_min: 8_000 }));
     (0..KEY_SETS).for_each(|set| stage(&mut world, set));
     finish(world)
 }
 
 /// One watch starts before two transactions, and one between the parts of the first.
-pub fn watched_transactions() -> Result<(), String> {
-    let mut world = cluster()?;
+#[test]
+fn a_watch_never_has_part_of_a_transaction() {
+    let mut world = cluster();
     watch(&mut world);
     (0..2).for_each(|set| stage(&mut world, set));
-    until(&mut world, "the first part", |world| !world.truth.state(KeySet(0)).keys.is_empty())?;
+    world.until("the first part", |world| !world.truth.state(KeySet(0)).keys.is_empty());
     watch(&mut world);
     finish(world)
 }
