@@ -17,7 +17,8 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tandem_client::{CommandPipeline, Error, ErrorKind, PageOrDamage, block_on};
+use tandem_client::engine::{CommandPipeline, PageOrDamage};
+use tandem_client::{Error, ErrorKind, block_on};
 use tandem_os::clock;
 use tandem_protocol::damage::KeyRange;
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
@@ -223,7 +224,13 @@ impl<'a> Capture<'a> {
         }
         Ok(Capture {
             job,
-            requests: job.session.for_watch().with_timeout(job.context.timeout).command_pipeline(),
+            requests: job
+                .session
+                .engine()
+                .for_watch()
+                .with_timeout(job.context.timeout)
+                .engine()
+                .command_pipeline(),
             sets,
             resident: ResidentState::default(),
             unscanned: 0..job.key_sets,
@@ -366,7 +373,7 @@ impl<'a> Capture<'a> {
         else {
             return Err(CaptureError::of_read(set, error));
         };
-        let page = block_on(self.job.session.read_page(page_after(set, after.clone())));
+        let page = block_on(self.job.session.engine().read_page(page_after(set, after.clone())));
         let through = match page.map_err(|error| CaptureError::of_read(set, error))? {
             PageOrDamage::Page(page) => return self.on_page(set, page),
             PageOrDamage::Damaged { resume_after } => resume_after,

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{fmt, io};
 
+use tandem_client::engine::EngineError;
 use tandem_client::{Error, NotDone};
 use tandem_protocol::text;
 use tandem_rdb::local::LocalCollectionError;
@@ -76,6 +77,12 @@ pub trait KeyFailure {
 impl KeyFailure for LocalCollectionError {
     fn of_key(&self, key: &[u8]) -> BackupError {
         BackupError::refused(format!("{} {self}", text::in_quotes(key)))
+    }
+}
+
+impl From<EngineError> for BackupError {
+    fn from(error: EngineError) -> BackupError {
+        Error::from(error).into()
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tandem_client::{CommandPipeline, Error, Session};
+use tandem_client::engine::CommandPipeline;
+use tandem_client::{Error, Session};
 use tandem_os::clock;
 use tandem_protocol::types::KeySet;
 use tandem_session::cut::{CommitPointReader, CommitPointReading, RoundOutcome};
@@ -26,7 +27,8 @@ pub struct HoldProgress {
 
 impl HoldDriver {
     pub fn new(session: &Session, reader: CommitPointReader, timeout: Duration) -> HoldDriver {
-        let requests = session.for_watch().with_timeout(timeout).command_pipeline();
+        let requests =
+            session.engine().for_watch().with_timeout(timeout).engine().command_pipeline();
         HoldDriver { reader, requests }
     }
 

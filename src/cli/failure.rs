@@ -6,6 +6,7 @@ use std::path::Path;
 
 use tandem_backup::export::ExportError;
 use tandem_backup::{BackupError, BackupErrorKind};
+use tandem_client::engine::EngineError;
 use tandem_client::{Error, NotDone, ValueKind};
 use tandem_server::{Exit, print_stderr};
 
@@ -44,6 +45,12 @@ impl CommandError {
             print_stderr(format_args!("tandem: {}", self.message));
         }
         self.exit
+    }
+}
+
+impl From<EngineError> for CommandError {
+    fn from(error: EngineError) -> CommandError {
+        Error::from(error).into()
     }
 }
 

@@ -116,7 +116,7 @@ fn every_limit_fits_the_others() {
         let copied =
             limits.concurrent_copies_max() * limits.chunks_in_flight_max as usize * (chunk + entry);
         at_least("copies in progress", 512 << 20, copied);
-        at_least("a scan's pages", client::HELD_BYTES_MAX, 2 * write);
+        at_least("a scan's pages", client::engine::HELD_BYTES_MAX, 2 * write);
         at_least("a backup block", BLOCK_BYTES_MAX as usize, chunk + entry + OVERHEAD);
         // The length field has 32 bits in a log frame, and 16 bits for a key in the store.
         at_least("a batch of the log", u32::MAX as usize, 4 * link);

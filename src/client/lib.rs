@@ -59,14 +59,14 @@
 mod api;
 mod compat;
 mod connect;
+#[doc(hidden)]
+pub mod engine;
 mod overload;
 mod runtime;
 #[cfg(test)]
 mod tests;
 
 pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
-#[doc(hidden)]
-pub use api::atomic::BatchOutcome;
 pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
 pub use api::collections;
@@ -76,42 +76,16 @@ pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::{AttachAnswer, Lease};
 pub use api::lock::Lock;
-#[doc(hidden)]
-pub use api::lock::contender::LockContender;
 pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError, TIMEOUT};
-#[doc(hidden)]
-pub use api::pipeline::{CommandPipeline, Completion};
-#[doc(hidden)]
-pub use api::removals::{REMOVAL_TIMEOUT, Recipient, RecipientGuard};
-#[doc(hidden)]
-pub use api::scan::HELD_BYTES_MAX;
-#[doc(hidden)]
-pub use api::scan::{PageOrDamage, SkippedDamage};
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
-#[cfg(feature = "hooks")]
-#[doc(hidden)]
-pub use api::staged::force_staging;
-#[doc(hidden)]
-pub use api::transaction::retry::TransactionAttempts;
-#[doc(hidden)]
-pub use api::transaction::steps::{MissingData, WrittenKey};
 pub use api::transaction::{Commit, CommitError, Transaction};
-#[doc(hidden)]
-pub use api::transaction::{guesses::CachedKey, hints::PageHint};
 #[doc(hidden)]
 pub use api::update::update_answer;
 pub use api::update::{KeyDescription, ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
 pub use api::update::{ReadWithTtl as Look, Stat as Measure};
-#[doc(hidden)]
-pub use api::watch::RowEvent;
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
-#[doc(hidden)]
-pub use api::{
-    memory::{MemoryPool, MemoryReservation},
-    transaction::memory::ELEMENT_BYTES,
-};
 #[doc(inline)]
 pub use compat::{
     Answer, Ended, MetaAnswer, MetaRefusal, MetaRequest, NotDone, Operation, Pipeline, ReadLevel,
@@ -119,9 +93,6 @@ pub use compat::{
 };
 pub use connect::transport::{Endpoint, Event, Events, Transport};
 pub use runtime::cluster_requests::AskError;
-#[cfg(feature = "hooks")]
-#[doc(hidden)]
-pub use runtime::simulated::{SimulatedEventLoop, SimulatedSession};
 
 #[doc(inline)]
 pub use self::compat::{ScannedKey, ValueKind};

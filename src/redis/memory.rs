@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use tandem_client::MemoryPool;
+use tandem_client::engine::MemoryPool;
 
 use crate::options::SidecarOptions;
 

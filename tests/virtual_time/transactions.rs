@@ -61,14 +61,14 @@ fn unfinished_transactions_release_their_locks() {
         let without_recovery = INTENT_TIMEOUT_MIN.scaled(1, 5);
 
         let (client, session) = connected(&world, 1).await;
-        let dropped = session.execute_batch(increments());
+        let dropped = session.engine().execute_batch(increments());
         wait::pause(DELAY).await;
         drop((dropped, session));
         assert!(lock_wait(&reader).await < without_recovery);
 
         let session = client.session();
         session.get_many(keys()).await.expect("the cluster is healthy");
-        let interrupted = session.execute_batch(increments());
+        let interrupted = session.engine().execute_batch(increments());
         wait::pause(DELAY).await;
         client.close().await;
         interrupted.await.expect_err("the client is closed");
@@ -77,7 +77,7 @@ fn unfinished_transactions_release_their_locks() {
         // Returns whether recovery has opened a connection.
         let abandon = async |number| {
             let (_client, session) = connected(&world, number).await;
-            let _abandoned = session.execute_batch(increments());
+            let _abandoned = session.engine().execute_batch(increments());
             let servers = (1..=SERVERS).map(|id| Node::Server(ServerId(id)));
             wait::pause(DELAY).await;
             servers.for_each(|server| world.net.cut(Node::Client(ClientId(number)), server));

@@ -19,9 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Scope, scope};
 use std::time::Duration;
 
-use tandem_client::{
-    self as client, ErrorKind, RowEvent, Session, Watch, WatchFrom, WatchPosition,
-};
+use tandem_client::engine::RowEvent;
+use tandem_client::{self as client, ErrorKind, Session, Watch, WatchFrom, WatchPosition};
 use tandem_os::clock;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};

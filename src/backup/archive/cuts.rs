@@ -7,19 +7,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 use std::time::Duration;
 
-use tandem_client::{RowEvent, Session, WatchPosition};
+use tandem_client::engine::RowEvent;
+use tandem_client::{Session, WatchPosition};
 use tandem_os::clock;
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_session::cut::{
-    CommitPointReader, CommitPointReading, Cut, HoldPolicy, OrderedCutFinder, SignedTime,
+    CommitPointReader, CommitPointReading, Cut, HoldPolicy, OrderedCut, OrderedCutFinder,
+    SignedTime,
 };
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::BackupError;
-use crate::archive::writer::ProvenCuts;
 use crate::holds::HoldDriver;
 
 /// An unavailable key set is left out of the rounds while its request is in flight.
@@ -84,9 +85,9 @@ impl CutTracker {
     }
 
     /// The cuts up to the time of a mark that the watch has passed.
-    pub fn take_cuts(&mut self, until: Time) -> ProvenCuts {
+    pub fn take_cuts(&mut self, until: Time) -> Vec<OrderedCut> {
         self.take_readings();
-        ProvenCuts { cuts: self.finder.take_cuts(until), lacks_holds: false }
+        self.finder.take_cuts(until)
     }
 
     /// Whether the last checkpoint restores every write that was acknowledged before `time`.

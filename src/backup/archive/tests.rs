@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tandem_client::RowEvent;
+use tandem_client::engine::RowEvent;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};

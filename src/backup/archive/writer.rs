@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use tandem_client::RowEvent;
+use tandem_client::engine::RowEvent;
 use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Value};
@@ -28,13 +28,6 @@ struct ChangeBatch {
     set: u16,
     changes: Vec<ArchivedRow>,
     bytes: usize,
-}
-
-/// The ordered cuts between two checkpoints.
-pub struct ProvenCuts {
-    pub cuts: Vec<OrderedCut>,
-    /// A server was too old to hold its commits.
-    pub lacks_holds: bool,
 }
 
 pub struct SegmentWriter {
@@ -136,7 +129,17 @@ impl SegmentWriter {
     }
 
     /// Appends the cuts of the checkpoint that follows.
-    pub fn append_cuts(&mut self, proven: &ProvenCuts, now: ClockReadings) -> io::Result<()> {
+    pub fn append_cuts(&mut self, cuts: &[OrderedCut], now: ClockReadings) -> io::Result<()> {
+        self.append_cuts_as(cuts, false, now)
+    }
+
+    /// Only earlier versions have written `lacks_holds`, for servers that could not hold commits.
+    pub(crate) fn append_cuts_as(
+        &mut self,
+        cuts: &[OrderedCut],
+        lacks_holds: bool,
+        now: ClockReadings,
+    ) -> io::Result<()> {
         self.segment.raise_format()?;
         self.write_batch()?;
         self.timeline.observe(now);
@@ -145,8 +148,8 @@ impl SegmentWriter {
             advanced: cut.advanced.clone(),
         };
         self.log.append(&ArchiveRecord::Cuts {
-            cuts: proven.cuts.iter().map(archived).collect(),
-            lacks_holds: proven.lacks_holds,
+            cuts: cuts.iter().map(archived).collect(),
+            lacks_holds,
             written_at: self.timeline.at(now.monotonic) + 1,
         })
     }

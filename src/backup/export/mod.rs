@@ -7,7 +7,8 @@ mod snapshot;
 
 use std::io::{self, Write};
 
-use tandem_client::{ScanOptions, SkippedDamage, block_on};
+use tandem_client::engine::SkippedDamage;
+use tandem_client::{ScanOptions, block_on};
 use tandem_protocol::types::Key;
 
 use self::printer::ExportPrinter;

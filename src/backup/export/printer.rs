@@ -96,13 +96,13 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         }
         let strings = records.iter().filter(|it| !it.kind.is_collection());
         let commands = strings.map(|it| Command::Stat { key: it.key.clone() }).collect();
-        block_on(self.session.execute_all(commands)).into_iter().collect()
+        block_on(self.session.engine().execute_all(commands)).into_iter().collect()
     }
 
     /// Prints the current value of a key that was a string when it was scanned.
     fn print_changed(&mut self, mut record: ScannedKey) -> Result<(), ExportError> {
         let key = &record.key;
-        match block_on(self.session.execute(Command::GetWithTtl { key: key.clone() })) {
+        match block_on(self.session.engine().execute(Command::GetWithTtl { key: key.clone() })) {
             Ok(Reply::FoundWithTtl { revision, value, ttl_ms, lease, .. }) => {
                 self.print_string(key, &value, DownloadedVersion { revision, ttl_ms, lease })
             }
@@ -200,7 +200,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         value: Option<&Value>,
         DownloadedVersion { revision, ttl_ms, lease }: DownloadedVersion,
     ) -> Result<Map<String, JsonValue>, Error> {
-        let ttl = block_on(self.session.remaining_ttl(ttl_ms, lease))?;
+        let ttl = block_on(self.session.engine().remaining_ttl(ttl_ms, lease))?;
         let ttl_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
         let mut fields = record_object(key, value, revision);
         fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));

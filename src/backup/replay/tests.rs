@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tandem_client::{RowEvent, WatchPosition};
+use tandem_client::WatchPosition;
+use tandem_client::engine::RowEvent;
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
@@ -20,7 +21,7 @@ use tempfile::TempDir;
 use crate::archive::segment::ArchiveSegment;
 use crate::archive::survey::SegmentScan;
 use crate::archive::timeline::ClockReadings;
-use crate::archive::writer::{ProvenCuts, SegmentWriter};
+use crate::archive::writer::SegmentWriter;
 use crate::file::{BackupBlock, BackupFileWriter};
 use crate::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
 use crate::recovery_point::RecoveryPoint;
@@ -249,8 +250,8 @@ fn reversed_writes(lacks_holds: bool) -> TestArchive {
     archive.append(0, 2_000, [put("first")]);
     archive.append(1, 100, [put("second")]);
     let advanced = SETS.map(|set| SetRevision { set, revision: revision(1) }).into();
-    let cuts = vec![OrderedCut { at: now(2_010).monotonic.into(), advanced }];
-    archive.writer.append_cuts(&ProvenCuts { cuts, lacks_holds }, now(3_000)).expect("writable");
+    let cuts = [OrderedCut { at: now(2_010).monotonic.into(), advanced }];
+    archive.writer.append_cuts_as(&cuts, lacks_holds, now(3_000)).expect("writable");
     archive.checkpoint(3_000);
     archive
 }

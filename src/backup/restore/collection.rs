@@ -55,7 +55,7 @@ impl CollectionRestore<'_> {
     }
 
     async fn inspect(&self) -> Result<Inspection, BackupError> {
-        let stat = self.session.execute(Command::Stat { key: self.key.clone() }).await?;
+        let stat = self.session.engine().execute(Command::Stat { key: self.key.clone() }).await?;
         let (revision, ttl_ms, lease) = match stat {
             Reply::Stat { revision, ttl_ms, lease, .. } => (revision, ttl_ms, lease),
             Reply::Absent { .. } => return Ok(Inspection::Write(Only::Absent)),
@@ -77,7 +77,7 @@ impl CollectionRestore<'_> {
     }
 
     async fn is_lock(&self, lease: LeaseId) -> Result<bool, BackupError> {
-        match self.session.execute(Command::FindLease { lease }).await? {
+        match self.session.engine().execute(Command::FindLease { lease }).await? {
             Reply::Executed { outcome: Outcome::Lease(lease), .. } => {
                 Ok(lease.is_some_and(|it| it.kind == LeaseKind::Lock && it.key == self.key))
             }

@@ -62,6 +62,6 @@ fn renew(session: &Session, added: &Receiver<KeptLease>) {
         });
         // A failed renewal is repeated when the next one is due. If a lease ends, the writers
         // report its remaining keys as skipped.
-        block_on(session.execute_all(renewals.collect()));
+        block_on(session.engine().execute_all(renewals.collect()));
     }
 }

@@ -14,7 +14,8 @@
 
 use std::ops::ControlFlow;
 
-use tandem_client::{BatchOutcome, Error, ErrorKind, Expect, Unknown};
+use tandem_client::engine::BatchOutcome;
+use tandem_client::{Error, ErrorKind, Expect, Unknown};
 use tandem_protocol::message::{
     Batch, Command, Condition, LeaseKind, Only, Outcome, Reply, Requirement, Step, StepAction,
     StepResult,

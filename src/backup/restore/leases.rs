@@ -71,7 +71,7 @@ impl RestoredLeases {
         session: &Session,
         selection: &RestoreSelection<'_>,
     ) -> Result<RestoredLeases, BackupError> {
-        let partitioner = block_on(session.spread())?;
+        let partitioner = block_on(session.engine().spread())?;
         let mut values = read_name_keys(selection)?;
         let leases = selection.point.leases.iter().map(|(&saved, record)| {
             let (name_key, value) = (record.key.clone(), values.remove(&saved));
@@ -142,7 +142,7 @@ struct LeaseGranter<'a> {
 impl LeaseGranter<'_> {
     fn grant(&self, leases: &mut [&mut RestoredLease]) -> tandem_client::Result<()> {
         let stats = leases.iter().map(|it| Command::Stat { key: it.name_key.clone() });
-        let stats = block_on(self.session.execute_all(stats.collect()));
+        let stats = block_on(self.session.engine().execute_all(stats.collect()));
         // The leases to grant or to renew, with the outcome if that succeeds.
         let mut pending = Vec::new();
         for (lease, stat) in leases.iter_mut().zip(stats) {
@@ -204,7 +204,7 @@ impl LeaseGranter<'_> {
             commands.push(Command::Lease(Box::new(LeaseCommand { key, nonce, action })));
         }
         let sent_at = clock::now();
-        let replies = block_on(self.session.execute_all(commands));
+        let replies = block_on(self.session.engine().execute_all(commands));
         for ((lease, _, outcome), reply) in pending.into_iter().zip(replies) {
             let Reply::Executed { outcome: Outcome::Lease(state), .. } = reply? else {
                 return Err(unexpected_reply());

@@ -37,7 +37,7 @@ impl Restore<'_> {
             keys_only: true,
         };
         let scans = (0..revisions.len()).map(first_key).collect();
-        let pages = block_on(self.context.session().execute_all(scans));
+        let pages = block_on(self.context.session().engine().execute_all(scans));
         for (page, revision) in pages.into_iter().zip(revisions) {
             if page?.position().is_none_or(|it| it.revision() < *revision) {
                 return Ok(false);

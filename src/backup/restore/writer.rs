@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use tandem_client::{BatchOutcome, CommandPipeline, Error, Session};
+use tandem_client::engine::{BatchOutcome, CommandPipeline, EngineError};
+use tandem_client::{Error, Session};
 use tandem_os::clock;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
@@ -93,7 +94,7 @@ impl SharedRestoreState {
     }
 }
 
-type PendingAttach<'a> = Pin<Box<dyn Future<Output = Result<BatchOutcome, Error>> + 'a>>;
+type PendingAttach<'a> = Pin<Box<dyn Future<Output = Result<BatchOutcome, EngineError>> + 'a>>;
 
 /// The restore of a collection that has started.
 struct PendingCollection<'a> {
@@ -139,7 +140,7 @@ impl<'a> RestoreWriter<'a> {
             shared,
             attaches: Vec::new(),
             collections: Vec::new(),
-            pipeline: session.command_pipeline(),
+            pipeline: session.engine().command_pipeline(),
             waker: Arc::new(ThreadWaker(thread::current())).into(),
             in_flight: BTreeMap::new(),
             bytes: 0,
@@ -316,8 +317,10 @@ impl<'a> RestoreWriter<'a> {
         match request {
             KeyRequest::Command(command) => self.pipeline.submit(command, self.next_tag),
             KeyRequest::Attach(batch) => {
-                self.attaches
-                    .push((self.next_tag, Box::pin(self.session.execute_batch_of_any_size(batch))));
+                self.attaches.push((
+                    self.next_tag,
+                    Box::pin(self.session.engine().execute_batch_of_any_size(batch)),
+                ));
             }
         }
     }
@@ -351,7 +354,7 @@ impl<'a> RestoreWriter<'a> {
             self.complete(tag, |key| key.on_result(result));
         }
         for (tag, result) in attached {
-            self.complete(tag, |key| key.on_attached(result));
+            self.complete(tag, |key| key.on_attached(result.map_err(Error::from)));
         }
     }
 

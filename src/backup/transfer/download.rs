@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 
-use tandem_client::{BatchOutcome, Error, ErrorKind, Session};
+use tandem_client::engine::BatchOutcome;
+use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{CollectionSummary, Operation, OperationReply, Subtree};
 use tandem_protocol::message::{
@@ -61,7 +62,7 @@ pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, Backup
 /// Reads a key while its writers wait. They wait for at most 3 s, so it can still change.
 pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     // The turn also starts if the reply is that the key is not a string.
-    if let Err(error) = session.execute(Command::GetForUpdate { key: key.clone() }).await
+    if let Err(error) = session.engine().execute(Command::GetForUpdate { key: key.clone() }).await
         && error.kind() != ErrorKind::WrongType
     {
         return Err(error.into());
@@ -197,9 +198,9 @@ fn read(
 ) -> impl Future<Output = Result<Option<Vec<StepResult>>, Error>> + use<> {
     let conditions = only.into_iter().map(|only| Condition::new(key.clone(), only)).collect();
     let steps = actions.into_iter().map(|action| Step { key: key.clone(), action }).collect();
-    let outcome = session.execute_batch(Batch { conditions, steps });
+    let outcome = session.engine().execute_batch(Batch { conditions, steps });
     async move {
-        outcome.await.map(|outcome| match outcome {
+        Ok(match outcome.await? {
             BatchOutcome::Committed { results, .. } => Some(results),
             BatchOutcome::ConditionFailed { .. } => None,
         })

@@ -8,7 +8,8 @@
 //! incomplete, and already has its TTL. An upload that fails deletes its incomplete collection, or
 //! says that it may remain.
 
-use tandem_client::{BatchOutcome, Session};
+use tandem_client::Session;
+use tandem_client::engine::BatchOutcome;
 use tandem_os::clock;
 use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{Operation, OperationReply};
@@ -94,7 +95,7 @@ impl CollectionUpload<'_> {
         // The condition preserves the acknowledged writes of other clients.
         let delete = vec![self.update(Action::Delete, Value::new())];
         let delete = self.batch(Only::Revision(revision), delete);
-        let state = match self.session.execute_batch(delete).await {
+        let state = match self.session.engine().execute_batch(delete).await {
             Ok(BatchOutcome::Committed { .. }) => "was incomplete, and has been deleted",
             Ok(BatchOutcome::ConditionFailed { .. }) | Err(_) => MAY_BE_INCOMPLETE,
         };
@@ -108,7 +109,9 @@ impl CollectionUpload<'_> {
         let digest = self.collection.digest().map_err(|it| self.refused(&format!("it {it}")))?;
         let put = self.update(Action::Put(Ttl::Endless), vec![0; digest.value_bytes()].into());
         let probe = self.batch(Only::Revision(Revision::default()), vec![put]);
-        let Err(error) = self.session.execute_batch_of_any_size(probe).await else { return Ok(()) };
+        let Err(error) = self.session.engine().execute_batch_of_any_size(probe).await else {
+            return Ok(());
+        };
         let message = format!("{error}; the key is unchanged");
         Err(match BackupError::from(error).kind {
             // The probe has no effect, whatever its outcome.
@@ -144,7 +147,8 @@ impl CollectionUpload<'_> {
     /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
     /// hold.
     async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, BackupError> {
-        let outcome = self.session.execute_batch_of_any_size(self.batch(only, steps)).await?;
+        let outcome =
+            self.session.engine().execute_batch_of_any_size(self.batch(only, steps)).await?;
         let BatchOutcome::Committed { results, position } = outcome else { return Ok(None) };
         let appended = Some(OperationReply::Raw(RawReply::Appended));
         let is_appended = |it: &StepResult| match it {
@@ -158,7 +162,7 @@ impl CollectionUpload<'_> {
     }
 
     async fn is_absent(&self) -> bool {
-        let stat = self.session.execute(Command::Stat { key: self.key.clone() }).await;
+        let stat = self.session.engine().execute(Command::Stat { key: self.key.clone() }).await;
         matches!(stat, Ok(Reply::Absent { .. }))
     }
 

@@ -5,7 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tandem_client::{Commit, Transaction, Ttl, block_on};
+use tandem_client::engine::BufferedTransaction;
+use tandem_client::{Commit, Ttl, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -80,7 +81,7 @@ struct TxnReport {
 
 impl ClientTask for TxnTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let mut attempts = context.session().transaction_attempts();
+        let mut attempts = context.session().engine().transaction_attempts();
         block_on(async {
             loop {
                 let mut transaction = attempts.begin().await?;
@@ -118,7 +119,10 @@ fn not_a_number(key: &Key) -> CommandError {
 impl TxnTask {
     /// Runs the steps. After a failed condition, the else branch replaces their writes. Their reads
     /// stay in the transaction, so the condition still fails when the else branch commits.
-    async fn apply(&self, transaction: &mut Transaction) -> Result<TxnReport, TxnStepError> {
+    async fn apply(
+        &self,
+        transaction: &mut BufferedTransaction,
+    ) -> Result<TxnReport, TxnStepError> {
         let mut report = TxnReport { unmet: None, results: Vec::new() };
         for (number, step) in (1..).zip(&self.steps) {
             let Some(result) = step.apply(transaction).await? else {
@@ -137,12 +141,12 @@ impl TxnTask {
 
 /// Why a step could not run.
 enum TxnStepError {
-    Read(tandem_client::Error),
+    Read(tandem_client::engine::EngineError),
     NotANumber(Key),
 }
 
-impl From<tandem_client::Error> for TxnStepError {
-    fn from(error: tandem_client::Error) -> TxnStepError {
+impl From<tandem_client::engine::EngineError> for TxnStepError {
+    fn from(error: tandem_client::engine::EngineError) -> TxnStepError {
         TxnStepError::Read(error)
     }
 }
@@ -204,7 +208,7 @@ impl TxnStep {
     /// Applies the step to `transaction`. Returns none if the step is a condition that fails.
     async fn apply(
         &self,
-        transaction: &mut Transaction,
+        transaction: &mut BufferedTransaction,
     ) -> Result<Option<TxnStepResult>, TxnStepError> {
         Ok(Some(match self {
             TxnStep::Get(key) => TxnStepResult::Value(transaction.get(key.clone()).await?),

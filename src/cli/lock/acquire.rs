@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, Lock, LockContender, NotDone, Session};
+use tandem_client::engine::LockContender;
+use tandem_client::{Error, Lock, NotDone, Session};
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};

@@ -119,14 +119,15 @@ async fn until_old_format(client: &Client) -> String {
     // No transaction has this nonce, so the request only needs the format.
     let probe = Command::KeepAlive { set: KeySet(0), nonce: TransactionNonce(0) };
     loop {
-        match client.session().execute(probe.clone()).await.map_err(|error| error.kind()) {
+        match client.session().engine().execute(probe.clone()).await.map_err(|error| error.kind()) {
             Err(ErrorKind::FormatNotFinalized | ErrorKind::Unsupported) => {
                 return "the cluster is at an old format: run `tandem admin finalize-format` \
                         before you upgrade a sidecar"
                     .to_owned();
             }
-            Err(ErrorKind::TimedOut) => tokio::time::sleep(DISCOVERY_INTERVAL).await,
-            Ok(_) | Err(_) => return std::future::pending().await,
+            // The commands of a client that is denied fail with that cause, at any format.
+            Ok(_) | Err(ErrorKind::PermissionDenied) => return std::future::pending().await,
+            Err(_) => tokio::time::sleep(DISCOVERY_INTERVAL).await,
         }
     }
 }

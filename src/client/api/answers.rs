@@ -177,12 +177,12 @@ impl ErrorContext {
     }
 
     /// Reached only if the session has accepted a reply of the wrong type.
-    pub(crate) fn unexpected_reply<T>(&self) -> Result<T> {
+    pub(crate) fn unexpected_reply<T, E: From<Error>>(&self) -> std::result::Result<T, E> {
         let what = self.what();
         if self.is_write {
-            Err(Error::Unknown { what, why: Unknown::Misfit })
+            Err(Error::Unknown { what, why: Unknown::Misfit }.into())
         } else {
-            Err(Error::NotDone { what, why: NotDone::Misfit })
+            Err(Error::NotDone { what, why: NotDone::Misfit }.into())
         }
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tandem_config::{
     ClientConfig, ClusterConfig, ClusterLocation, CredentialFiles, RequiredRole,
     ResolvedClientConfig,
@@ -184,7 +185,8 @@ impl ClientBuilder {
         let (client, event_loop) =
             Client::start_local(&self.options, random, self.transport(random)?)?;
         client.set_paged_bytes_max(self.paged_bytes_max);
-        Ok((client, event_loop))
+        // Otherwise the caller's crate would compile the event loop again.
+        Ok((client, event_loop.boxed_local()))
     }
 
     /// Loads the credentials, and returns a function that creates the transport on the I/O thread.

@@ -6,9 +6,10 @@ use tandem_protocol::message::{Refusal, Rejection};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
+use tandem_protocol::wire::compat::NewerRefusal;
 use tandem_session::session::{NotDoneReason, Waiting};
 
-use crate::compat::{NotDone, OVERSIZED_TRANSACTION, Unknown};
+use crate::compat::{Cause, NotDone, Unknown, engine_cause};
 
 /// The error of an operation.
 ///
@@ -92,7 +93,15 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    fn of(refusal: &Refusal) -> ErrorKind {
+    fn of(cause: Cause) -> ErrorKind {
+        let refusal = match cause {
+            Cause::Released(refusal) => refusal,
+            Cause::Newer(NewerRefusal::TooManySteps) => return ErrorKind::ValueTooLarge,
+            Cause::Newer(NewerRefusal::TooManyLeases) => return ErrorKind::TooManyLeases,
+            Cause::Newer(NewerRefusal::WrongKind { .. }) => return ErrorKind::WrongType,
+            Cause::Newer(NewerRefusal::ReservedKey) => return ErrorKind::ReservedKey,
+            Cause::Newer(NewerRefusal::FormatNotFinalized) => return ErrorKind::FormatNotFinalized,
+        };
         match refusal {
             Refusal::NotPrimary { .. }
             | Refusal::Busy
@@ -105,17 +114,12 @@ impl ErrorKind {
             Refusal::PreviousWriteUnreplicated => ErrorKind::PreviousWriteUnreplicated,
             Refusal::EmptyKey => ErrorKind::EmptyKey,
             Refusal::KeyTooLarge { .. } => ErrorKind::KeyTooLarge,
-            Refusal::ValueTooLarge { .. }
-            | Refusal::TransactionTooLarge { .. }
-            | Refusal::TooManySteps { .. } => ErrorKind::ValueTooLarge,
+            Refusal::ValueTooLarge { .. } => ErrorKind::ValueTooLarge,
             Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
-            Refusal::TooManyLeases { .. } => ErrorKind::TooManyLeases,
-            Refusal::WrongKind { .. } => ErrorKind::WrongType,
-            Refusal::Lost | Refusal::Damaged { .. } => ErrorKind::DataLost,
+            Refusal::Lost => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
-            Refusal::ReservedKey => ErrorKind::ReservedKey,
-            Refusal::Unsupported => ErrorKind::Unsupported,
-            Refusal::FormatNotFinalized => ErrorKind::FormatNotFinalized,
+            // The released type has none of the remaining refusals but `Unsupported`.
+            _ => ErrorKind::Unsupported,
         }
     }
 }
@@ -127,7 +131,7 @@ impl Error {
     /// Returns the cause of the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
-        let refused = || self.refusal().as_ref().map_or(ErrorKind::Unavailable, ErrorKind::of);
+        let refused = || self.refusal().map_or(ErrorKind::Unavailable, ErrorKind::of);
         match self {
             Error::NotDone { why, .. } => match why {
                 NotDone::Refused(_) => refused(),
@@ -155,9 +159,9 @@ impl Error {
     #[must_use]
     pub fn size_limit(&self) -> Option<u32> {
         match self.refusal()? {
-            Refusal::KeyTooLarge { bytes_max }
-            | Refusal::ValueTooLarge { bytes_max }
-            | Refusal::TransactionTooLarge { bytes_max } => Some(bytes_max),
+            Cause::Released(
+                Refusal::KeyTooLarge { bytes_max } | Refusal::ValueTooLarge { bytes_max },
+            ) => Some(bytes_max),
             _ => None,
         }
     }
@@ -165,7 +169,10 @@ impl Error {
     /// Returns the type that the key holds, for [`ErrorKind::WrongType`].
     #[must_use]
     pub fn found_type(&self) -> Option<crate::ValueKind> {
-        if let Refusal::WrongKind { kind } = self.refusal()? { Some(kind.into()) } else { None }
+        match self.refusal()? {
+            Cause::Newer(NewerRefusal::WrongKind { kind }) => Some(kind.into()),
+            _ => None,
+        }
     }
 
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
@@ -207,12 +214,18 @@ impl Error {
         self.kind() == ErrorKind::PreviousWriteUnreplicated
     }
 
+    /// Whether a request was refused for its size, or for that of the data that it needs.
+    pub(crate) fn is_oversized(&self) -> bool {
+        self.kind() == ErrorKind::ValueTooLarge && self.had_no_effect()
+    }
+
     /// Returns the server's last refusal, if there was one.
-    fn refusal(&self) -> Option<Refusal> {
+    fn refusal(&self) -> Option<Cause> {
         match self {
-            Error::NotDone { why, .. } => why.refusal(),
-            Error::Unknown { why, .. } => why.refusal(),
-            Error::Rejected { .. } | Error::Closed { .. } => None,
+            Error::NotDone { why: NotDone::Refused(refusal), .. }
+            | Error::NotDone { why: NotDone::Deadline { refusal: Some(refusal), .. }, .. }
+            | Error::Unknown { why: Unknown::Refused(refusal), .. } => Some(Cause::of(refusal)),
+            _ => None,
         }
     }
 }
@@ -222,17 +235,12 @@ impl std::error::Error for Error {}
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::NotDone { what, .. } if what == super::memory::MEMORY_WAIT => f.write_str(
-                "not applied: other large commands are using the sidecar's memory; retry later",
-            ),
             Error::NotDone { what, why } => {
                 write!(f, "{what} failed with no effect: ")?;
-                if self.kind() == ErrorKind::ValueTooLarge
-                    && what.starts_with(OVERSIZED_TRANSACTION)
-                {
-                    return f.write_str("the transaction is too large; split it");
+                match engine_cause(what) {
+                    Some(cause) => f.write_str(cause),
+                    None => not_done(f, why),
                 }
-                not_done(f, why)
             }
             Error::Unknown { what, why } => {
                 write!(f, "{what} has an unknown outcome: ")?;
@@ -264,12 +272,12 @@ const UNEXPECTED_RESPONSE: &str = "the server sent an unexpected type of respons
 
 fn not_done(f: &mut fmt::Formatter<'_>, why: &NotDone) -> fmt::Result {
     match why {
-        NotDone::Refused(_) => why.refusal().map_or(Ok(()), |it| refused(f, &it)),
-        NotDone::Deadline { waiting, .. } => {
+        NotDone::Refused(refusal) => refused(f, refusal),
+        NotDone::Deadline { waiting, refusal } => {
             f.write_str(timed_out(*waiting))?;
-            if let Some(refusal) = why.refusal() {
+            if let Some(refusal) = refusal {
                 f.write_str("; last error: ")?;
-                refused(f, &refusal)?;
+                refused(f, refusal)?;
             }
             Ok(())
         }
@@ -291,9 +299,9 @@ fn unknown(f: &mut fmt::Formatter<'_>, why: &Unknown) -> fmt::Result {
             "the request got no response, and the servers no longer have the record needed to \
              deduplicate a retry",
         ),
-        Unknown::Refused(_) => {
+        Unknown::Refused(refusal) => {
             f.write_str("the request got no response, and a retry was refused: ")?;
-            why.refusal().map_or(Ok(()), |it| refused(f, &it))
+            refused(f, refusal)
         }
         Unknown::Earlier(_) => f.write_str(
             "a retry had no effect, but an earlier attempt got no response and may still be \
@@ -312,7 +320,11 @@ fn timed_out(waiting: Waiting) -> &'static str {
     }
 }
 
-fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
+fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result {
+    let refusal = match Cause::of(refusal) {
+        Cause::Released(refusal) => refusal,
+        Cause::Newer(newer) => return fmt::Display::fmt(&newer, f),
+    };
     match refusal {
         Refusal::PermissionDenied | Refusal::CertificateRevoked => f.write_str(
             "permission denied; an administrator can grant this client access under [access] in \
@@ -334,15 +346,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::KeyTooLarge { bytes_max } => {
             write!(f, "the key is too large (the limit is {bytes_max} bytes)")
         }
-        Refusal::ValueTooLarge { bytes_max } | Refusal::TransactionTooLarge { bytes_max } => {
+        Refusal::ValueTooLarge { bytes_max } => {
             write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
-        Refusal::TooManyLeases { bytes_max } => write!(
-            f,
-            "the key set has too many leases and lock waiters (they are limited to {bytes_max} \
-             bytes of memory)"
-        ),
         Refusal::TooManyTtls { bytes_max } => write!(
             f,
             "the key set has too many keys with a TTL (their index is limited to {bytes_max} \
@@ -353,27 +360,15 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             "not enough replicas: the key set has {copies}, and writes require {floor} \
              (`min_write_copies`)"
         ),
-        // The released types have one variant for both.
-        Refusal::Lost | Refusal::Damaged { .. } => f.write_str(
+        // This also stands for `Refusal::Damaged`.
+        Refusal::Lost => f.write_str(
             "the data is damaged on the disk of every replica, or all replicas of the key set are \
              lost; `tandem status` shows which, and how an administrator can recover",
         ),
         Refusal::Uninitialized => f.write_str(
             "the cluster is not initialized yet; it is waiting for its servers to register",
         ),
-        Refusal::TooManySteps { steps_max } => {
-            write!(f, "the transaction has more than {steps_max} operations")
-        }
-        Refusal::FormatNotFinalized => f.write_str(
-            "the cluster is at format 1; an administrator can run `tandem admin finalize-format`",
-        ),
-        Refusal::ReservedKey => f.write_str(r"keys that start with \0tandem{ are reserved"),
-        Refusal::WrongKind { kind } => write!(f, "wrong type: the key holds a {kind}"),
         Refusal::UnknownSet => f.write_str("the key set does not exist"),
-        Refusal::Unsupported => f.write_str(
-            "the cluster does not support this operation; run `tandem admin finalize-format`, \
-             and upgrade the servers",
-        ),
         Refusal::Malformed => f.write_str("the server rejected the request as malformed"),
         Refusal::Full { server } => write!(
             f,
@@ -381,6 +376,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
              of this size; delete keys or increase its capacity (`tandem status` shows each \
              server's usage)",
             server.0
+        ),
+        _ => f.write_str(
+            "the cluster does not support this operation; run `tandem admin finalize-format`, \
+             and upgrade the servers",
         ),
     }
 }

@@ -13,9 +13,8 @@ use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
-    Expect, Refusal, Reply, WriteStatus,
+    Expect, Refusal, WriteStatus,
 };
-use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
@@ -25,13 +24,14 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
-use super::pipeline::{CommandPipeline, PipelineBatch};
-use super::removals::Recipient;
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
 use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
+use crate::engine::Engine;
+use crate::engine::Recipient;
+use crate::engine::pipeline::PipelineBatch;
 use crate::runtime::cluster_requests::AskError;
 use crate::runtime::mailbox::{self, ConsistencyOptions, EventLoopMailbox, SessionPurpose};
 use crate::runtime::slots::SLOTS_MAX;
@@ -78,18 +78,11 @@ impl Client {
         self.open(SessionPurpose::Operations)
     }
 
-    /// The transactions that have started a write in several key sets since the previous call.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn take_two_phase_commits(&self) -> u64 {
-        self.shared.mailbox.two_phase_commits.swap(0, Ordering::Relaxed)
-    }
-
-    fn open(&self, used_for: SessionPurpose) -> Session {
+    pub(crate) fn open(&self, used_for: SessionPurpose) -> Session {
         self.handle_to(self.open_slot(used_for))
     }
 
-    fn open_slot(&self, used_for: SessionPurpose) -> SessionSlot {
+    pub(crate) fn open_slot(&self, used_for: SessionPurpose) -> SessionSlot {
         let vacant = self.shared.mailbox.slots().take();
         let Some(vacant) = vacant else {
             // A closed client releases no slots, and fails the operations of every slot.
@@ -108,7 +101,7 @@ impl Client {
         vacant.slot
     }
 
-    fn handle_to(&self, slot: SessionSlot) -> Session {
+    pub(crate) fn handle_to(&self, slot: SessionSlot) -> Session {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         let (timeout, terms) = (self.shared.timeout, ConsistencyOptions::default());
@@ -284,9 +277,9 @@ pub struct Session {
     open: Arc<SessionGuard>,
     timeout: Span,
     /// See `with_commit_timeout`.
-    pub(super) commit_timeout: Option<Span>,
+    pub(crate) commit_timeout: Option<Span>,
     /// See `with_recipients`.
-    pub(super) recipients: Option<Arc<[Recipient]>>,
+    pub(crate) recipients: Option<Arc<[Recipient]>>,
     terms: ConsistencyOptions,
 }
 
@@ -324,18 +317,20 @@ pub enum WriteTo {
 }
 
 impl Session {
-    /// The maximum value length in `Client::limits`, in bytes.
+    /// The interface for Tandem's own programs, which may change in any release.
     #[doc(hidden)]
+    #[inline]
     #[must_use]
-    pub fn value_bytes_max(&self) -> usize {
-        self.open.client.limits().value_bytes_max as usize
+    pub fn engine(&self) -> Engine<'_> {
+        Engine(self)
     }
 
-    /// The longest value in one request or reply.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn inline_bytes_max(&self) -> usize {
-        self.open.client.row_limits().value_bytes_max as usize
+    pub(crate) fn client(&self) -> &Client {
+        &self.open.client
+    }
+
+    pub(crate) fn batch_permits(&self) -> &Semaphore {
+        &self.open.batch_permits
     }
 
     pub(crate) fn outstanding_max(&self) -> usize {
@@ -354,28 +349,6 @@ impl Session {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Session {
         Session { timeout: timeout.into(), ..self.clone() }
-    }
-
-    /// Returns a handle whose transactions last up to `timeout` instead of the handle's timeout,
-    /// but only while a server may have applied their commit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_commit_timeout(&self, timeout: Duration) -> Session {
-        Session { commit_timeout: Some(timeout.into()), ..self.clone() }
-    }
-
-    /// Returns a handle that retries a removal of data while one of `recipients` waits (rule 49).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_recipients(&self, recipients: impl IntoIterator<Item = Recipient>) -> Session {
-        Session { recipients: Some(recipients.into_iter().collect()), ..self.clone() }
-    }
-
-    /// See `with_recipients`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn recipients(&self) -> &[Recipient] {
-        self.recipients.as_deref().unwrap_or_default()
     }
 
     /// The timeout of this handle's operations.
@@ -404,24 +377,6 @@ impl Session {
     /// Runs `task` with the event loop, until it completes or the client is closed.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.mailbox().post(mailbox::EventLoopMessage::Spawn { task: Box::pin(task) });
-    }
-
-    /// The client's session for renewals and long polls, with the timeout of this handle. Thousands
-    /// of leases therefore leave the application's limit of operations in flight untouched.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_background(&self) -> Session {
-        let client = &self.open.client;
-        let open = || client.open_slot(SessionPurpose::Background);
-        let slot = *client.shared.background_slot.get_or_init(open);
-        Session { timeout: self.timeout, ..client.handle_to(slot) }
-    }
-
-    /// Another session of the same client, for the queries of one watch.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_watch(&self) -> Session {
-        self.open.client.open(SessionPurpose::Watch)
     }
 
     /// Returns a handle to the same session that sends single-key reads to the given replicas.
@@ -492,7 +447,7 @@ impl Session {
     pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
         let command = Command::Get { key: key.into() };
         let subject = ErrorContext::of(&command);
-        subject.read(self.submit_any_size(command).await?)
+        subject.read(self.engine().submit_any_size(command).await?)
     }
 
     /// Sets the value of a key, and removes any TTL.
@@ -502,7 +457,7 @@ impl Session {
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
         let command = Command::Put { key: key.into(), value: value.into() };
         let subject = ErrorContext::of(&command);
-        subject.write(self.submit_any_size(command).await?)
+        subject.write(self.engine().submit_any_size(command).await?)
     }
 
     /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
@@ -519,7 +474,7 @@ impl Session {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::PutWithTtl { key, value, ttl_ms };
         let subject = ErrorContext::of(&command);
-        subject.write(self.submit_any_size(command).await?)
+        subject.write(self.engine().submit_any_size(command).await?)
     }
 
     /// Deletes a key. A missing key is not an error.
@@ -546,7 +501,7 @@ impl Session {
     ) -> Result<CasAnswer> {
         let command = Command::Cas { key: key.into(), expect, value };
         let subject = ErrorContext::of(&command);
-        subject.cas(self.submit_any_size(command).await?)
+        subject.cas(self.engine().submit_any_size(command).await?)
     }
 
     /// Like [`Session::cas`], but the new value expires after `ttl`.
@@ -564,7 +519,7 @@ impl Session {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::CasWithTtl { key, expect, value, ttl_ms };
         let subject = ErrorContext::of(&command);
-        subject.cas(self.submit_any_size(command).await?)
+        subject.cas(self.engine().submit_any_size(command).await?)
     }
 
     /// Atomically adds `by` to a value that is a decimal integer. A missing key counts as 0. The
@@ -579,45 +534,6 @@ impl Session {
         subject.count(self.submit(command).await)
     }
 
-    /// The implementation of [`Session::batch`], on typed commands and replies.
-    #[doc(hidden)]
-    pub async fn execute_all(&self, commands: Vec<Command>) -> Vec<Result<Reply>> {
-        let batch_permits = &self.open.batch_permits;
-        let mut results: Vec<Option<Result<Reply>>> = commands.iter().map(|_| None).collect();
-        let mut rest = (0..).zip(commands).peekable();
-        let mut pipeline = self.command_pipeline();
-        let mut ended = Vec::new();
-        // The permits for this batch's requests in flight. They are returned even if the future is
-        // dropped.
-        let mut held = batch_permits.try_acquire_many(0).expect("the semaphore is never closed");
-        loop {
-            while rest.peek().is_some()
-                && let Ok(permit) = batch_permits.try_acquire()
-            {
-                held.merge(permit);
-                rest.next().into_iter().for_each(|(tag, it)| pipeline.submit(it, tag));
-            }
-            if pipeline.in_flight() == 0 {
-                let Some((tag, command)) = rest.next() else { break };
-                held.merge(batch_permits.acquire().await.expect("the semaphore is never closed"));
-                pipeline.submit(command, tag);
-            }
-            pipeline.next_batch(&mut ended).await;
-            drop(held.split(ended.len()));
-            for (number, result) in ended.drain(..) {
-                results[number as usize] = Some(result);
-            }
-        }
-        results.into_iter().map(|result| result.expect("every operation completes")).collect()
-    }
-
-    /// Creates a pipeline of typed commands.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn command_pipeline(&self) -> CommandPipeline {
-        CommandPipeline::new(self.clone())
-    }
-
     /// Submits a pipeline's operations.
     pub(crate) fn begin_all(&self, batch: PipelineBatch) {
         let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
@@ -627,12 +543,6 @@ impl Session {
             terms,
             by,
         });
-    }
-
-    /// The implementation of [`Session::begin`], on a typed command and reply.
-    #[doc(hidden)]
-    pub fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
-        self.submit_any_size(command)
     }
 
     /// Iterates over all keys that start with `prefix`, in key order across all key sets.
@@ -660,16 +570,7 @@ impl Session {
     /// # Errors
     /// Neither a server nor the metaserver responded within the timeout.
     pub async fn key_sets(&self) -> Result<u16> {
-        self.spread().await.map(|it| it.count)
-    }
-
-    /// Returns the cluster's mapping of keys to key sets.
-    #[doc(hidden)]
-    pub async fn spread(&self) -> Result<Partitioner> {
-        match self.mailbox().partitioner.get() {
-            Some(partitioner) => Ok(*partitioner),
-            None => Ok(self.view("scan").await?.spread()),
-        }
+        self.engine().spread().await.map(|it| it.count)
     }
 
     /// Returns the client's view. `what` names the operation in errors.

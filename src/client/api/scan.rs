@@ -12,16 +12,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tandem_protocol::damage::KeyRange;
-use tandem_protocol::message::{Command, Refusal, Reply};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::{ScannedKey, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record};
-use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 
-use super::answers::result_of;
 use super::error::{Error, ErrorKind, Result, describe};
 use super::handle::Session;
 use crate::compat::NotDone;
+use crate::engine::PageOrDamage;
 
 /// The size limit of a page. The last record may exceed it.
 const PAGE_BYTES_MAX: u32 = 64 << 10;
@@ -45,39 +45,11 @@ impl Default for ScanOptions {
 }
 
 /// What a scan has skipped, because no replica has it (rule 76).
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct SkippedDamage {
     pub ranges: BTreeMap<KeySet, Vec<KeyRange>>,
     /// The long strings that lack pages.
     pub keys: Vec<Key>,
-}
-
-/// The result of [`Session::read_page`].
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum PageOrDamage {
-    Page(Reply),
-    /// As in `Refusal::Damaged`.
-    Damaged {
-        resume_after: Option<Key>,
-    },
-}
-
-impl Session {
-    /// Runs a range read. Unlike an `Error`, the result has the end of a damaged range.
-    ///
-    /// # Errors
-    /// The read has failed for another reason.
-    #[doc(hidden)]
-    pub async fn read_page(&self, command: Command) -> Result<PageOrDamage> {
-        match self.submit(command.clone()).await {
-            Some(SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::Damaged {
-                resume_after,
-            }))) => Ok(PageOrDamage::Damaged { resume_after }),
-            outcome => result_of(&command, outcome).map(PageOrDamage::Page),
-        }
-    }
 }
 
 /// The scan's progress in one key set.
@@ -254,39 +226,42 @@ impl Scan {
 
     /// Reads the next pages of the first key sets in `unknown`. If the buffered records would
     /// exceed `held_max` bytes, large pages are dropped except for their first key.
-    async fn read(&mut self, held_max: usize) -> Result<()> {
-        let page_bytes = self.session.inline_bytes_max() + PAGE_BYTES_MAX as usize;
-        let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
-        let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
-        let pages = self.session.execute_all(sets.iter().map(|&set| self.next_page(set)).collect());
-        for (set, page) in sets.into_iter().zip(pages.await) {
-            let page = match page {
-                Err(error) if error.kind() == ErrorKind::DataLost && self.skipped.is_some() => {
-                    self.session.read_page(self.next_page(set)).await?
+    fn read(&mut self, held_max: usize) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let page_bytes = self.session.engine().inline_bytes_max() + PAGE_BYTES_MAX as usize;
+            let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
+            let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
+            let commands = sets.iter().map(|&set| self.next_page(set)).collect();
+            let pages = self.session.engine().execute_all(commands).await;
+            for (set, page) in sets.into_iter().zip(pages) {
+                let page = match page {
+                    Err(error) if error.kind() == ErrorKind::DataLost && self.skipped.is_some() => {
+                        self.session.engine().read_page(self.next_page(set)).await?
+                    }
+                    page => PageOrDamage::Page(page?),
+                };
+                let cursor = &mut self.cursors[usize::from(set.0)];
+                let before = cursor.after.clone();
+                match page {
+                    PageOrDamage::Page(page) => cursor.take(page, &self.prefix)?,
+                    PageOrDamage::Damaged { resume_after } => {
+                        let ranges = self.skipped.get_or_insert_default().ranges.entry(set);
+                        cursor.skip_through(resume_after).append_to(ranges.or_default());
+                    }
                 }
-                page => PageOrDamage::Page(page?),
-            };
-            let cursor = &mut self.cursors[usize::from(set.0)];
-            let before = cursor.after.clone();
-            match page {
-                PageOrDamage::Page(page) => cursor.take(page, &self.prefix)?,
-                PageOrDamage::Damaged { resume_after } => {
-                    let ranges = self.skipped.get_or_insert_default().ranges.entry(set);
-                    cursor.skip_through(resume_after).append_to(ranges.or_default());
+                let taken: usize = cursor.records.iter().map(bytes).sum();
+                if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
+                    cursor.remove_surplus(before);
+                } else {
+                    self.held += taken;
                 }
+                // The key set stays in `unknown` until here, so a failed or cancelled call skips
+                // nothing.
+                self.unknown.pop_front();
+                self.queue(set);
             }
-            let taken: usize = cursor.records.iter().map(bytes).sum();
-            if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
-                cursor.remove_surplus(before);
-            } else {
-                self.held += taken;
-            }
-            // The key set stays in `unknown` until here, so a failed or cancelled call skips
-            // nothing.
-            self.unknown.pop_front();
-            self.queue(set);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

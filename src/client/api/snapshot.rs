@@ -92,6 +92,6 @@ impl Snapshot {
             SnapshotRequest::OpenLog => watch(None),
             SnapshotRequest::Log { after } => watch(Some(after)),
         };
-        self.session.execute(command).await
+        self.session.engine().execute(command).await
     }
 }

@@ -83,7 +83,7 @@ impl Session {
     ) -> Result<UpdateAnswer> {
         let command = Command::update(key.into(), update.clone(), operand.into());
         let subject = ErrorContext::of(&command);
-        update_answer(self.submit_any_size(command).await?)
+        update_answer(self.engine().submit_any_size(command).await?)
             .map_or_else(|| subject.unexpected_reply(), Ok)
     }
 
@@ -95,9 +95,9 @@ impl Session {
     pub async fn get_with_ttl(&self, key: impl Into<Key>) -> Result<ReadWithTtl> {
         let command = Command::GetWithTtl { key: key.into() };
         let subject = ErrorContext::of(&command);
-        match self.submit_any_size(command).await? {
+        match self.engine().submit_any_size(command).await? {
             Reply::FoundWithTtl { position, revision, value, ttl_ms, lease } => {
-                let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
+                let expires_in = self.engine().remaining_ttl(ttl_ms, lease).await?;
                 Ok(ReadWithTtl { position, item: Some(Item { value, revision }), expires_in })
             }
             Reply::Absent { position } => {
@@ -129,7 +129,7 @@ impl Session {
         let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
             Reply::Stat { revision, length, ttl_ms, lease, kind, .. } => {
-                let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
+                let expires_in = self.engine().remaining_ttl(ttl_ms, lease).await?;
                 Ok(Some(KeyDescription { kind: kind.into(), length, revision, expires_in }))
             }
             Reply::Absent { .. } => Ok(None),

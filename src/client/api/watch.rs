@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::row::{self, LeaseId, ScannedKey};
@@ -20,10 +21,10 @@ use tandem_session::watch::{
 
 use super::error::{Error, Result, describe};
 use super::handle::Session;
-use super::pipeline::CommandPipeline;
 use super::scan::{Scan, ScanOptions};
 use crate::compat::NotDone;
 use crate::compat::ValueKind;
+use crate::engine::pipeline::CommandPipeline;
 
 /// The timeout of a query. Servers answer sooner, even if nothing has changed.
 const TIMEOUT: Duration = Duration::from_secs(70);
@@ -90,7 +91,6 @@ pub enum WatchEvent {
 }
 
 /// A change with everything that an archive stores. See `Watch::next_row`.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct RowEvent {
     pub set: KeySet,
@@ -189,7 +189,7 @@ impl Session {
     }
 
     async fn position_of(&self, watcher: Watcher) -> Result<WatchPosition> {
-        let queries = self.with_timeout(TIMEOUT).command_pipeline().with_times();
+        let queries = self.with_timeout(TIMEOUT).engine().command_pipeline().with_times();
         let mut watch = Watch::with(watcher, self, queries, POSITION_QUERIES_MAX);
         watch.ready().await?;
         Ok(watch.position().clone())
@@ -197,7 +197,7 @@ impl Session {
 
     /// A pipeline in a session of its own, because a watch has a query in flight for every key set.
     fn watch_queries(&self) -> CommandPipeline {
-        self.for_watch().with_timeout(TIMEOUT).command_pipeline().with_times()
+        self.engine().for_watch().with_timeout(TIMEOUT).engine().command_pipeline().with_times()
     }
 }
 
@@ -331,21 +331,23 @@ impl Watch {
     }
 
     /// Supplies the watcher's next input.
-    async fn step(&mut self) -> Result<()> {
-        if !self.watcher.is_attached() {
-            let view = self.session.view("watch").await?;
-            self.watcher.attach(view.cluster, view.spread());
-        } else if let Some(listing) = self.watcher.listing() {
-            match self.list(listing.after.clone()).await {
-                Ok(record) => self.watcher.on_listed(record),
-                Err(error) if is_timeout(&error) => {}
-                Err(error) => return Err(error),
+    fn step(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if !self.watcher.is_attached() {
+                let view = self.session.view("watch").await?;
+                self.watcher.attach(view.cluster, view.spread());
+            } else if let Some(listing) = self.watcher.listing() {
+                match self.list(listing.after.clone()).await {
+                    Ok(record) => self.watcher.on_listed(record),
+                    Err(error) if is_timeout(&error) => {}
+                    Err(error) => return Err(error),
+                }
+            } else {
+                self.scan = None;
+                self.query().await?;
             }
-        } else {
-            self.scan = None;
-            self.query().await?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// The next existing key after `after`. Scans return committed values only, unlike `get`.
@@ -356,10 +358,10 @@ impl Watch {
             let scan = self.scan.get_or_insert_with(|| self.session.scan(prefix, options));
             return scan.next_row().await;
         }
-        let set = self.session.spread().await?.key_set(&prefix);
+        let set = self.session.engine().spread().await?.key_set(&prefix);
         let scan =
             Command::Scan { set, prefix, after, items_max: 1, bytes_max: 1, keys_only: false };
-        match self.session.execute(scan).await? {
+        match self.session.engine().execute(scan).await? {
             Reply::Page { records, .. } => Ok(records.into_iter().next()),
             _ => Err(self.malformed()),
         }

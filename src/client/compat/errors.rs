@@ -3,11 +3,12 @@
 use std::fmt;
 
 use tandem_protocol::message;
-use tandem_protocol::wire::compat::{ExceededLimit, downgrade_reply, pack_refusal, unpack_refusal};
+use tandem_protocol::wire::compat::{NewerRefusal, downgrade_reply, mark_refusal, upgrade_refusal};
 use tandem_session::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 
 use super::{Answer, Refusal};
 use crate::Error;
+use crate::engine::{EngineError, ExceededLimit};
 
 /// The reason that an operation failed with no effect. See also
 /// [`Error::kind`](crate::Error::kind).
@@ -59,9 +60,9 @@ impl fmt::Debug for Unknown {
 impl From<NotDoneReason> for NotDone {
     fn from(failure: NotDoneReason) -> NotDone {
         match failure {
-            NotDoneReason::Refused(refusal) => NotDone::Refused(pack_refusal(refusal)),
+            NotDoneReason::Refused(refusal) => NotDone::Refused(mark_refusal(refusal)),
             NotDoneReason::Deadline { waiting, refusal } => {
-                NotDone::Deadline { waiting, refusal: refusal.map(pack_refusal) }
+                NotDone::Deadline { waiting, refusal: refusal.map(mark_refusal) }
             }
             NotDoneReason::TooMany { outstanding_max } => NotDone::TooMany { outstanding_max },
             NotDoneReason::UnexpectedReply => NotDone::Misfit,
@@ -75,68 +76,71 @@ impl From<UnknownOutcomeReason> for Unknown {
         match ambiguity {
             UnknownOutcomeReason::Deadline { waiting } => Unknown::Deadline { waiting },
             UnknownOutcomeReason::Forgotten => Unknown::Forgotten,
-            UnknownOutcomeReason::Refused(refusal) => Unknown::Refused(pack_refusal(refusal)),
+            UnknownOutcomeReason::Refused(refusal) => Unknown::Refused(mark_refusal(refusal)),
             UnknownOutcomeReason::Earlier(reply) => Unknown::Earlier(downgrade_reply(reply)),
             UnknownOutcomeReason::UnexpectedReply => Unknown::Misfit,
         }
     }
 }
 
-/// How the description of an oversized transaction starts. It selects the wording of the message.
-pub(crate) const OVERSIZED_TRANSACTION: &str = "a transaction of more than";
+/// The released `Error` has no variant for these causes, so their description selects the message.
+const OVERSIZED_TRANSACTION: &str = "a transaction of more than";
+const MEMORY_WAIT: &str = "the wait for memory";
 
-impl Error {
-    pub(crate) fn oversized_transaction(limit: ExceededLimit) -> Error {
-        let what = format!("{OVERSIZED_TRANSACTION} {limit}");
-        Error::NotDone { what, why: NotDone::Refused(limit.pack()) }
-    }
-
-    /// Converts an error of a hidden method for a public one. Programs read the size limit of a
-    /// transaction from `ValueTooLarge::bytes_max`, so they must not see a packed value there.
-    pub(crate) fn into_released(self) -> Error {
-        match (self.transaction_limit(), self) {
-            (
-                Some(ExceededLimit::Bytes(bytes_max) | ExceededLimit::KeysOrBytes(bytes_max)),
-                Error::NotDone { what, .. },
-            ) => {
-                Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
+impl From<EngineError> for Error {
+    fn from(error: EngineError) -> Error {
+        let limit = match error {
+            EngineError::Failed(error) => return error,
+            EngineError::MemoryTimeout => {
+                let why = NotDone::Refused(Refusal::Busy);
+                return Error::NotDone { what: MEMORY_WAIT.to_owned(), why };
             }
-            (_, error) => error,
-        }
-    }
-
-    /// For an oversized transaction, the limit that it exceeds. Only hidden methods report it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn transaction_limit(&self) -> Option<ExceededLimit> {
-        let Error::NotDone { why: NotDone::Refused(refusal), .. } = self else { return None };
-        ExceededLimit::unpack(refusal)
-    }
-}
-
-impl NotDone {
-    /// Returns the refusal that ended the operation, or the last one before its timeout.
-    pub(crate) fn refusal(&self) -> Option<message::Refusal> {
-        match self {
-            NotDone::Refused(refusal) => Some(unpack_refusal(refusal)),
-            NotDone::Deadline { refusal, .. } => refusal.as_ref().map(unpack_refusal),
-            NotDone::TooMany { .. } | NotDone::Misfit => None,
-        }
+            EngineError::OutOfMemory { bytes_max } => {
+                ExceededLimit::Bytes(u32::try_from(bytes_max).unwrap_or(u32::MAX))
+            }
+            EngineError::TooLarge(limit) => limit,
+        };
+        let refusal = match limit {
+            ExceededLimit::Bytes(bytes_max) | ExceededLimit::KeysOrBytes(bytes_max) => {
+                Refusal::ValueTooLarge { bytes_max }
+            }
+            ExceededLimit::Operations(_) => NewerRefusal::TooManySteps.marker(),
+        };
+        let what = format!("{OVERSIZED_TRANSACTION} {limit}");
+        Error::NotDone { what, why: NotDone::Refused(refusal) }
     }
 }
 
-impl Unknown {
-    /// Returns the refusal of the last retry.
-    pub(crate) fn refusal(&self) -> Option<message::Refusal> {
-        let Unknown::Refused(refusal) = self else { return None };
-        Some(unpack_refusal(refusal))
+/// The cause in the message of an error that was an `EngineError`.
+pub(crate) fn engine_cause(what: &str) -> Option<&'static str> {
+    match what {
+        MEMORY_WAIT => Some("other large commands are using the sidecar's memory; retry later"),
+        _ if what.starts_with(OVERSIZED_TRANSACTION) => {
+            Some("the transaction is too large; split it")
+        }
+        _ => None,
+    }
+}
+
+/// A refusal of the server, as the released type has kept it.
+pub(crate) enum Cause {
+    Released(message::Refusal),
+    Newer(NewerRefusal),
+}
+
+impl Cause {
+    pub(crate) fn of(refusal: &Refusal) -> Cause {
+        match NewerRefusal::of(refusal) {
+            Some(newer) => Cause::Newer(newer),
+            None => Cause::Released(upgrade_refusal(refusal.clone())),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a refusal that is newer than the released type keeps its kind, its message and its
-    //! limit, and no debug output shows the released variant that carries it.
+    //! Goal: a refusal that is newer than the released type keeps its kind and its message, and
+    //! no debug output shows the released variant that carries it.
     //! Method: every type that can hold a refusal is built from each.
 
     use tandem_protocol::row::ValueKind;
@@ -153,8 +157,8 @@ mod tests {
         for (typed, kind, phrase) in wrong_types.into_iter().chain([
             (Typed::FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
             (Typed::ReservedKey, ErrorKind::ReservedKey, "are reserved"),
-            (Typed::TooManySteps { steps_max: 9 }, ErrorKind::ValueTooLarge, "9 operations"),
-            (leases, ErrorKind::TooManyLeases, "limited to 4096"),
+            (Typed::TooManySteps { steps_max: 9 }, ErrorKind::ValueTooLarge, "too many operations"),
+            (leases, ErrorKind::TooManyLeases, "too many leases"),
             (Typed::PermissionDenied, ErrorKind::PermissionDenied, "permission denied"),
             (Typed::QuotaExceeded, ErrorKind::QuotaExceeded, "quota"),
             (Typed::PreviousWriteUnreplicated, ErrorKind::PreviousWriteUnreplicated, "previous"),
@@ -164,9 +168,11 @@ mod tests {
             assert_eq!((error.kind(), error.size_limit()), (kind, None));
             assert!(error.to_string().contains(phrase), "{error}");
             let unknown = Unknown::from(UnknownOutcomeReason::Refused(typed.clone()));
-            let answer = Answer::Refused(pack_refusal(typed.clone()));
+            let answer = Answer::Refused(mark_refusal(typed.clone()));
             let printed = format!("{error:?} {unknown:?} {answer:?}");
-            assert_eq!(printed.matches(&format!("Refused({typed:?})")).count(), 3, "{printed}");
+            let name = format!("Refused({typed:?}");
+            let name = name.split(' ').next().expect("it has a name");
+            assert_eq!(printed.matches(name).count(), 3, "{printed}");
         }
     }
 
@@ -179,26 +185,18 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_a_transaction_does_not_depend_on_its_description() {
+    fn applications_see_the_size_limit_of_a_transaction() {
         for (limit, text, bytes) in [
             (ExceededLimit::Bytes(4 << 20), "4194304 bytes", Some(4 << 20)),
             (ExceededLimit::Operations(4_096), "4096 operations", None),
             (ExceededLimit::KeysOrBytes(64), "1024 keys or 64 bytes", Some(64)),
         ] {
-            let mut error = Error::oversized_transaction(limit);
-            if let Error::NotDone { what, .. } = &mut error {
-                what.clear();
-            }
-            assert_eq!(error.transaction_limit().map(|it| it.to_string()).as_deref(), Some(text));
+            let error = Error::from(EngineError::TooLarge(limit));
             assert_eq!((error.kind(), error.size_limit()), (ErrorKind::ValueTooLarge, bytes));
-            assert!(!format!("{error:?}").contains("ValueTooLarge"), "{error:?}");
-            if let (Some(bytes_max), Error::NotDone { why, .. }) = (bytes, error.into_released()) {
+            assert!(error.to_string().contains(text), "{error}");
+            if let (Some(bytes_max), Error::NotDone { why, .. }) = (bytes, error) {
                 assert_eq!(why, NotDone::Refused(Refusal::ValueTooLarge { bytes_max }));
             }
         }
-        let why = NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 64 << 20 });
-        let error = Error::NotDone { what: "a transaction of more than 1".to_owned(), why };
-        assert_eq!(error.transaction_limit(), None);
-        assert!(format!("{error:?}").contains("ValueTooLarge { bytes_max: 67108864 }"));
     }
 }

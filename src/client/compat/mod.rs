@@ -25,7 +25,7 @@ mod options;
 pub(crate) mod transport;
 pub(crate) mod ttl_list;
 
-pub(crate) use errors::OVERSIZED_TRANSACTION;
+pub(crate) use errors::{Cause, engine_cause};
 pub use errors::{NotDone, Unknown};
 pub use kinds::{ScannedKey, ValueKind};
 pub use operations::{Ended, Pipeline};

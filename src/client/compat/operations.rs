@@ -7,7 +7,7 @@ use tandem_protocol::types::{Key, Value};
 use tandem_protocol::wire::compat::{downgrade_reply, upgrade_operation};
 
 use super::{Answer, Operation};
-use crate::api::pipeline::{CommandPipeline, Completion};
+use crate::engine::pipeline::{CommandPipeline, Completion};
 use crate::{Result, Session};
 
 /// A completed [`Pipeline`] operation: its tag and its result.
@@ -102,21 +102,22 @@ impl Session {
     /// operations beyond the session's in-flight limit wait for earlier operations, including those
     /// of other batches in the same session.
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer>> {
-        let results = self.execute_all(operations.into_iter().map(upgrade_operation).collect());
-        results.await.into_iter().map(|result| result.and_then(answer_of)).collect()
+        let commands = operations.into_iter().map(upgrade_operation).collect();
+        let results = self.engine().execute_all(commands).await;
+        results.into_iter().map(|result| result.and_then(answer_of)).collect()
     }
 
     /// Creates a [`Pipeline`], the most efficient way to keep many operations in flight from one
     /// task.
     #[must_use]
     pub fn pipeline(&self) -> Pipeline {
-        Pipeline { commands: self.command_pipeline(), completions: Vec::new() }
+        Pipeline { commands: self.engine().command_pipeline(), completions: Vec::new() }
     }
 
     /// Starts an operation immediately, without waiting for the returned future to be polled. This
     /// lets an application keep many operations in flight without spawning tasks.
     pub fn begin(&self, operation: Operation) -> impl Future<Output = Result<Answer>> + use<> {
-        let result = self.execute(upgrade_operation(operation));
+        let result = self.engine().execute(upgrade_operation(operation));
         async { result.await.and_then(answer_of) }
     }
 }

@@ -25,7 +25,8 @@ pub(crate) async fn list_ttls(session: &Session, set: KeySet) -> Result<ClusterA
 }
 
 async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option<KeyTtls>> {
-    let watch = |after| session.execute(Command::WatchRows { set, after, bytes_max: PAGE_MAX });
+    let watch =
+        |after| session.engine().execute(Command::WatchRows { set, after, bytes_max: PAGE_MAX });
     let mut ttls = BTreeMap::<Key, u64>::new();
     let mut apply = |events: Vec<ChangeEvent>| {
         for ChangeEvent { key, value, ttl_ms, .. } in events {
@@ -40,7 +41,9 @@ async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option
     let (mut after, mut has_more) = (None, true);
     while has_more {
         let scan = Command::ScanRows { set, after, items_max: PAGE_MAX, bytes_max: PAGE_MAX };
-        let Reply::Rows { rows, more, .. } = session.execute(scan).await? else { return Ok(None) };
+        let Reply::Rows { rows, more, .. } = session.engine().execute(scan).await? else {
+            return Ok(None);
+        };
         (after, has_more) = (rows.last().map(|row| row.key.clone()), more);
         apply(rows);
     }

@@ -17,9 +17,9 @@ use tandem_session::session::{SessionCallOutcome, SessionSettings};
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::handle::{ReadFrom, WriteTo};
-use crate::api::memory::MemoryPool;
-use crate::api::pipeline::PipelineBatch;
 use crate::connect::pool::SessionSlot;
+use crate::engine::MemoryPool;
+use crate::engine::pipeline::PipelineBatch;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
 use crate::runtime::slots::{SlotAllocator, VacantSlot};
 

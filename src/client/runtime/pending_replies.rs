@@ -11,7 +11,7 @@ use tandem_session::session::{CallId, SessionCallOutcome};
 use tokio::sync::oneshot;
 
 use super::transactions::TransactionIndex;
-use crate::api::pipeline::PipelineIndex;
+use crate::engine::pipeline::PipelineIndex;
 
 /// The bits of a call ID that hold the slab index.
 const INDEX_BITS: u32 = 24;

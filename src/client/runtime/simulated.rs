@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::alarms::Alarms;
 use super::mailbox::{EventLoopMessage, MailboxCloseGuard};
-use crate::api::pipeline::{ActivePipelines, PipelineIndex, TaggedCommand};
+use crate::engine::pipeline::{ActivePipelines, PipelineIndex, TaggedCommand};
 use crate::{AskError, Client, ClientOptions, Endpoint, TIMEOUT};
 
 /// Runs the operations of a client. It names each with a number that is never used again.

@@ -57,7 +57,7 @@ pub fn decide(
         }
         None => {}
     }
-    let counted_keys = block_on(context.session().count_keys_in(scope.database))?;
+    let counted_keys = block_on(context.session().engine().count_keys_in(scope.database))?;
     let has_record = found.is_some() && scope.has_database_of(IMPORT_CHECKPOINT_KEY);
     let keys = match counted_keys.saturating_sub(has_record.into()) {
         0 => return Ok(FollowStart::FromSnapshot),

@@ -1,6 +1,6 @@
 //! Converts the cluster's errors to Redis error replies.
 
-use tandem_client::CommitError;
+use tandem_client::engine::EngineError;
 use tandem_client::{Error, ErrorKind};
 use tandem_protocol::message::Rejection;
 
@@ -9,15 +9,23 @@ use crate::resp::reply::RespReply;
 
 /// Converts a client error to a Redis error reply.
 #[must_use]
-pub fn error_reply(error: &Error) -> RespReply {
+pub fn error_reply(error: &(impl Clone + Into<EngineError>)) -> RespReply {
+    match error.clone().into() {
+        EngineError::TooLarge(limit) => oversized(&limit.to_string()),
+        EngineError::OutOfMemory { bytes_max } => out_of_memory(bytes_max),
+        error => failure_reply(&error.into()),
+    }
+}
+
+fn failure_reply(error: &Error) -> RespReply {
     let failure = match error.kind() {
         ErrorKind::PermissionDenied => Failure::Denied(error.to_string()),
         _ if !error.had_no_effect() => Failure::Unknown(error.to_string()),
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),
-        ErrorKind::ValueTooLarge if let Some(limit) = error.transaction_limit() => {
-            return oversized(&limit.to_string());
+        ErrorKind::ValueTooLarge if error.size_limit().is_none() => {
+            Failure::Other(format!("ERR {error}"))
         }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";
@@ -60,14 +68,6 @@ pub fn rejected(reason: Rejection) -> RespReply {
     match reason {
         Rejection::Overflow => RespReply::error("ERR increment or decrement would overflow"),
         Rejection::NotANumber | Rejection::ChangesForgotten => not_an_integer(),
-    }
-}
-
-#[must_use]
-pub fn commit_failed(error: &CommitError) -> RespReply {
-    match error {
-        CommitError::Failed(error) => error_reply(error),
-        _ => RespReply::error(format!("ERR {error}")),
     }
 }
 

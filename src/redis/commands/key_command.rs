@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_client::UpdateAnswer;
-use tandem_client::{Action, CommandPipeline, Error, Only, Ttl, Update, update_answer};
+use tandem_client::engine::CommandPipeline;
+use tandem_client::{Action, Error, Only, Ttl, Update, update_answer};
 use tandem_protocol::collections::{EncodedOperation, OperationAccess, OperationReply, ValueKind};
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome};

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tandem_client::ELEMENT_BYTES;
+use tandem_client::engine::ELEMENT_BYTES;
 use tandem_protocol::collections::set::{SetOperation, SetReply, sort_small_integers};
 use tandem_protocol::collections::sorted_set::{
     ScoreCondition, ScoredMember, SortedSetOperation, SortedSetReply,

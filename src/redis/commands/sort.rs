@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
-use tandem_client::ELEMENT_BYTES;
+use tandem_client::engine::ELEMENT_BYTES;
 use tandem_protocol::collections::hash::{HashOperation, HashReply};
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::set::{SetOperation, SetReply};

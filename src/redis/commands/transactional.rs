@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tandem_client::ELEMENT_BYTES;
+use tandem_client::engine::ELEMENT_BYTES;
 use tandem_protocol::collections::string::{StringOperation, StringReply};
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 use tandem_protocol::database::Database;

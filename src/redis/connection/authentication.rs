@@ -69,9 +69,9 @@ impl RespConnection {
         }
 
         let session = take_session(&server);
-        let recipients = self.runner.session.recipients().to_vec();
+        let recipients = self.runner.session.engine().recipients().to_vec();
         if !planted(Mutant::AuthKeepsIdentity) {
-            self.runner = executor_on(&server, session.with_recipients(recipients));
+            self.runner = executor_on(&server, session.engine().with_recipients(recipients));
         }
         self.queue = CommandQueue::new(ConnectionId(record.id), self.runner.clone());
         self.server.sessions.borrow_mut().push(std::mem::replace(&mut self.session, session));

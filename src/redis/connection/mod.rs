@@ -28,7 +28,8 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_client::{Recipient, Session};
+use tandem_client::Session;
+use tandem_client::engine::Recipient;
 use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
@@ -89,7 +90,7 @@ impl RespConnection {
         let (recipient, guard) = Recipient::new();
         let recipient = (!planted(Mutant::RemovalTimesOut)).then_some(recipient);
         let session = authentication::take_session(&server);
-        let runner = executor_on(&server, session.with_recipients(recipient));
+        let runner = executor_on(&server, session.engine().with_recipients(recipient));
         RespConnection {
             queue: CommandQueue::new(ConnectionId(record.id), runner.clone()),
             socket: ClientSocket::new(server.clone(), record, halves, guard),

@@ -4,7 +4,8 @@
 //! them has commands, because a command for another buffer first flushes the queue.
 
 use bytes::Bytes;
-use tandem_client::{CommandPipeline, Error};
+use tandem_client::engine::CommandPipeline;
+use tandem_client::engine::EngineError;
 use tandem_os::clock;
 use tandem_session::pipeline::{Cancellation, CommandOutcome, ConnectionId};
 
@@ -45,7 +46,7 @@ impl CommandQueue {
     pub fn new(id: ConnectionId, runner: CommandRunner) -> CommandQueue {
         CommandQueue {
             id,
-            requests: runner.session.command_pipeline(),
+            requests: runner.session.engine().command_pipeline(),
             runner,
             pipelined: PipelineQueue::default(),
             coalesced: CoalescedCommands::default(),
@@ -108,7 +109,11 @@ impl CommandQueue {
         let cluster = &self.runner.cluster;
         let is_unordered = cluster.options.is_unordered;
         !self.coalesced.is_empty()
-            && self.coalesced.accepts(command, is_unordered, cluster.session.inline_bytes_max())
+            && self.coalesced.accepts(
+                command,
+                is_unordered,
+                cluster.session.engine().inline_bytes_max(),
+            )
             && !cluster.is_contended(parsed)
     }
 
@@ -187,7 +192,7 @@ impl CommandQueue {
             }
             let runner = &self.runner;
             let reply_bytes_max = runner.cluster.options.reply_bytes_max;
-            let is_large_read = |error: &Error| needs_reservation(error, reply_bytes_max);
+            let is_large_read = |error: &EngineError| needs_reservation(error, reply_bytes_max);
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done
                     if !has_memory
@@ -252,7 +257,7 @@ impl CommandQueue {
         pipeline
     }
 
-    fn failure_reply(&mut self, error: &Error, command: &ParsedCommand) -> RespReply {
+    fn failure_reply(&mut self, error: &EngineError, command: &ParsedCommand) -> RespReply {
         if !command.has_write_step() && !error.had_no_effect() {
             return RespReply::no_effect(
                 "the read has no result, because it was pipelined with a write whose \

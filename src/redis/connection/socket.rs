@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_client::RecipientGuard;
+use tandem_client::engine::RecipientGuard;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 

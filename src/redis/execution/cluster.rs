@@ -132,14 +132,14 @@ impl ClusterAccess {
         Mode {
             knows_key_sets: self.known_partitioner().is_some(),
             is_unordered: self.options.is_unordered,
-            value_bytes_max: self.session.inline_bytes_max(),
+            value_bytes_max: self.session.engine().inline_bytes_max(),
             is_alone: false,
         }
     }
 
     /// The cluster's limit, which a client without `cluster.toml` learns when it connects.
     pub fn value_bytes_max(&self) -> usize {
-        self.session.value_bytes_max()
+        self.session.engine().value_bytes_max()
     }
 
     /// How long a transaction may keep other connections waiting for the cluster.

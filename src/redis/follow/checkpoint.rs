@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tandem_client::{Action, BatchOutcome, Only, Session, Ttl, Update};
+use tandem_client::engine::BatchOutcome;
+use tandem_client::{Action, Only, Session, Ttl, Update};
 use tandem_protocol::database::{
     Database, IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, is_import_key,
 };
@@ -211,7 +212,8 @@ pub(super) async fn swap(
     }
     let only = old.map_or(Only::Absent, |old| Only::Value(old.encode()));
     let batch = Batch { conditions: vec![Condition::new(CHECKPOINT_KEY, only)], steps };
-    let outcome = session.execute_batch(batch).await.map_err(|error| error_reply(&error))?;
+    let outcome =
+        session.engine().execute_batch(batch).await.map_err(|error| error_reply(&error))?;
     Ok(matches!(outcome, BatchOutcome::Committed { .. }))
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use tandem_client::{Client, Commit, Only, Session};
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Command, Condition, Reply, Step, StepResult};
@@ -19,7 +20,7 @@ use super::checkpoint::{
 };
 use super::index::{JournalWrite, KeyHash, KeyIndex, TrackedState};
 use crate::commands::CommandCall;
-use crate::commands::errors::{commit_failed, error_reply, is_unavailable};
+use crate::commands::errors::{error_reply, is_unavailable};
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::reply_format::ReplyFormat;
@@ -162,65 +163,69 @@ impl CheckpointWriter {
 
     /// Makes one attempt. A batch that exceeds the limits of a request is refused, unless it
     /// `may_be_large`, which is slower than dividing it.
-    pub async fn commit(
+    pub fn commit(
         &mut self,
         mut batch: FollowBatch,
         phase: FollowPhase,
         may_be_large: bool,
-    ) -> Result<CommitAttempt, FollowEnd> {
-        let first_probe = batch.commands.len();
-        let probes = self.add_probes(&mut batch);
-        let if_successful = self.assume_failures(&mut batch);
-        let element_bytes_max = self.session().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
-        let mut journal = self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
-        let mut next = self.next_checkpoint(&mut batch, &journal, phase);
-        // A cutover waits for the next checkpoint, which counts those that remain stale.
-        next.stale_keys -= if_successful.len() as u64;
-        if !journal.appended.is_empty() {
-            let appended = std::mem::take(&mut journal.appended);
-            batch.commands.push(self.on_journal("RPUSH", appended));
-        }
-        if journal.trimmed > 0 {
-            let range = vec![journal.trimmed.to_string().into(), "-1".into()];
-            batch.commands.push(self.on_journal("LTRIM", range));
-        }
-        let put =
-            KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
-        batch.commands.push(ParsedCommand::SingleKey(put));
+    ) -> LocalBoxFuture<'_, Result<CommitAttempt, FollowEnd>> {
+        Box::pin(async move {
+            let first_probe = batch.commands.len();
+            let probes = self.add_probes(&mut batch);
+            let if_successful = self.assume_failures(&mut batch);
+            let element_bytes_max =
+                self.session().engine().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
+            let mut journal =
+                self.index.prepare(std::mem::take(&mut batch.changes), element_bytes_max);
+            let mut next = self.next_checkpoint(&mut batch, &journal, phase);
+            // A cutover waits for the next checkpoint, which counts those that remain stale.
+            next.stale_keys -= if_successful.len() as u64;
+            if !journal.appended.is_empty() {
+                let appended = std::mem::take(&mut journal.appended);
+                batch.commands.push(self.on_journal("RPUSH", appended));
+            }
+            if journal.trimmed > 0 {
+                let range = vec![journal.trimmed.to_string().into(), "-1".into()];
+                batch.commands.push(self.on_journal("LTRIM", range));
+            }
+            let put =
+                KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
+            batch.commands.push(ParsedCommand::SingleKey(put));
 
-        let required = Vec::from_iter(batch.required.iter().cloned());
-        let replies = match self.execute(batch, may_be_large).await {
-            Ok(Some(replies)) => replies,
-            Ok(None) => {
-                self.check_ownership().await?;
-                self.find_missing(required).await?;
-                self.margin_ms = (2 * self.margin_ms).clamp(MARGIN_MS_MIN, MARGIN_MS_MAX);
-                return Ok(CommitAttempt::Retry);
-            }
-            Err(error) if !is_unavailable(&error) => {
-                return Ok(CommitAttempt::Refused(message_of(&error)));
-            }
-            Err(error) => {
-                self.back_off(&error).await?;
-                let is_unknown = matches!(error, RespReply::Error(Failure::Unknown(_)));
-                if !(is_unknown && self.is_committed(&next).await?) {
+            let required = Vec::from_iter(batch.required.iter().cloned());
+            let replies = match self.execute(batch, may_be_large).await {
+                Ok(Some(replies)) => replies,
+                Ok(None) => {
+                    self.check_ownership().await?;
+                    self.find_missing(required).await?;
+                    self.margin_ms = (2 * self.margin_ms).clamp(MARGIN_MS_MIN, MARGIN_MS_MAX);
                     return Ok(CommitAttempt::Retry);
                 }
-                Vec::new()
+                Err(error) if !is_unavailable(&error) => {
+                    return Ok(CommitAttempt::Refused(message_of(&error)));
+                }
+                Err(error) => {
+                    self.back_off(&error).await?;
+                    let is_unknown = matches!(error, RespReply::Error(Failure::Unknown(_)));
+                    if !(is_unknown && self.is_committed(&next).await?) {
+                        return Ok(CommitAttempt::Retry);
+                    }
+                    Vec::new()
+                }
+            };
+            self.index.on_committed(journal);
+            // The caller marks the keys of failed commands in the write that has these corrections.
+            if !replies.is_empty() {
+                if_successful.into_iter().for_each(|(key, state)| self.index.correct(key, state));
             }
-        };
-        self.index.on_committed(journal);
-        // The caller marks the keys of failed commands in the write that has these corrections.
-        if !replies.is_empty() {
-            if_successful.into_iter().for_each(|(key, state)| self.index.correct(key, state));
-        }
-        for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {
-            self.on_probed(probe, reply);
-        }
-        (self.checkpoint, self.margin_ms) = (next, 0);
-        let errors = replies.into_iter().enumerate();
-        let errors = errors.filter(|(_, reply)| matches!(reply, RespReply::Error(_)));
-        Ok(CommitAttempt::Committed(errors.collect()))
+            for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {
+                self.on_probed(probe, reply);
+            }
+            (self.checkpoint, self.margin_ms) = (next, 0);
+            let errors = replies.into_iter().enumerate();
+            let errors = errors.filter(|(_, reply)| matches!(reply, RespReply::Error(_)));
+            Ok(CommitAttempt::Committed(errors.collect()))
+        })
     }
 
     fn next_checkpoint(
@@ -377,7 +382,7 @@ impl CheckpointWriter {
         &self,
         FollowBatch { commands, mut read_keys, required, .. }: FollowBatch,
     ) -> Result<Option<Vec<RespReply>>, RespReply> {
-        let mut transaction = self.session().transaction();
+        let mut transaction = self.session().engine().begin_transaction();
         read_keys.extend(required.iter().cloned().chain([CHECKPOINT_KEY, JOURNAL_KEY]));
         read_keys.sort_unstable();
         read_keys.dedup();
@@ -396,7 +401,7 @@ impl CheckpointWriter {
                 Err(Abort::Failed(error)) => return Err(error),
                 Err(abort) => unreachable!("no script has run: {abort:?}"),
             };
-        let outcome = transaction.commit().await.map_err(|error| commit_failed(&error))?;
+        let outcome = transaction.commit().await.map_err(|error| error_reply(&error))?;
         Ok((outcome != Commit::Conflict).then_some(replies))
     }
 
@@ -404,7 +409,7 @@ impl CheckpointWriter {
     async fn find_missing(&mut self, keys: Vec<Bytes>) -> Result<(), FollowEnd> {
         let stats = self.retry(async || {
             let stats = keys.iter().map(|key| Command::Stat { key: key.clone() });
-            let replies = self.session().execute_all(stats.collect()).await;
+            let replies = self.session().engine().execute_all(stats.collect()).await;
             replies.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error_reply(&error))
         });
         let stats = stats.await?;

@@ -90,7 +90,8 @@ impl RespServer {
         }
         let session = self.cluster.session.with_timeout(PROBE_TIMEOUT);
         let reads = (0..PROBED_KEYS).map(|number| {
-            let read = session.execute(Command::Stat { key: Bytes::from(number.to_string()) });
+            let read =
+                session.engine().execute(Command::Stat { key: Bytes::from(number.to_string()) });
             Box::pin(async {
                 match read.await {
                     // A primary that denies access to the key has responded.

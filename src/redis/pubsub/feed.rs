@@ -241,8 +241,8 @@ async fn poll(
     feed: Weak<Feed>,
     mut new_polls: mpsc::UnboundedReceiver<(KeySet, Position)>,
 ) {
-    let session = pubsub.cluster.session.for_watch().with_timeout(POLL_TIMEOUT);
-    let mut requests = session.command_pipeline();
+    let session = pubsub.cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
+    let mut requests = session.engine().command_pipeline();
     let (mut positions, mut replies, mut due) = (BTreeMap::new(), Vec::new(), Vec::new());
     loop {
         tokio::select! {

@@ -109,7 +109,7 @@ async fn start_watches(
             |set: &KeySet| !Database::is_numbered(prefix) || partitioner.key_set(prefix) == *set;
         Vec::from_iter(sets.filter(has_keys).map(|set| (set, prefix.clone())))
     });
-    let session = cluster.session.for_watch().with_timeout(POLL_TIMEOUT);
+    let session = cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
     let start = async |(set, prefix): (KeySet, Bytes)| {
         let reached = Cell::new(position(&cluster.session, set, &prefix).await?);
         let (session, table, replies) = (session.clone(), table.clone(), Cell::new(0));
@@ -149,7 +149,7 @@ impl KeySetWatch {
                 after,
                 bytes_max: PAGE_BYTES_MAX,
             };
-            match self.session.execute(poll).await {
+            match self.session.engine().execute(poll).await {
                 Ok(Reply::Events { position, events, .. }) => {
                     // A no-op entry deletes the empty key. A slice would keep the page in memory.
                     let keys = events
@@ -208,5 +208,5 @@ impl KeySetWatch {
 
 async fn position(session: &Session, set: KeySet, prefix: &Bytes) -> Result<Position, Error> {
     let read = Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
-    Ok(session.execute(read).await?.position().unwrap_or_default())
+    Ok(session.engine().execute(read).await?.position().unwrap_or_default())
 }

@@ -289,7 +289,7 @@ async fn positions(
 ) -> Result<Vec<(KeySet, Position)>, Error> {
     let prefix = scope.watched_prefix();
     let read = |&set| Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
-    let replies = session.execute_all(sets.iter().map(read).collect()).await;
+    let replies = session.engine().execute_all(sets.iter().map(read).collect()).await;
     let positions = replies.into_iter().map(|it| Ok(it?.position().unwrap_or_default()));
     sets.iter().zip(positions).map(|(&set, it): (_, Result<_, Error>)| Ok((set, it?))).collect()
 }

@@ -181,7 +181,7 @@ pub fn element_count(reply: &RespReply) -> usize {
 /// The memory of a reply whose values are not shared.
 #[must_use]
 pub fn memory_bytes(reply: &RespReply) -> usize {
-    value_bytes(reply) + tandem_client::ELEMENT_BYTES * element_count(reply)
+    value_bytes(reply) + tandem_client::engine::ELEMENT_BYTES * element_count(reply)
 }
 
 /// A number as Redis prints it: the shortest digits that identify it, with an exponent if it is

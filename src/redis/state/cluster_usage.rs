@@ -208,7 +208,7 @@ enum DatabaseCount {
 async fn count_keys(cluster: &ClusterAccess, database: Database) -> Result<DatabaseCount, Error> {
     let (session, restriction) = (&cluster.session, cluster.user().restriction());
     if restriction.as_ref().is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
-        return session.count_keys_in(Some(database)).await.map(DatabaseCount::Exact);
+        return session.engine().count_keys_in(Some(database)).await.map(DatabaseCount::Exact);
     }
     let mut scan =
         DatabaseRange::new(session, database, b"").await?.restricted(restriction.as_deref()).scan();

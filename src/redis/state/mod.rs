@@ -90,7 +90,7 @@ impl RespServer {
         client: Client,
         default: Option<&Rc<RespServer>>,
     ) -> Rc<RespServer> {
-        client.share_memory(shared.working_memory.clone());
+        client.session().engine().share_memory(shared.working_memory.clone());
         let cluster = ClusterAccess::new(user.execution.clone(), shared.options.clone(), client);
         cluster.buffers.get_or_init(|| shared.buffers.clone());
         let observer = shared.latency_observers.get().map(|new_observer| new_observer());
@@ -115,7 +115,7 @@ impl RespServer {
     /// This thread's counters, including those that its cluster client keeps.
     pub(crate) fn counters(&self) -> RefMut<'_, SidecarCounters> {
         let mut counters = RefMut::map(self.stats.borrow_mut(), |stats| &mut stats.counters);
-        counters.two_phase_commits += self.cluster.client.take_two_phase_commits();
+        counters.two_phase_commits += self.cluster.session.engine().take_two_phase_commits();
         counters
     }
 

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{BatchOutcome, Error};
+use tandem_client::Error;
+use tandem_client::engine::BatchOutcome;
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{
@@ -128,13 +129,14 @@ impl Profiler {
     /// One read for each key set, because a read of several would be a transaction.
     async fn measure(&mut self, keys: BTreeSet<Bytes>) -> Result<(), Error> {
         let session = &self.server.cluster.session;
-        let partitioner = session.spread().await?;
+        let partitioner = session.engine().spread().await?;
         let mut keys = Vec::from_iter(keys);
         keys.sort_by_cached_key(|key| partitioner.key_set(key));
         for keys in keys.chunk_by(|one, next| partitioner.key_set(one) == partitioner.key_set(next))
         {
             let steps = keys.iter().cloned().map(Step::stat).collect();
-            let outcome = session.execute_batch(Batch { conditions: Vec::new(), steps }).await?;
+            let outcome =
+                session.engine().execute_batch(Batch { conditions: Vec::new(), steps }).await?;
             let BatchOutcome::Committed { results, .. } = outcome else { continue };
             let mut sizes = HashMap::<_, _>::from_iter(std::mem::take(&mut self.largest));
             for (key, result) in keys.iter().zip(results) {

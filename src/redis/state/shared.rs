@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tandem_client::MemoryPool;
+use tandem_client::engine::MemoryPool;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};

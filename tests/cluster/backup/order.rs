@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use tandem::client::{Session, block_on};
-use tandem_client::BatchOutcome;
+use tandem_client::engine::BatchOutcome;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Batch, Only, Step, Update};
@@ -122,7 +122,7 @@ fn an_archiver_does_not_separate_merged_writes() {
         let update = Update { only: Only::Always, action: Action::Append };
         let mut steps = vec![Step::update("key".into(), update, "x".into()); 3];
         mark_merged(&mut steps, 0..);
-        match block_on(session.execute_batch(Batch { conditions: Vec::new(), steps })) {
+        match block_on(session.engine().execute_batch(Batch { conditions: Vec::new(), steps })) {
             Ok(BatchOutcome::Committed { position: Some(position), .. }) => position.op,
             other => panic!("{other:?}"),
         }

@@ -108,7 +108,7 @@ impl Bank {
 fn transfer(session: &Session, first: u64) {
     let steps = [(0, -3), (7, 1), (20, 2)].map(|(it, amount)| add(&account(first + it), amount));
     let batch = Batch { conditions: Vec::new(), steps: steps.into() };
-    block_on(session.execute_batch(batch)).expect("the cluster serves");
+    block_on(session.engine().execute_batch(batch)).expect("the cluster serves");
 }
 
 /// Acts as a coordinator that is killed after its commit. In some rounds it also claims an intent
@@ -122,7 +122,9 @@ fn transfer_and_die(session: &Session, round: u64) -> bool {
     }
     let execute = |step, role| {
         let batch = Batch { conditions: Vec::new(), steps: vec![step] };
-        match block_on(session.execute(Command::Batch(Box::new(BatchCommand { batch, role })))) {
+        match block_on(
+            session.engine().execute(Command::Batch(Box::new(BatchCommand { batch, role }))),
+        ) {
             Ok(Reply::Executed { position, outcome: Outcome::Results(_) }) => {
                 Some(position.revision())
             }

@@ -9,7 +9,8 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tandem::client::{Lock, LockContender, Session, block_on};
+use tandem::client::engine::LockContender;
+use tandem::client::{Lock, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
 
 use super::{HOUR, TIMEOUT, entries, start, until_unanswered};

@@ -69,7 +69,7 @@ fn assert_counts(session: &Session, expected: u64) {
     });
     assert_eq!(block_on(session.count_keys()).expect("a count"), expected);
     for database in Database::ALL {
-        let counted = block_on(session.count_keys_in(Some(database))).expect("a count");
+        let counted = block_on(session.engine().count_keys_in(Some(database))).expect("a count");
         assert_eq!(counted, scanned.get(database), "database {database}");
     }
 }

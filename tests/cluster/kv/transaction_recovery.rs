@@ -44,7 +44,7 @@ fn abandon_after(session: &Session, keys: &[Key], requests: usize) -> (Option<Co
     let steps = keys.iter().map(|it| Step::update(it.clone(), put.clone(), "new".into())).collect();
     let settings = TransactionSettings {
         nonce: TransactionNonce(clock::now().0.into()),
-        partitioner: block_on(session.spread()).expect("the cluster is up"),
+        partitioner: block_on(session.engine().spread()).expect("the cluster is up"),
         sizes: SizeLimits { key_bytes_max: 100, value_bytes_max: 100 },
         deadline: clock::now() + Span::from(RECOVERY_TIMEOUT),
     };
@@ -62,7 +62,7 @@ fn abandon_after(session: &Session, keys: &[Key], requests: usize) -> (Option<Co
         }));
         let Some((call, command)) = unsent.pop_front_if(|_| sent < requests) else { break };
         let is_commit = command.name() == "commit";
-        let reply = block_on(session.execute(command)).expect("the cluster is up");
+        let reply = block_on(session.engine().execute(command)).expect("the cluster is up");
         // On a slow machine, recovery may abort the transaction first.
         is_committed |=
             is_commit && matches!(reply, Reply::Executed { outcome: Outcome::Results(_), .. });
@@ -75,7 +75,7 @@ fn abandon_after(session: &Session, keys: &[Key], requests: usize) -> (Option<Co
 
 fn stored_intent(session: &Session, set: KeySet) -> Option<Intent> {
     let scan = Command::ScanRows { set, after: None, items_max: 100, bytes_max: 100_000 };
-    let reply = block_on(session.execute(scan));
+    let reply = block_on(session.engine().execute(scan));
     let Ok(Reply::Rows { rows, .. }) = reply else { panic!("no rows: {reply:?}") };
     rows.iter().find_map(|row| {
         match ResidentRow::decode(ResidentKey::decode(&row.key)?, row.value.as_ref()?)? {
@@ -109,7 +109,7 @@ fn a_coordinator_that_dies_at_any_step_leaves_no_lock() {
         let (next, is_committed) = abandon_after(&session, &keys, requests);
         assert_resolved(&session, &keys, is_committed);
         if let Some(commit) = next.filter(|it| it.name() == "commit") {
-            let late = block_on(session.execute(commit)).expect("the cluster is up");
+            let late = block_on(session.engine().execute(commit)).expect("the cluster is up");
             assert!(matches!(late, Reply::Executed { outcome: Outcome::Aborted, .. }), "{late:?}");
         }
     }
@@ -148,7 +148,8 @@ fn the_status_names_the_key_set_that_blocks_a_transaction() {
     let port = port + primary(&status, sets[0]).0;
     let (prepare, _) = abandon_after(&session, &keys, 0);
     cluster.kill(Role::Server(failed)).expect("the server runs");
-    block_on(session.execute(prepare.expect("the first request"))).expect("the participant is up");
+    block_on(session.engine().execute(prepare.expect("the first request")))
+        .expect("the participant is up");
 
     let status = |cluster: &TestCluster, format: &str| {
         let output = cluster.client(CLIENT).args(["status", "-o", format]).output();
@@ -171,9 +172,9 @@ fn the_status_names_the_key_set_that_blocks_a_transaction() {
     let nonce = stored_intent(&session, sets[0]).expect("it is blocked").id.nonce;
     let resolutions = vec![Resolution { nonce, decision: Decision::Abort }];
     let resolve = Command::Resolve(Box::new(ResolveCommand { set: sets[0], resolutions }));
-    block_on(session.execute(resolve)).expect("the participant is up");
+    block_on(session.engine().execute(resolve)).expect("the participant is up");
     assert!(stored_intent(&session, sets[0]).is_some());
-    let read = session.execute(Command::Get { key: keys[0].clone() });
+    let read = session.engine().execute(Command::Get { key: keys[0].clone() });
     until(&cluster, "lock_waits", json!(1));
 
     cluster.start_server(failed).expect("the server starts");

@@ -36,7 +36,7 @@ fn start_with(spec: ClusterSpec) -> (TestCluster, Client, Session) {
 
 /// The keys of `set` that start with `prefix`.
 pub(super) fn keys_in(session: &Session, prefix: &str, set: KeySet) -> impl Iterator<Item = Key> {
-    let partitioner = block_on(session.spread()).expect("the cluster is up");
+    let partitioner = block_on(session.engine().spread()).expect("the cluster is up");
     let keys = (0_u64..).map(move |number| Key::from(format!("{prefix}{number}")));
     keys.filter(move |it| partitioner.key_set(it) == set)
 }
@@ -274,7 +274,7 @@ fn access_rules_apply_to_every_key_of_a_transaction() {
     let lease = LeaseId { set: KeySet(0), nonce: 1 };
     let cause = SetRevision { set: lease.set, revision: Revision::default() };
     let internal = Command::DeleteLeaseKeys { set: lease.set, lease, cause, after: None };
-    let refused = block_on(session.execute(internal));
+    let refused = block_on(session.engine().execute(internal));
     assert!(refused.is_err_and(|it| it.is_forbidden()), "even without [access]");
 
     let (own, shared): ([Key; 16], [Key; 16]) = (keys(&session, "app/"), keys(&session, "shared/"));

@@ -104,7 +104,7 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
         ("local t = {} t[1] = t return t", "128 levels"),
         ("for i = 1, 99 do redis.call('setrange', 'large' .. i, 1e6, 'a') end", SIZE),
         (
-            "local t = {} for i = 1, 1e9 do t[i % 999 + 1] = i .. ('k'):rep(1e3) \
+            "local t = {} for i = 1, 1e9 do t[i % 999 + 1] = ('k'):rep(1e3) .. i \
           if i % 999 == 0 then redis.call('exists', unpack(t)) end end",
             SIZE,
         ),

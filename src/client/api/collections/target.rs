@@ -11,18 +11,18 @@ use tandem_session::session::NotDoneReason;
 use tokio::sync::Mutex;
 
 use super::{HashHandle, ListHandle, SetHandle, SortedSetHandle, StreamHandle};
-use crate::api::atomic::BatchOutcome;
 use crate::api::error::{Error, Result, describe};
 use crate::api::handle::Session;
 use crate::api::transaction::Transaction;
 use crate::compat::{NotDone, Unknown};
+use crate::engine::{BatchOutcome, BufferedTransaction};
 
 /// The key of a handle, and where its operations run.
 pub(super) struct CollectionTarget<'a> {
     pub key: Key,
     pub session: Session,
     /// The lock lets the methods of a handle take `&self`.
-    pub transaction: Option<Mutex<&'a mut Transaction>>,
+    pub transaction: Option<Mutex<&'a mut BufferedTransaction>>,
 }
 
 impl CollectionTarget<'_> {
@@ -43,7 +43,8 @@ impl CollectionTarget<'_> {
                 return Err(Error::wrong_kind(self.what(), found.kind));
             }
             Some(StepResult::TooLong) => {
-                let bytes_max = u32::try_from(self.session.value_bytes_max()).unwrap_or(u32::MAX);
+                let bytes_max =
+                    u32::try_from(self.session.engine().value_bytes_max()).unwrap_or(u32::MAX);
                 return Err(self.refused(Refusal::ValueTooLarge { bytes_max }));
             }
             _ => None,
@@ -56,15 +57,17 @@ impl CollectionTarget<'_> {
 
     async fn run_alone(&self, step: Step) -> Result<Option<StepResult>> {
         let batch = Batch { conditions: Vec::new(), steps: vec![step.clone()] };
-        match self.session.execute_batch(batch).await {
+        match self.session.engine().execute_batch(batch).await {
             Ok(BatchOutcome::Committed { mut results, .. }) => Ok(results.pop()),
             Ok(BatchOutcome::ConditionFailed { .. }) => Ok(None),
             // The primary limits what one operation reads. A transaction reads page by page.
             Err(error) if error.is_oversized() => {
-                let body = async move |transaction: &mut Transaction| transaction.step(&step).await;
+                let body = async move |transaction: &mut Transaction| {
+                    Ok(transaction.0.step(&step).await?)
+                };
                 self.session.transact(body).await.map(Some)
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -74,7 +77,7 @@ impl CollectionTarget<'_> {
         let poll = Duration::from_millis(timeout_ms.into());
         let session = self.session.with_timeout(self.session.timeout().saturating_add(poll));
         let command = Command::AwaitChange { key: self.key.clone(), seen: None, timeout_ms };
-        session.execute(command).await.map(drop)
+        session.engine().execute(command).await.map(drop)
     }
 
     pub fn refused(&self, refusal: Refusal) -> Error {
@@ -169,6 +172,10 @@ impl Transaction {
     }
 
     fn target(&mut self, key: Key) -> CollectionTarget<'_> {
-        CollectionTarget { key, session: self.session.clone(), transaction: Some(Mutex::new(self)) }
+        CollectionTarget {
+            key,
+            session: self.0.session.clone(),
+            transaction: Some(Mutex::new(&mut self.0)),
+        }
     }
 }

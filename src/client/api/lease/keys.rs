@@ -11,10 +11,10 @@ use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
 
 use super::AttachAnswer;
 use super::requests::{HeldLease, is_transient};
-use crate::api::atomic::BatchOutcome;
 use crate::api::error::{Error, ErrorKind, Result, describe};
 use crate::api::handle::Session;
 use crate::compat::{NotDone, Unknown};
+use crate::engine::BatchOutcome;
 
 /// The number of requests whose replies are held in memory together.
 const CHUNK_REQUESTS_MAX: usize = 16_384;
@@ -40,7 +40,7 @@ pub(super) async fn attach(
     condition: Option<Condition>,
 ) -> Result<AttachAnswer> {
     let (session, name_key) = (&lease.requests.session, &lease.requests.key);
-    let partitioner = session.spread().await?;
+    let partitioner = session.engine().spread().await?;
     let mut sets: BTreeSet<KeySet> = items.iter().map(|it| partitioner.key_set(&it.0)).collect();
     if sets.is_empty() {
         sets.insert(lease.id.set);
@@ -54,8 +54,8 @@ pub(super) async fn attach(
     let put =
         |(key, value)| Step { key, action: StepAction::PutWithLease { value, lease: lease.id } };
     let steps = items.into_iter().map(put).collect();
-    let outcome = session.execute_batch_of_any_size(Batch { conditions, steps }).await;
-    match outcome.map_err(Error::into_released)? {
+    let outcome = session.engine().execute_batch_of_any_size(Batch { conditions, steps }).await;
+    match outcome? {
         BatchOutcome::Committed { results, .. }
             if results.iter().all(|it| matches!(it, StepResult::Written(_))) =>
         {
@@ -103,7 +103,7 @@ pub(super) async fn check_revocable(session: &Session, lease: LeaseInfo) -> Resu
             candidates => candidates?,
         };
         let probes = candidates.iter().map(|it| write_probe(it.key.clone())).collect();
-        let results = candidates.iter().zip(session.execute_all(probes).await);
+        let results = candidates.iter().zip(session.engine().execute_all(probes).await);
         let denied: Vec<(&Key, Error)> = results
             .filter_map(|(it, result)| Some((&it.key, result.err().filter(Error::is_forbidden)?)))
             .collect();
@@ -137,7 +137,7 @@ pub(super) async fn owners<'a>(
 ) -> Vec<Result<Option<LeaseId>>> {
     let stats = keys.map(|key| Command::Stat { key: key.clone() }).collect();
     let owner = |reply| if let Reply::Stat { lease, .. } = reply { lease } else { None };
-    session.execute_all(stats).await.into_iter().map(|result| result.map(owner)).collect()
+    session.engine().execute_all(stats).await.into_iter().map(|result| result.map(owner)).collect()
 }
 
 fn first_pages(leases: &[LeaseInfo]) -> Vec<PageCursor> {
@@ -160,7 +160,7 @@ async fn read_pages(
         lease: leases[*owner].id,
         after: after.clone(),
     });
-    let pages = session.execute_all(commands.collect()).await;
+    let pages = session.engine().execute_all(commands.collect()).await;
     let mut candidates = Vec::new();
     for (PageCursor { owner, set, .. }, page) in chunk.into_iter().zip(pages) {
         let Reply::Page { records, more, .. } = page? else {

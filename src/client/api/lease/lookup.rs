@@ -73,7 +73,7 @@ impl Session {
     pub async fn lease_without_keys(&self, name: impl Into<Key>) -> Result<Option<Lease>> {
         let (session, name) = (strongly_consistent(self), name.into());
         let (key, sent_at) = (name_key(&name), clock::now());
-        Ok(match session.execute(Command::GetWithTtl { key: key.clone() }).await? {
+        Ok(match session.engine().execute(Command::GetWithTtl { key: key.clone() }).await? {
             Reply::FoundWithTtl { lease: Some(id), .. } => {
                 let info = session.find_lease(id).await?;
                 info.and_then(|info| named_lease(&session, &key, &info, sent_at))
@@ -121,7 +121,8 @@ async fn find_all(session: &Session, name_keys: Vec<Key>) -> Result<Vec<Lease>> 
     for (key, id) in name_keys.into_iter().zip(ids) {
         attached.extend(id?.map(|lease| (key, Command::FindLease { lease })));
     }
-    let replies = session.execute_all(attached.iter().map(|it| it.1.clone()).collect()).await;
+    let replies =
+        session.engine().execute_all(attached.iter().map(|it| it.1.clone()).collect()).await;
     let (mut leases, mut infos) = (Vec::new(), Vec::new());
     for ((key, command), reply) in attached.into_iter().zip(replies) {
         if let Some(info) = lease_of(&ErrorContext::of(&command), reply?)?

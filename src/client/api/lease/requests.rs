@@ -63,7 +63,7 @@ impl LeaseRequests {
 
     /// Waits until the lease is held or gone. Returns false if it is neither by `deadline`.
     pub(crate) async fn wait(&self, deadline: Time) -> Result<bool> {
-        let session = self.session.for_background();
+        let session = self.session.engine().for_background();
         loop {
             let started = clock::now();
             if started >= deadline {
@@ -74,7 +74,12 @@ impl LeaseRequests {
                 self.command(LeaseAction::Await { timeout_ms: poll.as_millis() as u32 + 1 });
             let subject = ErrorContext::of(&command);
             let session = session.with_timeout((poll + POLL_SLACK).into());
-            match session.execute(command).await.and_then(|reply| lease_of(&subject, reply)) {
+            match session
+                .engine()
+                .execute(command)
+                .await
+                .and_then(|reply| lease_of(&subject, reply))
+            {
                 Ok(None | Some(LeaseInfo { state: LeaseState::Held { .. }, .. })) => {
                     return Ok(true);
                 }
@@ -92,7 +97,7 @@ impl LeaseRequests {
         let retry = self.in_background().with_timeout(timeout);
         // The first attempt leaves now, in order after this session's `Acquire`.
         let session = self.session.with_timeout(timeout);
-        let first = session.execute(self.command(LeaseAction::Revoke));
+        let first = session.engine().execute(self.command(LeaseAction::Revoke));
         self.session.spawn(async move {
             let kind = first.await.err().map(|error| error.kind());
             drop(session);
@@ -103,7 +108,7 @@ impl LeaseRequests {
     }
 
     fn in_background(&self) -> LeaseRequests {
-        LeaseRequests { session: self.session.for_background(), ..self.clone() }
+        LeaseRequests { session: self.session.engine().for_background(), ..self.clone() }
     }
 
     fn with_timeout(self, timeout: Duration) -> LeaseRequests {
@@ -122,7 +127,7 @@ impl LeaseRequests {
         let mut unknown = None;
         loop {
             let session = self.session.with_timeout(deadline.since(clock::now()).into());
-            match session.execute(command.clone()).await {
+            match session.engine().execute(command.clone()).await {
                 Ok(reply) => return lease_of(&subject, reply),
                 Err(error) if error.kind() == ErrorKind::ResponseLost => unknown = Some(error),
                 Err(error) => return Err(unknown.unwrap_or(error)),
@@ -237,23 +242,7 @@ impl Session {
     pub(crate) async fn find_lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>> {
         let command = Command::FindLease { lease };
         let subject = ErrorContext::of(&command);
-        lease_of(&subject, strongly_consistent(self).execute(command).await?)
-    }
-
-    /// The remaining TTL of a key for which a read returned `ttl_ms` and `lease`. This costs a
-    /// request if the key is attached to a lease in another key set.
-    #[doc(hidden)]
-    pub async fn remaining_ttl(
-        &self,
-        ttl_ms: Option<u64>,
-        lease: Option<LeaseId>,
-    ) -> Result<Option<Duration>> {
-        let (None, Some(lease)) = (ttl_ms, lease) else {
-            return Ok(ttl_ms.map(Duration::from_millis));
-        };
-        let info = self.find_lease(lease).await?.filter(|it| it.state != LeaseState::Revoked);
-        // The keys of a lease that has ended are about to be deleted.
-        Ok(Some(Duration::from_millis(info.map_or(1, |it| it.remaining_ms))))
+        lease_of(&subject, strongly_consistent(self).engine().execute(command).await?)
     }
 }
 

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tandem_os::clock;
 use tandem_protocol::message::{LeaseInfo, LeaseKind, LeaseState};
 use tandem_protocol::time::{Span, Time};
@@ -70,30 +71,34 @@ impl LockContender {
     ///
     /// # Errors
     /// A request timed out or was refused.
-    pub async fn attempt(&mut self) -> Result<Option<Lock>> {
-        self.attempted_at = clock::now();
-        // A watch is kept only if this attempt finds the key, whose deletion then ends the wait.
-        let mut waiter = None;
-        match std::mem::replace(&mut self.place, QueuePlace::Outside) {
-            QueuePlace::Outside => {}
-            QueuePlace::Queued { .. } => match self.renew().await? {
-                Some(info) => return self.on_ttl_set(&info).await,
-                None => self.attempted_at = clock::now(),
-            },
-            QueuePlace::ClientSide(watching) => waiter = Some(watching),
-        }
-        let is_retry = self.lease.may_exist();
-        match self.lease.acquire(LeaseKind::Lock, self.holder.clone(), self.waits).await {
-            Ok(Some(info)) if !is_retry => self.on_ttl_set(&info).await,
-            // An earlier attempt may have created the lease, long ago.
-            Ok(Some(_)) => match self.renew().await? {
-                Some(info) => self.on_ttl_set(&info).await,
-                None => Ok(None),
-            },
-            Ok(None) => Ok(None),
-            Err(error) if error.lacks_server_leases() => self.attempt_on_client_side(waiter).await,
-            Err(error) => Err(error),
-        }
+    pub fn attempt(&mut self) -> BoxFuture<'_, Result<Option<Lock>>> {
+        Box::pin(async move {
+            self.attempted_at = clock::now();
+            // A watch is kept only if this attempt finds the key, whose deletion then ends the wait.
+            let mut waiter = None;
+            match std::mem::replace(&mut self.place, QueuePlace::Outside) {
+                QueuePlace::Outside => {}
+                QueuePlace::Queued { .. } => match self.renew().await? {
+                    Some(info) => return self.on_ttl_set(&info).await,
+                    None => self.attempted_at = clock::now(),
+                },
+                QueuePlace::ClientSide(watching) => waiter = Some(watching),
+            }
+            let is_retry = self.lease.may_exist();
+            match self.lease.acquire(LeaseKind::Lock, self.holder.clone(), self.waits).await {
+                Ok(Some(info)) if !is_retry => self.on_ttl_set(&info).await,
+                // An earlier attempt may have created the lease, long ago.
+                Ok(Some(_)) => match self.renew().await? {
+                    Some(info) => self.on_ttl_set(&info).await,
+                    None => Ok(None),
+                },
+                Ok(None) => Ok(None),
+                Err(error) if error.lacks_server_leases() => {
+                    self.attempt_on_client_side(waiter).await
+                }
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Waits until the next attempt is due. This method is cancel safe.

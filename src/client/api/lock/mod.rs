@@ -230,9 +230,9 @@ impl Lock {
             LockBackend::ClientSide(lock) => lock.lock().await.held_revision().await?,
         };
         match revision {
-            Some(revision) => transaction.guard(self.key.clone(), Only::Revision(revision)),
+            Some(revision) => transaction.0.guard(self.key.clone(), Only::Revision(revision)),
             None => {
-                transaction.lost_lock = Some(self.key.clone());
+                transaction.0.lost_lock = Some(self.key.clone());
                 self.validity.end();
             }
         }
@@ -267,7 +267,8 @@ impl Drop for Lock {
 /// The current revision of a lock's key, if `lease` still holds the lock.
 async fn held_revision(lease: &HeldLease) -> Result<Option<Revision>> {
     let session = &lease.requests.session;
-    let read = session.execute(Command::GetWithTtl { key: lease.requests.key.clone() }).await?;
+    let read =
+        session.engine().execute(Command::GetWithTtl { key: lease.requests.key.clone() }).await?;
     let Reply::FoundWithTtl { revision, lease: owner, .. } = read else { return Ok(None) };
     // An update in place changes the revision, and keeps the lock.
     let is_held = owner == Some(lease.id)

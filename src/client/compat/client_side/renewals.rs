@@ -13,9 +13,9 @@ use tandem_session::session::Waiting;
 
 use crate::api::error::{Error, Result, describe};
 use crate::api::handle::Session;
-use crate::api::pipeline::CommandPipeline;
 use crate::api::update::{UpdateAnswer, update_answer};
 use crate::compat::Unknown;
+use crate::engine::pipeline::CommandPipeline;
 
 /// A renewal is retried for this many TTLs. It can be applied for one TTL and extends the key by
 /// another, so that the key has expired by then at any allowed clock rate.
@@ -32,7 +32,7 @@ pub(super) struct InFlightRenewals {
 impl InFlightRenewals {
     pub(super) fn new(session: &Session, ttl: Duration) -> InFlightRenewals {
         let timeout = session.timeout().max(ttl.saturating_mul(RETRY_TTLS));
-        InFlightRenewals { pipeline: session.with_timeout(timeout).command_pipeline() }
+        InFlightRenewals { pipeline: session.with_timeout(timeout).engine().command_pipeline() }
     }
 
     /// Adds an update of `key`, which the next call of `collect` sends.

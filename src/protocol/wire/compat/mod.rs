@@ -29,13 +29,13 @@
 //! | `frames.rs` | their frames, `Kind::Request` and `Kind::Answer` |
 //! | `requests.rs`, `replies.rs` | conversions on the data path |
 //! | `control.rs` | conversions on the other links, and the feature that each message needs |
-//! | `packed_refusals.rs` | newer refusals inside the errors of the client library |
+//! | `newer_refusals.rs` | newer refusals inside the errors of the client library |
 //! | `backups.rs` | the requests of older backups, which are refused |
 
 mod backups;
 mod control;
 mod frames;
-mod packed_refusals;
+mod newer_refusals;
 pub mod released;
 pub mod released_api;
 mod released_meta;
@@ -51,7 +51,7 @@ pub use frames::{
     answer_pieces, decode_answer, decode_request, encode_answer, encode_request, is_large_answer,
     is_large_request, request_pieces,
 };
-pub use packed_refusals::{ExceededLimit, pack_refusal, unpack_refusal};
+pub use newer_refusals::{NewerRefusal, mark_refusal};
 pub use replies::{
     EARLY_BY_RULE, answer_id, downgrade_refusal, downgrade_reply, reply_before_format_3,
     reply_without_continued_ops, split_answer_id, upgrade_answer, upgrade_refusal,

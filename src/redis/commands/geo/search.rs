@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use tandem_client::ELEMENT_BYTES;
+use tandem_client::engine::ELEMENT_BYTES;
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::collections::sorted_set::{
     MemberRange, ScoreBound, ScoredMember, SortedSetOperation, SortedSetReply,

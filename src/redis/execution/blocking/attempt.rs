@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{BatchOutcome, Error};
+use tandem_client::engine::BatchOutcome;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Batch, Step};
 use tandem_session::blocking::{KeyObservation, observation_of, observe};
@@ -53,10 +53,6 @@ impl BlockingProgress {
             _ => BlockingProgress::Done(reply.into()),
         }
     }
-
-    fn of_error(error: &Error) -> BlockingProgress {
-        BlockingProgress::of(error_reply(error))
-    }
 }
 
 pub struct BlockingAttempt {
@@ -68,7 +64,8 @@ pub struct BlockingAttempt {
 impl BlockingAttempt {
     /// An attempt that fails after `timeout`, unless its write may have been applied.
     pub fn new(runner: &CommandRunner, database: Database, timeout: Duration) -> BlockingAttempt {
-        let session = runner.session.with_timeout(timeout).with_commit_timeout(ATTEMPT_TIMEOUT);
+        let session =
+            runner.session.with_timeout(timeout).engine().with_commit_timeout(ATTEMPT_TIMEOUT);
         let runner = runner.with_session(session);
         BlockingAttempt { runner, database, is_popping: Cell::new(false) }
     }
@@ -92,8 +89,8 @@ impl BlockingAttempt {
     async fn pop_first(&self, pop: &BlockingPop, keys: &[Bytes]) -> BlockingProgress {
         let CommandRunner { cluster, session, .. } = &self.runner;
         if let Some(destination) = pop.destination.as_ref().filter(|key| cluster.is_suspect(key)) {
-            if let Err(error) = session.execute(observe(destination.clone())).await {
-                return BlockingProgress::of_error(&error);
+            if let Err(error) = session.engine().execute(observe(destination.clone())).await {
+                return BlockingProgress::of(error_reply(&error));
             }
             cluster.shared.key_locks.clear_suspicion(&cluster.sets_of([destination]));
         }
@@ -107,11 +104,11 @@ impl BlockingAttempt {
             }
         }
         let commands = keys.iter().cloned().map(observe).collect();
-        for (key, reply) in keys.iter().zip(session.execute_all(commands).await) {
+        for (key, reply) in keys.iter().zip(session.engine().execute_all(commands).await) {
             let KeyObservation { kind, len, .. } = match reply.as_ref().map(observation_of) {
                 Ok(Some(observation)) => observation,
                 Ok(None) => continue,
-                Err(error) => return BlockingProgress::of_error(error),
+                Err(error) => return BlockingProgress::of(error_reply(error)),
             };
             if kind != pop.kind {
                 return BlockingProgress::Done(wrong_type().into());
@@ -133,12 +130,12 @@ impl BlockingAttempt {
         if !matches!(&progress, BlockingProgress::Done(done) if done.reply == wrong_type()) {
             return progress;
         }
-        let reply = self.runner.session.execute(observe(key.clone())).await;
+        let reply = self.runner.session.engine().execute(observe(key.clone())).await;
         match reply.as_ref().map(observation_of) {
             // The wrong type is that of the destination.
             Ok(Some(source)) if source.kind == pop.kind && pop.destination.is_some() => progress,
             Ok(_) => BlockingProgress::Empty,
-            Err(error) => BlockingProgress::of_error(error),
+            Err(error) => BlockingProgress::of(error_reply(error)),
         }
     }
 
@@ -180,10 +177,10 @@ impl BlockingAttempt {
         let probes = Batch { conditions: Vec::new(), steps };
         let mut probed = Vec::new();
         if !probes.is_empty() {
-            match Box::pin(self.runner.session.execute_batch_of_any_size(probes)).await {
+            match Box::pin(self.runner.session.engine().execute_batch_of_any_size(probes)).await {
                 Ok(BatchOutcome::Committed { results, .. }) => probed = results,
                 Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("there is no condition"),
-                Err(error) => return BlockingProgress::of_error(&error),
+                Err(error) => return BlockingProgress::of(error_reply(&error)),
             }
         }
         let Some(attempt) = read.attempt(probed) else { return BlockingProgress::Empty };

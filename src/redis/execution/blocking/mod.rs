@@ -7,4 +7,4 @@ use std::time::Duration;
 
 /// How long a write that may have been applied is retried, whatever the timeouts of its command and
 /// of the sidecar.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_nanos(tandem_client::REMOVAL_TIMEOUT.0);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_nanos(tandem_client::engine::REMOVAL_TIMEOUT.0);

@@ -61,7 +61,7 @@ impl DatabaseRange {
         name_prefix: &[u8],
     ) -> Result<DatabaseRange, Error> {
         let (partitioner, prefix) =
-            (session.spread().await?, [database.prefix(), name_prefix].concat());
+            (session.engine().spread().await?, [database.prefix(), name_prefix].concat());
         let sets = if database == Database::DEFAULT {
             0..partitioner.count.into()
         } else {
@@ -151,7 +151,7 @@ impl DatabaseRange {
             bytes_max: u32::MAX,
             keys_only: true,
         });
-        let replies = session.execute_all(scans.collect()).await;
+        let replies = session.engine().execute_all(scans.collect()).await;
         let (mut found, mut incomplete) = (Vec::new(), Vec::new());
         for (&KeySetPosition { set, prefix, .. }, reply) in starts.iter().zip(replies) {
             let Reply::Page { records, more, .. } = reply? else { continue };

@@ -3,6 +3,7 @@
 pub mod database_range;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use tandem_client::Operation;
 use tandem_protocol::collections::{ValueKind, glob};
 use tandem_protocol::database::Database;
@@ -25,30 +26,32 @@ const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_pe
 
 /// # Errors
 /// The cluster did not serve a read or a delete.
-pub async fn run(
-    runner: &CommandRunner,
+pub fn run<'a>(
+    runner: &'a CommandRunner,
     database: Database,
-    command: &KeyspaceCommand,
-) -> CommandResult {
-    check_may_run(runner, database, command)?;
-    let reply = match command {
-        KeyspaceCommand::Matching(pattern) => {
-            let mut names = matching(runner, database, pattern).await?;
-            names.sort_unstable();
-            RespReply::bulks(names)
-        }
-        KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
-            let (next, names) = scan(runner, database, *cursor, pattern, *count, *kind).await?;
-            scan_reply(next, names)
-        }
-        KeyspaceCommand::Count => RespReply::Integer(count(runner, database).await?),
-        KeyspaceCommand::Random => {
-            random(runner, database).await?.map_or(RespReply::Null, RespReply::Bulk)
-        }
-        KeyspaceCommand::DeleteDatabase => delete(runner, &[database]).await?,
-        KeyspaceCommand::DeleteAll => delete(runner, &Database::ALL).await?,
-    };
-    Ok(runner.cluster.limit_reply(reply))
+    command: &'a KeyspaceCommand,
+) -> LocalBoxFuture<'a, CommandResult> {
+    Box::pin(async move {
+        check_may_run(runner, database, command)?;
+        let reply = match command {
+            KeyspaceCommand::Matching(pattern) => {
+                let mut names = matching(runner, database, pattern).await?;
+                names.sort_unstable();
+                RespReply::bulks(names)
+            }
+            KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
+                let (next, names) = scan(runner, database, *cursor, pattern, *count, *kind).await?;
+                scan_reply(next, names)
+            }
+            KeyspaceCommand::Count => RespReply::Integer(count(runner, database).await?),
+            KeyspaceCommand::Random => {
+                random(runner, database).await?.map_or(RespReply::Null, RespReply::Bulk)
+            }
+            KeyspaceCommand::DeleteDatabase => delete(runner, &[database]).await?,
+            KeyspaceCommand::DeleteAll => delete(runner, &Database::ALL).await?,
+        };
+        Ok(runner.cluster.limit_reply(reply))
+    })
 }
 
 /// A stored key without the prefix of its database.
@@ -76,7 +79,7 @@ pub async fn matching(
     let session = &runner.session;
     let mut scan = range(runner, database, pattern).await?.scan();
     let (mut found, mut bytes) = (Vec::new(), 0);
-    let reservation = session.reserve_memory();
+    let reservation = session.engine().reserve_memory();
     while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
         for name in keys.iter().map(name_of).filter(|name| glob::matches(pattern, name)) {
             bytes += name.len() + size_of::<Bytes>();
@@ -96,7 +99,7 @@ pub async fn count(runner: &CommandRunner, database: Database) -> Result<i64, Re
     let (session, restriction) = (&runner.session, runner.cluster.user().restriction());
     let failed = |error| error_reply(&error);
     if restriction.is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
-        let keys = session.count_keys_in(Some(database)).await.map_err(failed)?;
+        let keys = session.engine().count_keys_in(Some(database)).await.map_err(failed)?;
         return Ok(i64::try_from(keys).unwrap_or(i64::MAX));
     }
     let (mut scan, mut count) = (range(runner, database, b"*").await?.scan(), 0);

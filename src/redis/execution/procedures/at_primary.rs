@@ -190,7 +190,7 @@ async fn send(
     let answer = loop {
         let program = program(cluster, commands, unit, has_sources).encode();
         let script = ScriptCall { program, is_read_only, is_retry: false };
-        let reason = match session.execute_script(conditions.clone(), script).await {
+        let reason = match session.engine().execute_script(conditions.clone(), script).await {
             Ok(ScriptResult::Finished(replies)) => {
                 break Answer::Finished(decode(&replies, commands.len(), unit)?);
             }

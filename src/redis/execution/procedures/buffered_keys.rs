@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use tandem_client::{MissingData, PageHint, Transaction};
+use tandem_client::engine::{BufferedTransaction, MissingData, PageHint};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
@@ -74,9 +74,9 @@ pub enum ClusterAnswer {
 /// has ended.
 pub type ClusterLink = Box<
     dyn Fn(
-            Box<Transaction>,
+            Box<BufferedTransaction>,
             ClusterRequest,
-        ) -> Option<(Box<Transaction>, Result<ClusterAnswer, RespReply>)>
+        ) -> Option<(Box<BufferedTransaction>, Result<ClusterAnswer, RespReply>)>
         + Send,
 >;
 
@@ -109,7 +109,7 @@ pub struct CacheGuesses {
 /// A transaction and its way to the cluster.
 pub struct BufferedKeys {
     /// `None` only after the connection has ended.
-    pub transaction: Option<Box<Transaction>>,
+    pub transaction: Option<Box<BufferedTransaction>>,
     link: ClusterLink,
     signals: Arc<EvaluationSignals>,
     limits: BufferLimits,
@@ -128,7 +128,7 @@ pub struct BufferedKeys {
 
 impl BufferedKeys {
     pub fn new(
-        transaction: Box<Transaction>,
+        transaction: Box<BufferedTransaction>,
         link: ClusterLink,
         signals: Arc<EvaluationSignals>,
         limits: BufferLimits,
@@ -148,7 +148,7 @@ impl BufferedKeys {
         }
     }
 
-    fn transaction(&mut self) -> Result<&mut Transaction, Abort> {
+    fn transaction(&mut self) -> Result<&mut BufferedTransaction, Abort> {
         self.transaction.as_deref_mut().ok_or_else(disconnected)
     }
 
@@ -395,7 +395,7 @@ impl EvaluatedKeys for BufferedKeys {
 /// # Errors
 /// The sidecar would hold more than `bytes_max` of the transaction's reads, or of its writes.
 pub fn check_transaction_size(
-    transaction: &Transaction,
+    transaction: &BufferedTransaction,
     bytes_max: usize,
 ) -> Result<(), RespReply> {
     if transaction.read_bytes().max(transaction.written_bytes()) > bytes_max {

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, PageHint, Transaction};
+use tandem_client::engine::{BufferedTransaction, PageHint};
 use tandem_os::clock::LentClock;
 use tandem_protocol::mutants::{Mutant, planted};
 
@@ -27,7 +27,7 @@ use super::buffered_keys::{
     EvaluationSignals, check_transaction_size,
 };
 use super::listing::{self, ListingCache};
-use crate::commands::errors::{contended, error_reply, is_unavailable, out_of_memory};
+use crate::commands::errors::{contended, error_reply, is_unavailable};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
 use crate::execution::cluster::{ClusterAccess, check_buffer_space, check_reply_size};
@@ -53,8 +53,8 @@ pub enum Unit {
 type EvaluationResult = Result<Vec<RespReply>, Abort>;
 
 enum Message {
-    Request(Box<Transaction>, ClusterRequest),
-    Done(Box<Transaction>, EvaluationResult),
+    Request(Box<BufferedTransaction>, ClusterRequest),
+    Done(Box<BufferedTransaction>, EvaluationResult),
 }
 
 struct ReplyLimits {
@@ -62,21 +62,11 @@ struct ReplyLimits {
     buffers: Option<Arc<BufferBudget>>,
 }
 
-/// The error of a transaction's read. One that exceeds the limit on memory names its option.
-fn read_failed(cluster: &ClusterAccess, error: &Error) -> RespReply {
-    let bytes_max = cluster.session.command_bytes_max();
-    let exceeded = error.transaction_limit().and(error.size_limit());
-    match exceeded == Some(u32::try_from(bytes_max).unwrap_or(u32::MAX)) {
-        true => out_of_memory(bytes_max),
-        false => error_reply(error),
-    }
-}
-
 /// Reads keys in parallel. The commit validates only those that a command then uses.
 pub async fn read_in_advance(
     cluster: &ClusterAccess,
     mut keys: Vec<Bytes>,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
 ) -> Result<(), RespReply> {
     // The keys of one key set take one request.
     if let Some(partitioner) = cluster.known_partitioner().filter(|_| keys.len() > KEYS_PER_READ) {
@@ -84,7 +74,7 @@ pub async fn read_in_advance(
     }
     transaction.limit_read_ahead(cluster.options.transaction_bytes_max / 2);
     for keys in keys.chunks(KEYS_PER_READ) {
-        transaction.read_in_advance(keys).await.map_err(|error| read_failed(cluster, &error))?;
+        transaction.read_in_advance(keys).await.map_err(|error| error_reply(&error))?;
         check_transaction_size(transaction, cluster.options.transaction_bytes_max)?;
     }
     Ok(())
@@ -95,7 +85,7 @@ pub async fn apply_all(
     runner: &CommandRunner,
     commands: Vec<BoundCommand>,
     unit: Unit,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
 ) -> EvaluationResult {
     apply(runner, commands, unit, None, transaction).await
 }
@@ -106,7 +96,7 @@ pub async fn apply_from_cache(
     runner: &CommandRunner,
     commands: Vec<BoundCommand>,
     declared: Vec<Bytes>,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
 ) -> EvaluationResult {
     let cache = CacheGuesses { shared: runner.cluster.shared.clone(), declared };
     apply(runner, commands, Unit::EachCommand, Some(cache), transaction).await
@@ -117,7 +107,7 @@ async fn apply(
     commands: Vec<BoundCommand>,
     unit: Unit,
     cache: Option<CacheGuesses>,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
 ) -> EvaluationResult {
     let cluster = &runner.cluster;
     let permit = cluster.shared.evaluation_permits.clone().acquire_owned();
@@ -134,11 +124,12 @@ async fn apply(
     });
     let limits = BufferLimits {
         transaction_bytes_max: cluster.options.transaction_bytes_max,
-        memory_bytes_max: cluster.session.command_bytes_max(),
+        memory_bytes_max: cluster.session.engine().command_bytes_max(),
         skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
-    let lent = Box::new(std::mem::replace(transaction, runner.session.transaction()));
+    let lent =
+        Box::new(std::mem::replace(transaction, runner.session.engine().begin_transaction()));
     let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits, cache));
     let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
     let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
@@ -186,11 +177,11 @@ async fn apply(
 
 async fn serve(
     runner: &CommandRunner,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
     cache: &mut ListingCache,
     request: ClusterRequest,
 ) -> Result<ClusterAnswer, RespReply> {
-    let failed = |error| read_failed(&runner.cluster, &error);
+    let failed = |error| error_reply(&error);
     match request {
         ClusterRequest::Keys(keys) => read_in_advance(&runner.cluster, keys, transaction).await?,
         ClusterRequest::Predicted { declared, used } => {
@@ -223,7 +214,7 @@ async fn read_predicted(
     cluster: &ClusterAccess,
     declared: Vec<Bytes>,
     used: Vec<(Bytes, PageHint)>,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
 ) -> Result<(), RespReply> {
     cluster.shared.key_cache.add_hints(&declared, transaction);
     let mut keys = declared.clone();

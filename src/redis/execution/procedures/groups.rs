@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_client::Transaction;
+use tandem_client::engine::BufferedTransaction;
 use tandem_protocol::database::Database;
 use tandem_protocol::types::KeySet;
 
@@ -47,7 +47,7 @@ pub async fn run(runner: &CommandRunner, commands: Vec<ParsedCall>) -> Vec<Comma
     }
     own.sets = runner.cluster.sets_of(&own.keys);
     own.recent_sets = runner.recent_sets.borrow().clone();
-    own.recipients = runner.session.recipients().to_vec();
+    own.recipients = runner.session.engine().recipients().to_vec();
     let fail = |error| vec![Err(error); own.commands.len()];
     let results = match await_role(runner, &own).await {
         GroupRole::Leader(held) => GroupRunner { runner, held }.lead(&own).await,
@@ -181,7 +181,7 @@ impl GroupRunner<'_> {
         // down, and an evaluation must not keep its thread while it waits for declared keys.
         let uses_cache =
             Cell::new(self.held.has_locks() && cluster.shared.key_cache.has_any(&keys));
-        let apply = async |transaction: &mut Transaction| {
+        let apply = async |transaction: &mut BufferedTransaction| {
             let results = if uses_cache.take() {
                 apply_from_cache(runner, commands(), keys.clone(), transaction).await?
             } else {
@@ -201,7 +201,9 @@ impl GroupRunner<'_> {
         if is_shared {
             session = session
                 .with_timeout(cluster.stall_timeout())
+                .engine()
                 .with_commit_timeout(cluster.options.timeout)
+                .engine()
                 .with_recipients(parts.iter().flat_map(|part| part.recipients.clone()));
         }
         let outcome =

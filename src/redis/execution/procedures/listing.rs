@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use tandem_client::{Transaction, WrittenKey};
+use tandem_client::engine::{BufferedTransaction, WrittenKey};
 use tandem_protocol::collections::glob;
 use tandem_protocol::database::{Database, is_functions_key};
 
@@ -35,7 +35,7 @@ type StoredKeys = HashMap<Bytes, bool>;
 
 pub async fn run(
     runner: &CommandRunner,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
     cache: &mut ListingCache,
     database: Database,
     command: &KeyspaceCommand,
@@ -88,7 +88,7 @@ pub async fn run(
 
 async fn delete(
     runner: &CommandRunner,
-    transaction: &mut Transaction,
+    transaction: &mut BufferedTransaction,
     databases: &[Database],
 ) -> CommandResult {
     for &database in databases {
@@ -102,7 +102,7 @@ async fn delete(
 
 struct Listing<'a> {
     runner: &'a CommandRunner,
-    transaction: &'a Transaction,
+    transaction: &'a BufferedTransaction,
     database: Database,
 }
 

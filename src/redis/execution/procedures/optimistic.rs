@@ -13,14 +13,15 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::{Commit, Error, Session, Transaction, TransactionAttempts};
+use tandem_client::engine::{BufferedTransaction, EngineError, TransactionAttempts};
+use tandem_client::{Commit, Session};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
 use super::Outcome;
 use super::evaluation::{Unit, apply_all, read_in_advance};
-use crate::commands::errors::{commit_failed, contended, error_reply};
+use crate::commands::errors::{contended, error_reply};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::transactional::Abort;
 use crate::commands::{CommandCall, CommandFlag};
@@ -65,7 +66,7 @@ pub async fn run(
             .await?;
     is_read.retain(|_, is_read| *is_read);
     let read_keys = Vec::from_iter(is_read.into_keys());
-    let apply = async |transaction: &mut Transaction| {
+    let apply = async |transaction: &mut BufferedTransaction| {
         cluster.shared.key_cache.add_hints(&read_keys, transaction);
         read_in_advance(cluster, read_keys.clone(), transaction).await?;
         let databases = calls.iter().map(|call| call.database);
@@ -124,14 +125,14 @@ impl<'a> HeldKeys<'a> {
         session: &Session,
         guards: &WatchGuards,
         may_write: bool,
-        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<RespReply>, Abort>,
+        apply: impl AsyncFn(&mut BufferedTransaction) -> Result<Vec<RespReply>, Abort>,
     ) -> Result<Outcome, RespReply> {
         let cluster = self.cluster;
-        let guarded = |mut transaction: Transaction| {
+        let guarded = |mut transaction: BufferedTransaction| {
             guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
             transaction
         };
-        let mut attempts = session.transaction_attempts().kept_alive();
+        let mut attempts = session.engine().transaction_attempts().kept_alive();
         let mut conflicts = 0;
         let cache = &cluster.shared.key_cache;
         let mut contention = cache.contention(self.locks.iter().map(KeyLock::key));
@@ -153,7 +154,7 @@ impl<'a> HeldKeys<'a> {
                     }
                     Err(Abort::Failed(error) | Abort::Killed(error)) => Err(error),
                     Err(Abort::WrongGuess) => unreachable!("the evaluation has run again"),
-                    Err(Abort::Declined(_)) => unreachable!("only an runner declines"),
+                    Err(Abort::Declined(_)) => unreachable!("only an executor declines"),
                     Ok(results) => Ok((transaction, Ok(results))),
                 }
             };
@@ -177,9 +178,9 @@ impl<'a> HeldKeys<'a> {
             if has_committed {
                 return Ok(Outcome::Finished(results?.into_iter().map(Ok).collect()));
             }
-            let check_guards = Box::pin(guarded(session.transaction()).commit());
+            let check_guards = Box::pin(guarded(session.engine().begin_transaction()).commit());
             let checked = self.release_on_stall(check_guards).await;
-            if checked.map_err(|error| commit_failed(&error))? == Commit::Conflict {
+            if checked.map_err(|error| error_reply(&error))? == Commit::Conflict {
                 return Ok(Outcome::GuardFailed);
             }
             (conflicts, contention) = (conflicts + 1, Contention::AFTER_CONFLICT);
@@ -214,9 +215,9 @@ impl<'a> HeldKeys<'a> {
 
 async fn commit(
     mut attempts: TransactionAttempts,
-    transaction: Transaction,
+    transaction: BufferedTransaction,
     is_large: bool,
-) -> (Result<Commit, Error>, TransactionAttempts) {
+) -> (Result<Commit, EngineError>, TransactionAttempts) {
     let commit = async move { (attempts.commit(transaction).await, attempts) };
     if !is_large || clock::is_virtual() {
         return commit.await;

@@ -122,7 +122,10 @@ impl BlockedClients {
     #[must_use]
     pub fn new(shared: Arc<SharedWaitQueues>, session: &Session) -> Rc<BlockedClients> {
         let timeout = Duration::from_millis(POLL_TIMEOUT_MS.into()) + POLL_SLACK;
-        Rc::new(BlockedClients { session: session.for_background().with_timeout(timeout), shared })
+        Rc::new(BlockedClients {
+            session: session.engine().for_background().with_timeout(timeout),
+            shared,
+        })
     }
 
     fn table(&self) -> MutexGuard<'_, WaiterTable> {
@@ -221,7 +224,7 @@ impl BlockedClients {
         for key in keys {
             let has_older = || self.table().queues.waiters(&key).any(|id| id <= newest);
             while has_older() {
-                let reply = self.session.execute(observe(key.clone())).await;
+                let reply = self.session.engine().execute(observe(key.clone())).await;
                 let observation = reply.ok().as_ref().and_then(observation_of);
                 if observation.is_none_or(|it| self.consumers(&key, it.kind) == 0) {
                     break;
@@ -256,28 +259,29 @@ impl BlockedClients {
             Command::AwaitChange { seen, .. } => Some(*seen),
             _ => None,
         };
-        let input = match self.session.execute(command).await.map_err(|it| error_reply(&it)) {
-            Ok(reply) => {
-                let observation = observation_of(&reply);
-                if unchanged == Some(observation.map(|it| it.revision)) {
-                    let elapsed = clock::now().since(started).into();
-                    tokio::time::sleep(RETRY_DELAY.saturating_sub(elapsed)).await;
+        let input =
+            match self.session.engine().execute(command).await.map_err(|it| error_reply(&it)) {
+                Ok(reply) => {
+                    let observation = observation_of(&reply);
+                    if unchanged == Some(observation.map(|it| it.revision)) {
+                        let elapsed = clock::now().since(started).into();
+                        tokio::time::sleep(RETRY_DELAY.saturating_sub(elapsed)).await;
+                    }
+                    if unchanged == Some(None) && observation.is_some() {
+                        // One transaction may have filled several keys, whose polls race.
+                        let served = self.until_served(self.preferred_keys(&key));
+                        let _ = tokio::time::timeout(PRIORITY_TIMEOUT, served).await;
+                    }
+                    WaitInput::Observed { key, observation }
                 }
-                if unchanged == Some(None) && observation.is_some() {
-                    // One transaction may have filled several keys, whose polls race.
-                    let served = self.until_served(self.preferred_keys(&key));
-                    let _ = tokio::time::timeout(PRIORITY_TIMEOUT, served).await;
+                Err(error) => {
+                    if !is_unavailable(&error) {
+                        self.end_waits(&key, &error);
+                    }
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    WaitInput::PollFailed { key }
                 }
-                WaitInput::Observed { key, observation }
-            }
-            Err(error) => {
-                if !is_unavailable(&error) {
-                    self.end_waits(&key, &error);
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-                WaitInput::PollFailed { key }
-            }
-        };
+            };
         self.feed(self.table(), input);
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use tandem_client::{CachedKey, Transaction};
+use tandem_client::engine::{BufferedTransaction, CachedKey};
 
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
@@ -74,7 +74,7 @@ impl KeyCache {
     }
 
     /// Lets a transaction expect the operations that have last run on these keys.
-    pub fn add_hints(&self, keys: &[Bytes], transaction: &mut Transaction) {
+    pub fn add_hints(&self, keys: &[Bytes], transaction: &mut BufferedTransaction) {
         for key in keys.iter().take(CACHED_KEYS_MAX) {
             self.get(key).inspect(|entry| transaction.expect_cached(key, &entry.key));
         }
@@ -83,7 +83,7 @@ impl KeyCache {
     /// Stores the keys of a transaction that is about to commit. It has had these locks.
     pub fn insert<'a>(
         &self,
-        transaction: &Transaction,
+        transaction: &BufferedTransaction,
         locked: impl Iterator<Item = &'a Bytes>,
         contention: Contention,
     ) {

@@ -7,17 +7,18 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tandem_client::{BatchOutcome, Error, Session};
+use tandem_client::Session;
+use tandem_client::engine::BatchOutcome;
+use tandem_client::engine::{EngineError, ExceededLimit};
 use tandem_os::clock;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Batch, Refusal};
+use tandem_protocol::message::Batch;
 use tandem_protocol::time::Span;
 use tandem_session::coordinator::TransactionLimits;
 use tandem_session::pipeline::{
     BatchFailure, BatchId, BatchOwner, ConnectionId, OrderedPipeline, PipelineScheduler,
     SchedulerEffect, SchedulerInput,
 };
-use tandem_session::session::NotDoneReason;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
@@ -33,7 +34,7 @@ const FULL_READS_MAX: usize = 16;
 /// The number of read-only transactions of steps that all threads have in flight.
 static READS_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 
-pub type RespPipeline = OrderedPipeline<Error>;
+pub type RespPipeline = OrderedPipeline<EngineError>;
 
 /// A connection's commands that consist of steps and have not run yet. They fit in one group.
 #[derive(Default)]
@@ -49,13 +50,12 @@ fn unreserved_read_bytes(reply_bytes_max: usize) -> usize {
 }
 
 /// Whether `execute_unreserved` has stopped a read at its limit.
-pub fn needs_reservation(error: &Error, reply_bytes_max: usize) -> bool {
-    has_stopped_at(error, unreserved_read_bytes(reply_bytes_max))
+pub fn needs_reservation(error: &EngineError, reply_bytes_max: usize) -> bool {
+    *error == stopped_at(unreserved_read_bytes(reply_bytes_max))
 }
 
-fn has_stopped_at(error: &Error, bytes_max: usize) -> bool {
-    let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
-    error.transaction_limit().and(error.size_limit()) == Some(bytes_max)
+fn stopped_at(bytes_max: usize) -> EngineError {
+    EngineError::TooLarge(ExceededLimit::Bytes(u32::try_from(bytes_max).unwrap_or(u32::MAX)))
 }
 
 /// One of `READS_IN_FLIGHT`, and the bytes that it may read.
@@ -83,19 +83,14 @@ pub(in crate::execution) async fn execute_unreserved(
     batch: Batch,
     patience: Option<Span>,
     reply_bytes_max: usize,
-) -> Result<BatchOutcome, Error> {
+) -> Result<BatchOutcome, EngineError> {
     let full_bytes = unreserved_read_bytes(reply_bytes_max);
     let allowance = batch.is_read_only().then(|| ReadAllowance::new(full_bytes));
     let allowed_bytes = allowance.as_ref().map_or(full_bytes, |allowance| allowance.0);
     let limits = TransactionLimits { patience, read_bytes_max: Some(allowed_bytes) };
-    let outcome = session.execute_batch_within(batch, limits).await;
-    let has_stopped = outcome.as_ref().is_err_and(|error| has_stopped_at(error, allowed_bytes));
-    match outcome {
-        Err(Error::NotDone { what, .. }) if has_stopped => {
-            let bytes_max = u32::try_from(full_bytes).unwrap_or(u32::MAX);
-            let why = NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }).into();
-            Err(Error::NotDone { what, why })
-        }
+    match session.engine().execute_batch_within(batch, limits).await {
+        // The caller does not know the allowance, so the error names the limit that it knows.
+        Err(error) if error == stopped_at(allowed_bytes) => Err(stopped_at(full_bytes)),
         outcome => outcome,
     }
 }
@@ -175,8 +170,9 @@ async fn drive(
                 SchedulerEffect::Execute { id, batch, owner } => {
                     let shared_session = || {
                         let members = scheduler.members(id).map(|it| &owners[&it].session);
-                        group_session
-                            .with_recipients(members.flat_map(Session::recipients).cloned())
+                        group_session.engine().with_recipients(
+                            members.flat_map(|member| member.engine().recipients()).cloned(),
+                        )
                     };
                     let (session, patience) = match owner {
                         BatchOwner::Connection(id) => (owners[&id].session.clone(), None),
@@ -203,7 +199,7 @@ async fn execute(
     batch: Batch,
     patience: Option<Span>,
     reply_bytes_max: usize,
-) -> SchedulerInput<Error> {
+) -> SchedulerInput<EngineError> {
     let result = match execute_unreserved(&session, batch, patience, reply_bytes_max).await {
         Ok(BatchOutcome::Committed { results, .. }) => Ok(results),
         Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("a pipeline has no conditions"),

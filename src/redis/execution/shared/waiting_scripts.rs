@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tandem_client::Recipient;
+use tandem_client::engine::Recipient;
 use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::KeySet;

@@ -1,7 +1,9 @@
 //! Runs the steps of commands as one request or one batch, outside of a pipeline.
 
 use bytes::Bytes;
-use tandem_client::{BatchOutcome, Error, Only};
+use tandem_client::Only;
+use tandem_client::engine::BatchOutcome;
+use tandem_client::engine::EngineError;
 use tandem_protocol::message::{Batch, Condition, StepResult};
 use tandem_session::coordinator::TransactionLimits;
 
@@ -19,7 +21,7 @@ impl CommandRunner {
     pub(in crate::execution) async fn send(&self, command: KeyCommand) -> CommandResult {
         let mut requests = CoalescedCommands::default();
         requests.add(command);
-        requests.run(self, &mut self.session.command_pipeline()).await;
+        requests.run(self, &mut self.session.engine().command_pipeline()).await;
         match requests.next_reply().expect("there was one command") {
             error @ RespReply::Error(_) => Err(error),
             reply => Ok(reply),
@@ -42,7 +44,7 @@ impl CommandRunner {
     pub(in crate::execution) async fn put_new(
         &self,
         pairs: Vec<(Bytes, Bytes)>,
-    ) -> Result<RespReply, Error> {
+    ) -> Result<RespReply, EngineError> {
         let absent =
             pairs.iter().map(|(key, _)| Condition::new(key.clone(), Only::Absent)).collect();
         let put =
@@ -57,13 +59,13 @@ impl CommandRunner {
         &self,
         conditions: Vec<Condition>,
         commands: &[ParsedCommand],
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, EngineError> {
         for command in commands {
             self.cluster.await_transactions(command).await;
         }
         let batch =
             Batch { conditions, steps: commands.iter().flat_map(ParsedCommand::steps).collect() };
-        let outcome = self.session.execute_batch_of_any_size(batch).await?;
+        let outcome = self.session.engine().execute_batch_of_any_size(batch).await?;
         Ok(matches!(outcome, BatchOutcome::Committed { .. }))
     }
 
@@ -73,7 +75,7 @@ impl CommandRunner {
         &self,
         commands: &[ParsedCommand],
         conditions: Vec<Condition>,
-    ) -> Result<Option<Vec<StepResult>>, Error> {
+    ) -> Result<Option<Vec<StepResult>>, EngineError> {
         for command in commands {
             self.cluster.await_transactions(command).await;
         }
@@ -83,11 +85,11 @@ impl CommandRunner {
         };
         let execute = |read_bytes_max| {
             let limits = TransactionLimits { patience: None, read_bytes_max: Some(read_bytes_max) };
-            self.session.execute_batch_within(batch(), limits)
+            self.session.engine().execute_batch_within(batch(), limits)
         };
         let (buffer_bytes, reply_bytes_max) =
             (self.cluster.options.reply_bytes_max, self.cluster.reply_bytes_max());
-        let outcome = match self.session.reserve_memory() {
+        let outcome = match self.session.engine().reserve_memory() {
             None => execute(reply_bytes_max).await,
             Some(reservation) => {
                 match execute_unreserved(&self.session, batch(), None, buffer_bytes).await {

@@ -11,7 +11,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use tandem_client::{CommandPipeline, Completion, Error, Session};
+use tandem_client::engine::{CommandPipeline, Completion};
+use tandem_client::{Error, Session};
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome, Step};

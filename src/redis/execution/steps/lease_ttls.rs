@@ -14,7 +14,7 @@ use crate::commands::key_command::KeyCommand;
 /// # Errors
 /// The lease could not be read.
 pub async fn lease_ttl_ms(session: &Session, lease: LeaseId) -> Result<Option<u64>, Error> {
-    let ttl = Box::pin(session.remaining_ttl(None, Some(lease))).await?;
+    let ttl = Box::pin(session.engine().remaining_ttl(None, Some(lease))).await?;
     Ok(ttl.map(|it| it.as_millis() as u64))
 }
 

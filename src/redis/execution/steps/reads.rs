@@ -14,7 +14,7 @@ pub async fn submit_all<'a>(
     session: &Session,
     ops: impl IntoIterator<Item = (&'a Bytes, &'a KeyOp)>,
 ) -> Vec<Result<ServerReply, Error>> {
-    let mut pipeline = session.command_pipeline();
+    let mut pipeline = session.engine().command_pipeline();
     (0..).zip(ops).for_each(|(tag, (key, op))| op.submit(key, &mut pipeline, tag));
     let mut ended = Vec::new();
     while pipeline.in_flight() > 0 {

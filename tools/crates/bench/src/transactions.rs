@@ -91,7 +91,7 @@ fn keys_apart_from(key: &Key, partitioner: Partitioner) -> impl Iterator<Item = 
 }
 
 async fn measure_latency(bench: &BenchContext, session: &Session, end: Time) -> Result<()> {
-    let partitioner = session.spread().await?;
+    let partitioner = session.engine().spread().await?;
     let (mut puts, mut transactions) = (Vec::new(), Vec::new());
     while clock::now() < end {
         let one = Key::from(format!("pair-{}", puts.len() % PAIRS));
@@ -128,8 +128,9 @@ async fn measure_hot_key(
         IncrementMethod::Batch => "batch",
     };
     let (session, hot, start) = (client.session(), Key::from(name), clock::now());
-    let own: Vec<Key> =
-        keys_apart_from(&hot, session.spread().await?).take(options.clients.into()).collect();
+    let own: Vec<Key> = keys_apart_from(&hot, session.engine().spread().await?)
+        .take(options.clients.into())
+        .collect();
     let contend = |own: &Key| contend(client.session(), method, [hot.clone(), own.clone()], end);
     let tallies = join_all(own.iter().map(contend)).await;
     let seconds = milliseconds_since(start) / 1e3;
@@ -184,12 +185,12 @@ async fn contend(
                 let step = |key: &Key| Step::update(key.clone(), update.clone(), Value::new());
                 let batch =
                     Batch { conditions: Vec::new(), steps: keys.iter().map(step).collect() };
-                session.execute_batch(batch).await.map(drop)
+                session.engine().execute_batch(batch).await.map(drop)
             }
         };
         match result {
             Ok(()) => tally.latencies_ms.push(milliseconds_since(start)),
-            Err(error) => tally.failures.push(error),
+            Err(error) => tally.failures.push(error.into()),
         }
     }
     tally

@@ -13,8 +13,8 @@ use super::record::{ClientSideLeaseRecord, KeyOwnershipProof};
 use crate::api::error::{Error, ErrorKind, Result};
 use crate::api::handle::Session;
 use crate::api::lease::keys::write_probe;
-use crate::api::pipeline::CommandPipeline;
 use crate::compat::client_side::renewals::{InFlightRenewals, expiry, renewal, unanswered};
+use crate::engine::pipeline::CommandPipeline;
 
 /// The maximum number of requests in flight per lease.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -201,7 +201,7 @@ async fn for_each<T>(
     items: &[T],
     submit: impl Fn(&mut CommandPipeline, &T, u64),
 ) -> Vec<(usize, Result<Reply>)> {
-    let mut pipeline = session.command_pipeline();
+    let mut pipeline = session.engine().command_pipeline();
     let mut rest = (0..).zip(items);
     let mut ended = Vec::with_capacity(items.len());
     loop {

@@ -156,7 +156,7 @@ impl ClientSideLease {
     /// unknown outcome the key may exist without being attached, and will then expire.
     async fn put(&mut self, key: &Key, value: Value, only: Option<Only>) -> Result<AttachAnswer> {
         let Some(state) = self.refresh().await? else { return Ok(AttachAnswer::LeaseEnded) };
-        let bytes_max = self.session.inline_bytes_max();
+        let bytes_max = self.session.engine().inline_bytes_max();
         if !self.record.has_room_for(key, bytes_max) {
             let what = format!("{} to a lease whose key list is full", describe("attach", key));
             let refusal = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };

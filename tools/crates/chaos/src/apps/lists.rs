@@ -4,7 +4,8 @@
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use tandem_client::{BatchOutcome, Session};
+use tandem_client::Session;
+use tandem_client::engine::BatchOutcome;
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::{Operation, OperationReply};
 use tandem_protocol::message::{Batch, Step, StepResult};
@@ -41,7 +42,8 @@ pub fn text_of_result(result: &StepResult) -> Option<String> {
 /// The read fails, or the key is not a list.
 pub async fn read(session: &Session, key: &str) -> Result<String> {
     let batch = Batch { conditions: Vec::new(), steps: vec![read_step(key.to_owned())] };
-    let BatchOutcome::Committed { results, .. } = session.execute_batch(batch).await? else {
+    let BatchOutcome::Committed { results, .. } = session.engine().execute_batch(batch).await?
+    else {
         bail!("the read of '{key}' has a failed condition");
     };
     results.first().and_then(text_of_result).with_context(|| format!("'{key}' is {results:?}"))

@@ -89,7 +89,7 @@ fn read(
         invocations.push((key, invocation));
     }
     // The released `Operation::Scan` fails at the applications' collections.
-    let answer = block_on(session.execute(Command::Scan {
+    let answer = block_on(session.engine().execute(Command::Scan {
         set: range.set,
         prefix: Bytes::copy_from_slice(range.prefix.as_bytes()),
         after: range.after.as_ref().map(|it| Bytes::copy_from_slice(it.as_bytes())),

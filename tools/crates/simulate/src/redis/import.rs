@@ -11,7 +11,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Action, BatchOutcome, Client, Only, Session, Update};
+use tandem_client::engine::BatchOutcome;
+use tandem_client::{Action, Client, Only, Session, Update};
 use tandem_os::clock;
 use tandem_protocol::message::{Batch, Step, StepResult};
 use tandem_redis::follow::{
@@ -161,7 +162,7 @@ pub async fn follow(shared: SharedSource, client: Client, timeout: Duration, mut
 /// Deletes a version of a key that precedes the source's last writes, however late it arrives.
 async fn evict(source: &RefCell<SourceServer>, session: &Session, key: Bytes) {
     let read = Batch { conditions: Vec::new(), steps: vec![Step::stat(key.clone())] };
-    if let Ok(BatchOutcome::Committed { results, .. }) = session.execute_batch(read).await
+    if let Ok(BatchOutcome::Committed { results, .. }) = session.engine().execute_batch(read).await
         && let [StepResult::Stat(metadata)] = &results[..]
         && let Some(revision) = metadata.revision
         && !source.borrow().has_stopped
@@ -170,7 +171,7 @@ async fn evict(source: &RefCell<SourceServer>, session: &Session, key: Bytes) {
         let delete =
             Update { only: Only::Revision(revision), action: Action::UNCONDITIONAL_DELETE };
         let steps = vec![Step::update(key, delete, Bytes::new())];
-        drop(session.execute_batch(Batch { conditions: Vec::new(), steps }).await);
+        drop(session.engine().execute_batch(Batch { conditions: Vec::new(), steps }).await);
     }
 }
 

@@ -67,7 +67,7 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
     let staged_above = has_staging.then(|| *rng.pick(&STAGED_ABOVE)?).flatten();
     // `full-refuses` examines only the moves that commit in one entry.
     let keeps_moves_whole = features.has(Feature::Draining) && seed.is_multiple_of(2);
-    tandem_client::force_staging(staged_above.filter(|_| !keeps_moves_whole));
+    tandem_client::engine::force_staging(staged_above.filter(|_| !keeps_moves_whole));
     let hosts = Hosts {
         rng,
         has_staging,

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
-use tandem_client::{SimulatedEventLoop, SimulatedSession};
+use tandem_client::engine::{SimulatedEventLoop, SimulatedSession};
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Grant, Refusal, ScriptCall, SidecarRequest,
 };

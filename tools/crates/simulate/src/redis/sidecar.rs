@@ -6,7 +6,8 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use futures_util::future::join3;
-use tandem_client::{Client, Limits, SimulatedEventLoop};
+use tandem_client::engine::SimulatedEventLoop;
+use tandem_client::{Client, Limits};
 use tandem_protocol::message::Grant;
 use tandem_protocol::time::Span;
 use tandem_redis::{

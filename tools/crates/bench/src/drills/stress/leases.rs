@@ -202,7 +202,7 @@ impl LeaseDrill<'_> {
             bytes_max: 1,
             keys_only: true,
         });
-        let pages = self.session.execute_all(scans.collect()).await.into_iter();
+        let pages = self.session.engine().execute_all(scans.collect()).await.into_iter();
         pages.map(|page| Ok(page?.position().context("a page has a position")?.op.0)).sum()
     }
 }

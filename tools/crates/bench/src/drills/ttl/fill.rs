@@ -81,7 +81,7 @@ async fn write_range(
             (1..).flat_map(|word| scattered.rotate_left(32).wrapping_mul(word).to_le_bytes());
         Command::PutWithTtl { key, value: words.take(value_bytes.into()).collect(), ttl_ms }
     };
-    for reply in session.execute_all(numbers.map(put).collect()).await {
+    for reply in session.engine().execute_all(numbers.map(put).collect()).await {
         let reply = reply?;
         ensure!(matches!(reply, Reply::Written { .. }), "a write was not applied: {reply:?}");
     }

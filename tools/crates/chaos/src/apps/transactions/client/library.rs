@@ -2,7 +2,8 @@
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use tandem_client::{BatchOutcome, Error, Lifetime, Session, Transaction};
+use tandem_client::engine::BatchOutcome;
+use tandem_client::{Error, Lifetime, Session, Transaction};
 use tandem_protocol::message::{Action, Batch, Only, Step, StepResult, Update};
 
 use crate::apps::lists;
@@ -18,7 +19,8 @@ pub async fn transact(session: &Session, operations: &[Operation]) -> Result<Out
         let mut reads = Vec::new();
         for operation in operations {
             if operation.is_on_real_list() {
-                reads.extend(read_of(*operation, transaction.step(&step(*operation)).await?)?);
+                let result = transaction.engine().step(&step(*operation)).await;
+                reads.extend(read_of(*operation, result.map_err(Error::from)?)?);
                 continue;
             }
             let value = text(&transaction.get(operation.key()).await?.unwrap_or_default());
@@ -43,11 +45,14 @@ pub async fn transact(session: &Session, operations: &[Operation]) -> Result<Out
 /// A step has an unexpected result.
 pub async fn execute(session: &Session, operations: &[Operation]) -> Result<Outcome> {
     let steps = operations.iter().copied().map(step).collect();
-    let results = match session.execute_batch(Batch { conditions: Vec::new(), steps }).await {
-        Ok(BatchOutcome::Committed { results, .. }) if results.len() == operations.len() => results,
-        Ok(other) => bail!("{operations:?} ended with {other:?}"),
-        Err(error) => return Ok(outcome_of(&error)),
-    };
+    let results =
+        match session.engine().execute_batch(Batch { conditions: Vec::new(), steps }).await {
+            Ok(BatchOutcome::Committed { results, .. }) if results.len() == operations.len() => {
+                results
+            }
+            Ok(other) => bail!("{operations:?} ended with {other:?}"),
+            Err(error) => return Ok(outcome_of(&error.into())),
+        };
     let mut reads = Vec::new();
     for (operation, result) in operations.iter().zip(results) {
         reads.extend(read_of(*operation, result)?);

@@ -6,6 +6,7 @@
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tandem_protocol::collections::{CollectionSummary, OperationAccess, PageNumber, ValueKind};
 use tandem_protocol::evaluate::WorkingKey;
@@ -18,9 +19,10 @@ use tandem_session::session::NotDoneReason;
 
 use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource, StepObstacle};
 use super::hints::{HINTED_KEYS_MAX, PageHint};
-use super::{Transaction, reads, reservation};
+use super::{BufferedTransaction, reads, reservation};
 use crate::api::answers::{ErrorContext, Item};
-use crate::api::error::{Error, ErrorKind, Result, describe};
+use crate::api::error::{Error, ErrorKind, describe};
+use crate::engine::Result;
 
 /// The requests for pages that are in flight at once.
 const PARALLEL_PAGE_READS: usize = 4;
@@ -54,16 +56,14 @@ pub struct WrittenKey<'a> {
     pub existed: Option<bool>,
 }
 
-impl Transaction {
+impl BufferedTransaction {
     /// Starts a command. `StepAction::Describe` replaces only the events of its own command.
-    #[doc(hidden)]
     pub fn start_command(&mut self) {
         self.command += 1;
     }
 
     /// Starts another transaction that shares this commit. A watch gets its changes separately
     /// (rule 24). This needs format 2.
-    #[doc(hidden)]
     pub fn start_merged(&mut self) {
         for buffered in self.keys.values_mut() {
             buffered.end_transaction(self.merged);
@@ -72,13 +72,11 @@ impl Transaction {
     }
 
     /// Makes the commit fail as a whole, because a write has exceeded a size limit.
-    #[doc(hidden)]
     pub fn exceed_size_limit(&mut self) {
         self.is_oversized = true;
     }
 
     /// Evaluates a step on the transaction's state, and buffers its changes.
-    #[doc(hidden)]
     pub async fn step(&mut self, step: &Step) -> Result<StepResult> {
         loop {
             match self.try_step(step) {
@@ -89,7 +87,6 @@ impl Transaction {
     }
 
     /// `step` without waiting. After an error, nothing has changed.
-    #[doc(hidden)]
     pub fn try_step(
         &mut self,
         step @ Step { key, action }: &Step,
@@ -145,7 +142,6 @@ impl Transaction {
     }
 
     /// Whether `try_step` would lack the step's key.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_key(&self, Step { key, action }: &Step) -> bool {
         !(is_blind(action) || matches!(action, StepAction::Publish { .. }) || self.has_read(key))
@@ -156,29 +152,31 @@ impl Transaction {
     /// # Errors
     /// The read failed, or the collection has changed since the transaction read its header. In the
     /// second case the transaction `is_stale`, and its commit is a conflict.
-    #[doc(hidden)]
-    pub async fn fetch(&mut self, missing: &MissingData) -> Result<()> {
-        let (key, numbers, hint) = match missing {
-            MissingData::Key(key) => {
-                return self.read_in_advance(std::slice::from_ref(key)).await;
+    pub fn fetch<'a>(&'a mut self, missing: &'a MissingData) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (key, numbers, hint) = match missing {
+                MissingData::Key(key) => {
+                    return self.read_in_advance(std::slice::from_ref(key)).await;
+                }
+                MissingData::Value(key) => return self.read_again(key).await,
+                MissingData::Pages(key, numbers, hint) => (key, numbers, hint),
+                MissingData::Memory(bytes) => return self.grow(*bytes).await,
+                MissingData::Limits => return self.raise_collection_limits(),
+            };
+            let source = self.keys.get_mut(key).and_then(|it| it.page_source(key));
+            let source =
+                source.and_then(|(source, read)| Some((source.clone(), read.item.clone()?)));
+            let Some((source, header)) = source else { return Ok(()) };
+            let Some(pages) = self.read_all_pages(&source, &header, numbers, hint).await? else {
+                return Err(conflict(self.stale.insert(source)).into());
+            };
+            if let Some((_, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) {
+                let bytes_before = read.bytes();
+                read.add_pages(pages.into_iter());
+                self.read_bytes += read.bytes() - bytes_before;
             }
-            MissingData::Value(key) => return self.read_again(key).await,
-            MissingData::Pages(key, numbers, hint) => (key, numbers, hint),
-            MissingData::Memory(bytes) => return self.grow(*bytes).await,
-            MissingData::Limits => return self.raise_collection_limits(),
-        };
-        let source = self.keys.get_mut(key).and_then(|it| it.page_source(key));
-        let source = source.and_then(|(source, read)| Some((source.clone(), read.item.clone()?)));
-        let Some((source, header)) = source else { return Ok(()) };
-        let Some(pages) = self.read_all_pages(&source, &header, numbers, hint).await? else {
-            return Err(conflict(self.stale.insert(source)));
-        };
-        if let Some((_, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) {
-            let bytes_before = read.bytes();
-            read.add_pages(pages.into_iter());
-            self.read_bytes += read.bytes() - bytes_before;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Reads pages within the limits on memory. Returns `None` if the header has changed.
@@ -209,13 +207,12 @@ impl Transaction {
             Some((buffered, again)) if revision(buffered) == again.revision() => {
                 buffered.restore_value(again)
             }
-            _ => return Err(conflict(self.stale.insert(key.clone()))),
+            _ => return Err(conflict(self.stale.insert(key.clone())).into()),
         }
         Ok(())
     }
 
     /// Whether a key is known to have changed since the transaction read it.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stale(&self) -> bool {
         self.stale.is_some()
@@ -223,7 +220,6 @@ impl Transaction {
 
     /// Checks whether a key has changed since it was read, which makes the transaction `is_stale`.
     /// The reservation of a retry makes that unnecessary.
-    #[doc(hidden)]
     pub async fn check_reads(&mut self) -> Result<()> {
         let is_reserved = self.reservation.as_ref().is_some_and(|it| !it.is_first_attempt());
         if !is_reserved && !self.is_stale() {
@@ -238,9 +234,8 @@ impl Transaction {
     }
 
     /// Whether `move_collection` works for two keys.
-    #[doc(hidden)]
     pub async fn can_move(&self, from: &Key, to: &Key) -> Result<bool> {
-        let partitioner = self.session.spread().await?;
+        let partitioner = self.session.engine().spread().await?;
         Ok(partitioner.key_set(from) == partitioner.key_set(to))
     }
 
@@ -248,7 +243,6 @@ impl Transaction {
     ///
     /// # Panics
     /// If the transaction has not used `from`.
-    #[doc(hidden)]
     pub fn move_collection(&mut self, from: &Key, to: &Key) {
         let mut source = self.keys.remove(from).expect("the caller has checked the key's type");
         let target = self.keys.entry(to.clone()).or_default();
@@ -267,20 +261,17 @@ impl Transaction {
     }
 
     /// The keys with a prefix that the transaction has written, in ascending order.
-    #[doc(hidden)]
     pub fn written_keys(&self, prefix: Vec<u8>) -> impl Iterator<Item = WrittenKey<'_>> {
         let from = self.keys.range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
         from.take_while(move |(key, _)| key.starts_with(&prefix)).filter_map(written_key)
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn written_key(&self, key: &Key) -> Option<WrittenKey<'_>> {
         written_key(self.keys.get_key_value(key)?)
     }
 
     /// The stored type of a key that the transaction has used. That of an absent key is `String`.
-    #[doc(hidden)]
     #[must_use]
     pub fn kind_of(&self, key: &Key) -> ValueKind {
         self.keys.get(key).map(BufferedKey::kind).unwrap_or_default()
@@ -304,20 +295,17 @@ impl Transaction {
     }
 
     /// Keeps no further strings that the transaction has not used once its reads exceed `bytes`.
-    #[doc(hidden)]
     pub fn limit_read_ahead(&mut self, bytes: usize) {
         self.read_ahead_bytes_max = self.read_ahead_bytes_max.min(bytes);
     }
 
     /// The size of the keys and pages that were read.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_bytes(&self) -> usize {
         self.read_bytes
     }
 
     /// The size of the steps that the commit will send.
-    #[doc(hidden)]
     #[must_use]
     pub fn written_bytes(&self) -> usize {
         self.written_bytes
@@ -353,7 +341,7 @@ fn written_key<'a>((key, buffered): (&'a Key, &'a BufferedKey)) -> Option<Writte
 /// Reads pages of a collection, and those for `hint`. Returns `None` if its header no longer has
 /// `revision`. `tally` is the size of the pages that this and the parallel reads have received.
 async fn read_pages(
-    transaction: &Transaction,
+    transaction: &BufferedTransaction,
     key: &Key,
     revision: Revision,
     mut numbers: &[PageNumber],

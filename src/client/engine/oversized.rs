@@ -3,6 +3,7 @@
 //!
 //! The caller gets the reply that the primary would have given.
 
+use futures_util::future::BoxFuture;
 use tandem_protocol::message::{
     AckLevel, Action, Batch, BatchRole, Command, Condition, KeyMetadata, Only, Outcome, Refusal,
     Reply, Requirement, Step, StepAction, StepResult, Update,
@@ -10,13 +11,13 @@ use tandem_protocol::message::{
 use tandem_protocol::types::{Position, Revision, Value, Written};
 use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 
-use super::answers::ErrorContext;
-use super::atomic::BatchOutcome;
-use super::error::{Error, ErrorKind, Result};
-use super::handle::Session;
-use super::memory::MEMORY_WAIT;
+use super::batches::BatchOutcome;
 use super::staged::StagedOutcome;
-use super::transaction::{Commit, Transaction};
+use super::transaction::BufferedTransaction;
+use crate::Commit;
+use crate::api::answers::ErrorContext;
+use crate::api::error::Error;
+use crate::engine::{Engine, EngineError, Result};
 
 /// What a transaction has made of a batch.
 struct Evaluated {
@@ -25,25 +26,16 @@ struct Evaluated {
     first_read: Option<(Position, Option<Revision>)>,
 }
 
-impl Error {
-    /// Whether a request was refused for its size, or for that of the data that it needs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_oversized(&self) -> bool {
-        self.kind() == ErrorKind::ValueTooLarge && self.had_no_effect()
-    }
-
-    fn about(self, what: String) -> Error {
-        match self.into_released() {
-            Error::NotDone { what, why } if what == MEMORY_WAIT => Error::NotDone { what, why },
-            Error::NotDone { why, .. } => Error::NotDone { what, why },
-            Error::Unknown { why, .. } => Error::Unknown { what, why },
-            other => other,
-        }
+/// Makes an error of the fallback name the original command.
+fn about(what: String, error: EngineError) -> Error {
+    match (error == EngineError::MemoryTimeout, Error::from(error)) {
+        (false, Error::NotDone { why, .. }) => Error::NotDone { what, why },
+        (false, Error::Unknown { why, .. }) => Error::Unknown { what, why },
+        (_, error) => error,
     }
 }
 
-impl Session {
+impl Engine<'_> {
     /// Whether the command has a value that fits only in pages, so that sending it is futile.
     #[inline]
     pub(super) fn needs_pages(&self, command: &Command) -> bool {
@@ -56,36 +48,36 @@ impl Session {
     }
 
     /// Runs any command. A small one is sent before the future is polled.
-    pub(super) fn submit_any_size(
+    pub(crate) fn submit_any_size(
         &self,
         command: Command,
-    ) -> impl Future<Output = Result<Reply>> + use<> {
+    ) -> impl Future<Output = crate::Result<Reply>> + use<> {
         let outcome = (!self.needs_pages(&command)).then(|| self.submit(command.clone()));
-        let session = self.clone();
+        let session = self.0.clone();
         async move {
             let refusal = match outcome {
-                Some(outcome) => match super::answers::result_of(&command, outcome.await) {
+                Some(outcome) => match crate::api::answers::result_of(&command, outcome.await) {
                     Err(error) if error.is_oversized() => Some(error),
                     result => return result,
                 },
                 None => None,
             };
-            Box::pin(session.execute_oversized(command, refusal)).await
+            Box::pin(session.engine().execute_oversized(command, refusal)).await
         }
     }
 
     /// Runs a command that `needs_pages`, or that has had this refusal.
     pub(super) async fn execute_oversized(
-        self,
+        &self,
         command: Command,
         refusal: Option<Error>,
-    ) -> Result<Reply> {
+    ) -> crate::Result<Reply> {
         let subject = ErrorContext::of(&command);
         let refusal = refusal.unwrap_or_else(|| too_large(subject.what(), self.inline_bytes_max()));
         let Some(batch) = batch_of(&command) else { return Err(refusal) };
-        let evaluated = self.evaluate(&batch, refusal).await;
+        let evaluated = self.evaluate(&batch, refusal.into()).await;
         let reply = evaluated
-            .map_err(|error| error.about(subject.what()))
+            .map_err(|error| about(subject.what(), error))
             .map(|it| reply_to(&command, it))?;
         reply.map_or_else(
             || subject.unexpected_reply(),
@@ -95,49 +87,58 @@ impl Session {
 
     /// Like `execute_batch`, for a batch with values of any size. Its position is the revision of
     /// its key only if it has one key.
-    #[doc(hidden)]
     pub fn execute_batch_of_any_size(
         &self,
         batch: Batch,
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
-        let (outcome, session) = (self.execute_batch(batch.clone()), self.clone());
+        let (outcome, session) = (self.execute_batch(batch.clone()), self.0.clone());
         async move {
             match outcome.await {
                 Err(error) if error.is_oversized() => {
-                    Ok(Box::pin(session.evaluate(&batch, error)).await?.outcome)
+                    Ok(session.engine().evaluate(&batch, error).await?.outcome)
                 }
                 outcome => outcome,
             }
         }
     }
 
-    async fn evaluate(&self, batch: &Batch, refusal: Error) -> Result<Evaluated> {
-        let longest = batch.values().map(Value::len).max().unwrap_or(0);
-        if longest > self.value_bytes_max() {
-            return Err(too_large(ErrorContext::of_batch(batch).what(), self.value_bytes_max()));
-        }
-        if batch.keys().next().is_none() {
-            return Err(refusal);
-        }
-        let outcome = match batch.steps.iter().map(constant_result).collect() {
-            Some(results) if !batch.conditions.iter().any(|it| it.value().is_some()) => {
-                match self.execute_staged(unmerged(batch)).await? {
-                    StagedOutcome::Committed(position) => {
-                        BatchOutcome::Committed { results, position: Some(position) }
-                    }
-                    StagedOutcome::ConditionFailed(failed) => {
-                        let index = batch.conditions.iter().position(|it| *it == failed);
-                        BatchOutcome::ConditionFailed { index: index.unwrap_or(0) }
+    fn evaluate<'a>(
+        &'a self,
+        batch: &'a Batch,
+        refusal: EngineError,
+    ) -> BoxFuture<'a, Result<Evaluated>> {
+        Box::pin(async move {
+            let longest = batch.values().map(Value::len).max().unwrap_or(0);
+            if longest > self.value_bytes_max() {
+                return Err(too_large(
+                    ErrorContext::of_batch(batch).what(),
+                    self.value_bytes_max(),
+                )
+                .into());
+            }
+            if batch.keys().next().is_none() {
+                return Err(refusal);
+            }
+            let outcome = match batch.steps.iter().map(constant_result).collect() {
+                Some(results) if !batch.conditions.iter().any(|it| it.value().is_some()) => {
+                    match self.execute_staged(unmerged(batch)).await? {
+                        StagedOutcome::Committed(position) => {
+                            BatchOutcome::Committed { results, position: Some(position) }
+                        }
+                        StagedOutcome::ConditionFailed(failed) => {
+                            let index = batch.conditions.iter().position(|it| *it == failed);
+                            BatchOutcome::ConditionFailed { index: index.unwrap_or(0) }
+                        }
                     }
                 }
-            }
-            _ if !fits_in_transaction(batch) => return Err(refusal),
-            _ => match self.edit_on_primary(batch).await? {
-                Some(outcome) => outcome,
-                None => return self.evaluate_optimistically(batch).await,
-            },
-        };
-        Ok(Evaluated { outcome, first_read: None })
+                _ if !fits_in_transaction(batch) => return Err(refusal),
+                _ => match self.edit_on_primary(batch).await? {
+                    Some(outcome) => outcome,
+                    None => return self.evaluate_optimistically(batch).await,
+                },
+            };
+            Ok(Evaluated { outcome, first_read: None })
+        })
     }
 
     /// A primary edits a paged string in a batch, although not in a request for one key.
@@ -174,7 +175,7 @@ impl Session {
                     return Ok(Evaluated { outcome: outcome?, first_read });
                 }
                 (Ok(Commit::Conflict), _) if attempts.may_retry() => {}
-                (Ok(Commit::Conflict), _) => return Err(attempts.timed_out()),
+                (Ok(Commit::Conflict), _) => return Err(attempts.timed_out().into()),
                 (Err(error), _) => return Err(error),
             }
         }
@@ -223,7 +224,7 @@ fn fits_in_transaction(batch: &Batch) -> bool {
         })
 }
 
-async fn run(transaction: &mut Transaction, batch: &Batch) -> Result<BatchOutcome> {
+async fn run(transaction: &mut BufferedTransaction, batch: &Batch) -> Result<BatchOutcome> {
     let unread =
         batch.steps.iter().filter(|step| transaction.lacks_key(step)).map(|step| &step.key);
     let keys = Vec::from_iter(batch.conditions.iter().map(|it| &it.key).chain(unread).cloned());

@@ -7,7 +7,7 @@ use tandem_protocol::message::{Step, StepAction, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::Key;
 
-use super::Transaction;
+use super::BufferedTransaction;
 use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, KeyRead, ReadSource};
 use super::hints::PageHint;
 
@@ -25,23 +25,20 @@ impl CachedKey {
     }
 }
 
-impl Transaction {
+impl BufferedTransaction {
     /// Treats a key that was not read as absent, until `take_guesses`.
-    #[doc(hidden)]
     pub fn guess_absent(&mut self, key: Key) {
         self.read_ahead.insert(key.clone(), KeyRead::new(None, ReadSource::Guess));
         self.guesses.push(key);
     }
 
     /// Treats a key that was not read as it is cached, until `restart`.
-    #[doc(hidden)]
     pub fn guess_cached(&mut self, key: Key, cached: &CachedKey) {
         self.read_ahead.insert(key.clone(), cached.state.clone());
         self.guesses.push(key);
     }
 
     /// Expects the operations of the transaction that has cached a key.
-    #[doc(hidden)]
     pub fn expect_cached(&mut self, key: &Key, cached: &CachedKey) {
         self.expect(key, cached.hint.clone());
         if planted(Mutant::CachedKeyNotRead) {
@@ -51,7 +48,6 @@ impl Transaction {
 
     /// The keys that were read or written, as the commit would leave them. They share no memory
     /// with a reply. Those above `bytes_max` lack their pages, or are `None`.
-    #[doc(hidden)]
     pub fn cached_keys(&self, bytes_max: usize) -> impl Iterator<Item = (Key, Option<CachedKey>)> {
         let cached = move |key: &Key, buffered: &BufferedKey| {
             let hint = self.hint(key).cloned().unwrap_or_default();
@@ -64,7 +60,6 @@ impl Transaction {
     }
 
     /// Evaluates a step on guesses. Returns `None` if it needs pages that are not cached.
-    #[doc(hidden)]
     pub fn guess_step(&mut self, step: &Step) -> Option<StepResult> {
         match self.try_step(step) {
             Ok(StepResult::Corrupt) => None,
@@ -77,7 +72,6 @@ impl Transaction {
     }
 
     /// The result of an operation on an empty collection. Other steps have none.
-    #[doc(hidden)]
     #[must_use]
     pub fn result_if_empty(&self, step: &Step) -> Option<StepResult> {
         let limits = self.collection_limits();
@@ -86,34 +80,29 @@ impl Transaction {
     }
 
     /// Forgets the keys that were read in advance, and not used yet.
-    #[doc(hidden)]
     pub fn discard_read_ahead(&mut self) {
         let bytes = self.read_ahead.drain().map(|(_, read)| read.bytes());
         self.read_bytes = self.read_bytes.saturating_sub(bytes.sum());
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn guesses(&self) -> &[Key] {
         &self.guesses
     }
 
     /// The number of keys that were read or guessed.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_keys(&self) -> usize {
         self.keys.len() + self.read_ahead.len()
     }
 
     /// Ends the guesses, which `read_in_advance` must then read for `check_guesses`.
-    #[doc(hidden)]
     pub fn take_guesses(&mut self) -> Vec<Key> {
         self.guesses.iter().for_each(|key| drop(self.read_ahead.remove(key)));
         std::mem::take(&mut self.guesses)
     }
 
     /// Whether all of these keys were read as absent. Otherwise the caller must `restart`.
-    #[doc(hidden)]
     pub fn check_guesses(&mut self, keys: &[Key]) -> bool {
         let is_absent = |key| self.read_ahead.get(key).is_some_and(|read| read.item.is_none());
         let are_right = keys.iter().all(is_absent);
@@ -126,7 +115,6 @@ impl Transaction {
     }
 
     /// Forgets the writes, and which keys were used. The reads remain available.
-    #[doc(hidden)]
     pub fn restart(&mut self) {
         self.discard_writes();
         let reads = std::mem::take(&mut self.keys)

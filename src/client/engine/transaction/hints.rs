@@ -7,7 +7,7 @@ use tandem_protocol::collections::{
 use tandem_protocol::message::{Step, StepAction};
 use tandem_protocol::types::Key;
 
-use super::Transaction;
+use super::BufferedTransaction;
 use super::buffer::ITEM_OVERHEAD_BYTES;
 
 /// The size of the operations in one hint.
@@ -48,16 +48,14 @@ impl PageHint {
     }
 }
 
-impl Transaction {
+impl BufferedTransaction {
     /// The keys that the transaction has read or guessed and then used, with its operations.
-    #[doc(hidden)]
     pub fn used_keys(&self) -> impl Iterator<Item = (Key, PageHint)> {
         let read = self.keys.iter().filter(|(_, buffered)| buffered.read.is_some());
         read.map(|(key, buffered)| (key.clone(), buffered.hint.clone()))
     }
 
     /// Sets the operations that are expected on a key which has not been read yet.
-    #[doc(hidden)]
     pub fn expect(&mut self, key: &Key, hint: PageHint) {
         if !hint.is_empty() {
             self.expected.insert(key.clone(), hint);

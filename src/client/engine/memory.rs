@@ -7,18 +7,13 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tandem_protocol::message::Refusal;
-use tandem_session::session::NotDoneReason;
 use tokio::sync::Notify;
 
-use super::error::{Error, Result};
-use super::handle::{Client, Session};
+use crate::api::handle::Session;
+use crate::engine::{Engine, EngineError, Result};
 
 /// Reservations are multiples of this size. The first unit is free, so small commands never wait.
 const UNIT_BYTES: usize = 64 << 10;
-
-/// The description of the error after a wait for memory.
-pub(crate) const MEMORY_WAIT: &str = "the wait for memory";
 
 pub struct MemoryPool {
     bytes_max: usize,
@@ -108,10 +103,7 @@ impl MemoryReservation {
             tokio::select! {
                 biased;
                 () = granted => Ok(()),
-                () = session.sleep(session.timeout()) => {
-                    let why = NotDoneReason::Refused(Refusal::Busy).into();
-                    Err(Error::NotDone { what: MEMORY_WAIT.to_owned(), why })
-                }
+                () = session.sleep(session.timeout()) => Err(EngineError::MemoryTimeout),
             }
         };
         Box::pin(wait).await
@@ -130,24 +122,19 @@ impl Drop for MemoryReservation {
     }
 }
 
-impl Client {
-    /// Makes all later transactions reserve their memory in `pool`.
-    #[doc(hidden)]
+impl Engine<'_> {
+    /// Makes all later transactions of the client reserve their memory in `pool`.
     pub fn share_memory(&self, pool: Arc<MemoryPool>) {
-        self.shared.mailbox.memory.get_or_init(|| pool);
+        self.mailbox().memory.get_or_init(|| pool);
     }
-}
 
-impl Session {
     /// An empty reservation, if the client has a pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn reserve_memory(&self) -> Option<MemoryReservation> {
         self.mailbox().memory.get().map(MemoryPool::reserve)
     }
 
     /// The limit of `MemoryPool::new` on one command, but at least the pages of the largest value.
-    #[doc(hidden)]
     #[must_use]
     pub fn command_bytes_max(&self) -> usize {
         let Some(pool) = self.mailbox().memory.get() else { return usize::MAX };

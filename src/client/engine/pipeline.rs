@@ -19,9 +19,9 @@ use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
 use tandem_session::session::SessionCallOutcome;
 
-use super::answers::result_of;
-use super::error::{Error, Result};
-use super::handle::Session;
+use crate::api::answers::result_of;
+use crate::api::error::{Error, Result};
+use crate::api::handle::Session;
 
 /// A completed command of a `CommandPipeline`: its tag and its result.
 pub type Completion = (u64, Result<Reply>);
@@ -58,7 +58,7 @@ impl CommandPipeline {
     /// Queues a command. Its result is returned with `tag`.
     #[inline]
     pub fn submit(&mut self, command: Command, tag: u64) {
-        match self.session.needs_pages(&command) {
+        match self.session.engine().needs_pages(&command) {
             true => self.start_oversized(tag, command, None),
             false => self.queued.push(TaggedCommand { tag, command }),
         }
@@ -72,7 +72,7 @@ impl CommandPipeline {
         let session = self.session.clone();
         self.session.spawn(async move {
             let completion = &mut completion;
-            completion.result = Some(session.execute_oversized(command, refusal).await);
+            completion.result = Some(session.engine().execute_oversized(command, refusal).await);
         });
     }
 

@@ -11,11 +11,12 @@ use tandem_protocol::message::{
 use tandem_protocol::types::{Key, KeySet};
 
 use super::buffer::{KeyRead, ReadSource};
-use super::{Transaction, reservation};
+use super::{BufferedTransaction, reservation};
 use crate::api::answers::{ErrorContext, Item};
-use crate::api::atomic::found_item;
-use crate::api::error::{ErrorKind, Result};
+use crate::api::error::ErrorKind;
 use crate::api::handle::Session;
+use crate::engine::Result;
+use crate::engine::batches::found_item;
 
 /// The most requests that one parallel read has in flight, and the most keys in each.
 const PARALLEL_REQUESTS_MAX: usize = 256;
@@ -35,7 +36,7 @@ pub(super) type KeyReads = Vec<(Key, KeyRead)>;
 #[derive(Clone, Copy)]
 pub(super) struct KeyReader<'a> {
     pub session: &'a Session,
-    pub transaction: Option<&'a Transaction>,
+    pub transaction: Option<&'a BufferedTransaction>,
 }
 
 /// The size of what the requests of one parallel read have returned so far.
@@ -94,7 +95,7 @@ impl<'a> KeyReader<'a> {
     ) -> Result<KeyReads> {
         let session = self.session;
         let requests: Vec<Vec<Key>> = if keys.len() > 1 {
-            let partitioner = session.spread().await?;
+            let partitioner = session.engine().spread().await?;
             let mut by_set: BTreeMap<KeySet, Vec<Key>> = BTreeMap::new();
             keys.into_iter()
                 .for_each(|it| by_set.entry(partitioner.key_set(&it)).or_default().push(it));
@@ -176,7 +177,7 @@ pub(super) async fn find_changed(
     session: &Session,
     conditions: Vec<Condition>,
 ) -> Result<Option<Key>> {
-    let partitioner = session.spread().await?;
+    let partitioner = session.engine().spread().await?;
     let mut by_set: BTreeMap<KeySet, Vec<Condition>> = BTreeMap::new();
     conditions
         .into_iter()
@@ -207,7 +208,7 @@ async fn check(session: &Session, conditions: &[Condition]) -> Result<Option<Key
 pub(super) async fn read_atomically(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
     let batch = fetches(&keys);
     let subject = ErrorContext::of_batch(&batch);
-    key_reads(&subject, &keys, session.read_batch(batch).await?, ReadSource::AtomicRead)
+    key_reads(&subject, &keys, session.engine().read_batch(batch).await?, ReadSource::AtomicRead)
 }
 
 fn fetches(keys: &[Key]) -> Batch {

@@ -20,15 +20,14 @@ mod single_set;
 pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
 
+use futures_util::future::BoxFuture;
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
     Action, Batch, Condition, Only, Refusal, Requirement, Step, StepResult, TRANSACTION_KEYS_MAX,
     Ttl, Update, UpdateOutcome,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
-use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 use tandem_session::session::NotDoneReason;
 
@@ -37,23 +36,21 @@ use self::hints::PageHint;
 use self::memory::TransactionMemory;
 use self::reads::{KeyReader, KeyReads, ReadTally};
 use self::reservation::KeyReservation;
-use super::atomic::BatchOutcome;
-use super::error::{Error, ErrorKind, Result, describe};
-use super::handle::Session;
+use super::batches::BatchOutcome;
 use super::staged;
+use crate::Commit;
+use crate::api::error::{Error, ErrorKind, describe};
+use crate::api::handle::Session;
 use crate::compat::NotDone;
+use crate::engine::{Engine, EngineError, Result};
 
 /// Above this size of its reads, a transaction keeps no further strings that it has not used.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 
-/// An optimistic, strictly serializable transaction. See [`Session::transact`].
-///
-/// Writes are buffered in the client until [`Transaction::commit`]. Dropping the transaction
-/// discards them. Reads are validated only by the commit, so before it they may be inconsistent
-/// with each other.
+/// The reads and the buffered writes of one attempt of a transaction.
 #[derive(Clone)]
-pub struct Transaction {
-    pub(super) session: Session,
+pub struct BufferedTransaction {
+    pub(crate) session: Session,
     keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
@@ -65,7 +62,7 @@ pub struct Transaction {
     /// Keys whose reads are guesses.
     guesses: Vec<Key>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
-    pub(super) lost_lock: Option<Key>,
+    pub(crate) lost_lock: Option<Key>,
     /// A key that is known to have changed since it was read.
     stale: Option<Key>,
     /// The steps that publish messages, in order.
@@ -85,49 +82,6 @@ pub struct Transaction {
     is_oversized: bool,
     /// The number of the current one among the transactions that share this commit (rule 58).
     merged: u32,
-}
-
-/// The result of [`Transaction::commit`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Commit {
-    /// The transaction committed. `position` is `None` if it wrote nothing. With several key sets,
-    /// it is a position of the highest-numbered key set.
-    Done { position: Option<Position> },
-    /// One of the transaction's keys changed after it was read, and nothing was written. Retry the
-    /// transaction from the beginning.
-    Conflict,
-}
-
-/// The error of [`Transaction::commit`].
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum CommitError {
-    /// The keys `one` and `other` are in different key sets. This version never returns this error.
-    Apart { one: Key, other: Key },
-    /// The commit request failed. The inner error says whether the outcome is unknown.
-    Failed(Error),
-}
-
-impl std::error::Error for CommitError {}
-
-impl fmt::Display for CommitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CommitError::Apart { one, other } => write!(
-                f,
-                "the transaction failed with no effect: {} and {} are in different key sets",
-                text::in_quotes(one),
-                text::in_quotes(other)
-            ),
-            CommitError::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<Error> for CommitError {
-    fn from(error: Error) -> CommitError {
-        CommitError::Failed(error)
-    }
 }
 
 /// Like `Commit`, with the key that has changed, if the primary names it.
@@ -158,30 +112,12 @@ enum Attempt {
     Retry,
 }
 
-impl Session {
-    /// Begins one attempt of an optimistic transaction on any keys. The commit returns
-    /// [`Commit::Conflict`] if a key has changed since it was read, and the caller retries.
-    /// [`Session::transact`] does that for you, and does not starve under contention.
-    ///
-    /// ```no_run
-    /// # use tandem_client::{Commit, CommitError, Ttl, Session};
-    /// # async fn example(session: Session) -> Result<(), CommitError> {
-    /// loop {
-    ///     let mut transaction = session.transaction();
-    ///     let Some(name) = transaction.get("team/lead").await? else { break };
-    ///     transaction.put("team/former-lead", name, Ttl::Endless).await?;
-    ///     transaction.delete("team/lead").await?;
-    ///     if let Commit::Done { .. } = transaction.commit().await? {
-    ///         break;
-    ///     }
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
+impl Engine<'_> {
+    /// Begins one attempt of a transaction.
     #[must_use]
-    pub fn transaction(&self) -> Transaction {
-        Transaction {
-            session: self.clone(),
+    pub fn begin_transaction(&self) -> BufferedTransaction {
+        BufferedTransaction {
+            session: self.0.clone(),
             keys: BTreeMap::new(),
             guards: BTreeMap::new(),
             read_ahead: HashMap::new(),
@@ -201,25 +137,10 @@ impl Session {
             merged: 0,
         }
     }
-
-    /// Returns true if all `keys` are in one key set. A transaction on them then commits in one
-    /// round trip.
-    ///
-    /// # Errors
-    /// Neither a server nor the metaserver responded within the timeout.
-    pub async fn are_together(&self, keys: &[Key]) -> Result<bool> {
-        let partitioner = self.spread().await?;
-        let mut sets = keys.iter().map(|it| partitioner.key_set(it));
-        let first = sets.next();
-        Ok(sets.all(|it| Some(it) == first))
-    }
 }
 
-impl Transaction {
-    /// Reads a key, including the transaction's own uncommitted writes.
-    ///
-    /// # Errors
-    /// See [`Error`]. A failed read has no effect and is safe to retry.
+impl BufferedTransaction {
+    /// See `Transaction::get`.
     pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
         let key = key.into();
         let buffered = self.read(&key).await?;
@@ -230,18 +151,17 @@ impl Transaction {
             ValueKind::String | ValueKind::PagedString => {
                 match Box::pin(self.step(&Step::get(key.clone()))).await? {
                     StepResult::Found(value, _) => Ok(Some(value)),
-                    _ => Err(Error::NotDone { what: describe("get", &key), why: NotDone::Misfit }),
+                    _ => {
+                        Err(Error::NotDone { what: describe("get", &key), why: NotDone::Misfit }
+                            .into())
+                    }
                 }
             }
-            kind => Err(Error::wrong_kind(describe("get", &key), kind)),
+            kind => Err(Error::wrong_kind(describe("get", &key), kind).into()),
         }
     }
 
-    /// Buffers a write. The key is read first, so a concurrent write to it causes a conflict.
-    /// Unless `ttl` is [`Ttl::Unchanged`], the key leaves its lease.
-    ///
-    /// # Errors
-    /// The key could not be read.
+    /// See `Transaction::put`.
     pub async fn put(
         &mut self,
         key: impl Into<Key>,
@@ -252,32 +172,28 @@ impl Transaction {
         self.update(&key.into(), &update, &value.into()).await.map(|_| ())
     }
 
-    /// Buffers a delete, and returns whether the key exists.
-    ///
-    /// # Errors
-    /// The key could not be read.
+    /// See `Transaction::delete`.
     pub async fn delete(&mut self, key: impl Into<Key>) -> Result<bool> {
         let update = Update { only: Only::Present, action: Action::Delete };
         let updated = self.update(&key.into(), &update, &Value::new()).await?;
         Ok(matches!(updated, UpdateOutcome::Changed(..)))
     }
 
-    /// Like [`Transaction::put`], without reading the key. This saves a round trip, and a
-    /// concurrent write to the key causes no conflict unless the transaction has read the key.
+    /// See `Transaction::put_blind`.
     pub fn put_blind(&mut self, key: impl Into<Key>, value: impl Into<Value>, ttl: Ttl) {
         let update = Update { only: Only::Always, action: Action::Put(ttl) };
-        let bytes_max = self.session.value_bytes_max();
+        let bytes_max = self.session.engine().value_bytes_max();
         let (key, value) = (key.into(), value.into());
         self.written_bytes += ITEM_OVERHEAD_BYTES + key.len() + value.len();
         self.keys.entry(key).or_default().update(&update, &value, bytes_max);
     }
 
-    /// Like [`Transaction::delete`], without reading the key.
+    /// See `Transaction::delete_blind`.
     pub fn delete_blind(&mut self, key: impl Into<Key>) {
         self.put_blind(key, Value::new(), Ttl::EXPIRED);
     }
 
-    /// Discards the buffered writes. The commit still validates all reads.
+    /// See `Transaction::discard_writes`.
     pub fn discard_writes(&mut self) {
         (self.messages, self.moves, self.written_bytes, self.is_oversized) = Default::default();
         self.keys.retain(|_, buffered| {
@@ -286,11 +202,7 @@ impl Transaction {
         });
     }
 
-    /// Reads keys in parallel, with one request per key set, so that later operations on them do
-    /// not wait. The commit validates these reads like any other.
-    ///
-    /// # Errors
-    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    /// See `Transaction::prefetch`.
     pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.adopt(it)).cloned().collect();
         let reads = self.read_keys(Vec::from_iter(unread), usize::MAX).await?;
@@ -300,7 +212,6 @@ impl Transaction {
 
     /// Reads keys in parallel. Each joins the transaction only when it is used. The TTL of a key
     /// that is attached to a lease in another key set costs a request for that lease.
-    #[doc(hidden)]
     pub async fn read_in_advance(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<Key> =
             keys.iter().filter(|it| !self.has_read(it) || self.has_guessed(it)).cloned().collect();
@@ -317,7 +228,7 @@ impl Transaction {
         let lease_of = |key| self.read_ahead.get(key)?.unresolved_lease();
         let leases: BTreeSet<LeaseId> = keys.iter().filter_map(lease_of).collect();
         for lease in leases {
-            let ttl = self.session.remaining_ttl(None, Some(lease)).await?;
+            let ttl = self.session.engine().remaining_ttl(None, Some(lease)).await?;
             for read in
                 self.read_ahead.values_mut().filter(|it| it.unresolved_lease() == Some(lease))
             {
@@ -332,47 +243,49 @@ impl Transaction {
     }
 
     /// Keeps no further strings once the transaction's reads exceed `kept_bytes_max`.
-    async fn read_keys(&mut self, keys: Vec<Key>, kept_bytes_max: usize) -> Result<KeyReads> {
-        let tally = ReadTally::new(kept_bytes_max.saturating_sub(self.read_bytes));
-        let reads = self.reader().read_in_parallel(keys, &tally).await?;
-        let bytes = reads.iter().map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
-        self.read_bytes += bytes.sum::<usize>();
-        Ok(reads)
+    fn read_keys(
+        &mut self,
+        keys: Vec<Key>,
+        kept_bytes_max: usize,
+    ) -> BoxFuture<'_, Result<KeyReads>> {
+        Box::pin(async move {
+            let tally = ReadTally::new(kept_bytes_max.saturating_sub(self.read_bytes));
+            let reads = self.reader().read_in_parallel(keys, &tally).await?;
+            let bytes =
+                reads.iter().map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
+            self.read_bytes += bytes.sum::<usize>();
+            Ok(reads)
+        })
     }
 
     /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
-    #[doc(hidden)]
     pub fn guard(&mut self, key: Key, only: Only) {
         self.guards.insert(key, only);
     }
 
     /// Applies an update to the buffered state. An update that would exceed the size limit has no
     /// effect.
-    #[doc(hidden)]
     pub async fn update(
         &mut self,
         key: &Key,
         update: &Update,
         operand: &Value,
     ) -> Result<UpdateOutcome> {
-        let bytes_max = self.session.value_bytes_max();
+        let bytes_max = self.session.engine().value_bytes_max();
         Ok(self.read(key).await?.update(update, operand, bytes_max))
     }
 
     /// The keys that the transaction has read or written.
-    #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.keys.keys()
     }
 
     /// Whether the transaction has read or written a key.
-    #[doc(hidden)]
     pub fn has(&self, key: &Key) -> bool {
         self.keys.contains_key(key)
     }
 
     /// Whether the transaction can use a key without a request.
-    #[doc(hidden)]
     pub fn has_read(&self, key: &Key) -> bool {
         self.has(key) || self.read_ahead.contains_key(key)
     }
@@ -396,34 +309,36 @@ impl Transaction {
         Ok(self.keys.get_mut(key).expect("it was just read"))
     }
 
-    /// Atomically applies the buffered writes, provided that no key has changed since the
-    /// transaction read it.
-    ///
-    /// # Errors
-    /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
-    pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
-        match self.try_commit(Attempt::Manual, &mut false).await {
-            Ok(CommitOutcome::Done { position }) => Ok(Commit::Done { position }),
-            Ok(CommitOutcome::Conflict { .. }) => Ok(Commit::Conflict),
-            Err(error) => Err(error.into_released().into()),
-        }
+    /// See `Transaction::commit`.
+    pub async fn commit(self) -> Result<Commit> {
+        Ok(match self.try_commit(Attempt::Manual, &mut false).await? {
+            CommitOutcome::Done { position } => Commit::Done { position },
+            CommitOutcome::Conflict { .. } => Commit::Conflict,
+        })
     }
 
-    async fn try_commit(&self, attempt: Attempt, is_large: &mut bool) -> Result<CommitOutcome> {
-        if !self.is_oversized {
-            return self.send_commit(attempt, is_large).await;
-        }
-        // Inconsistent reads may be the cause, so they are validated first.
-        let mut reads = self.clone();
-        reads.discard_writes();
-        if let conflict @ CommitOutcome::Conflict { .. } =
-            Box::pin(reads.send_commit(attempt, is_large)).await?
-        {
-            return Ok(conflict);
-        }
-        let bytes_max = u32::try_from(self.session.value_bytes_max()).unwrap_or(u32::MAX);
-        let why = NotDoneReason::Refused(Refusal::ValueTooLarge { bytes_max }).into();
-        Err(Error::NotDone { what: "the transaction".to_owned(), why })
+    fn try_commit<'a>(
+        &'a self,
+        attempt: Attempt,
+        is_large: &'a mut bool,
+    ) -> BoxFuture<'a, Result<CommitOutcome>> {
+        Box::pin(async move {
+            if !self.is_oversized {
+                return self.send_commit(attempt, is_large).await;
+            }
+            // Inconsistent reads may be the cause, so they are validated first.
+            let mut reads = self.clone();
+            reads.discard_writes();
+            if let conflict @ CommitOutcome::Conflict { .. } =
+                Box::pin(reads.send_commit(attempt, is_large)).await?
+            {
+                return Ok(conflict);
+            }
+            let bytes_max =
+                u32::try_from(self.session.engine().value_bytes_max()).unwrap_or(u32::MAX);
+            let why = NotDoneReason::Refused(Refusal::ValueTooLarge { bytes_max }).into();
+            Err(Error::NotDone { what: "the transaction".to_owned(), why }.into())
+        })
     }
 
     async fn send_commit(&self, attempt: Attempt, is_large: &mut bool) -> Result<CommitOutcome> {
@@ -446,9 +361,13 @@ impl Transaction {
         let is_small = has_one_key_set
             && !needs_batch
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
-            && batch.bytes() <= session.inline_bytes_max();
+            && batch.bytes() <= session.engine().inline_bytes_max();
         if is_small {
-            return session.commit_updates(single_set::updates_of(&batch)).await.map(Into::into);
+            return session
+                .engine()
+                .commit_updates(single_set::updates_of(&batch))
+                .await
+                .map(Into::into);
         }
         match &self.reservation {
             Some(reservation) => {
@@ -483,14 +402,14 @@ impl Transaction {
         let session = &self.session;
         // The versions of merged transactions must be in one entry (rule 24).
         if self.merged > 0 {
-            return session.execute_batch(batch.clone()).await;
+            return session.engine().execute_batch(batch.clone()).await;
         }
         if !batch.steps.is_empty() || self.has_reserved_all() {
-            return session.execute_writes(batch, is_large).await;
+            return session.engine().execute_writes(batch, is_large).await;
         }
         if !staged::is_large(batch) {
-            match session.execute_batch(batch.clone()).await {
-                Err(error) if error.transaction_limit().is_some() => {}
+            match session.engine().execute_batch(batch.clone()).await {
+                Err(EngineError::TooLarge(_)) => {}
                 outcome => return outcome,
             }
         }
@@ -541,7 +460,7 @@ impl Transaction {
         if self.keys.len() + self.guards.len() <= 1 {
             return Ok(true);
         }
-        let partitioner = self.session.spread().await?;
+        let partitioner = self.session.engine().spread().await?;
         let mut sets = self.keys.keys().chain(self.guards.keys()).map(|it| partitioner.key_set(it));
         let first = sets.next();
         Ok(sets.all(|set| Some(set) == first))

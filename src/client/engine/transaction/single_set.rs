@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::{
     Action, Batch, Command, KeyUpdate, Only, Reply, Requirement, StepAction,
 };
-use tandem_protocol::wire::compat::ExceededLimit;
 use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
 
 use super::Commit;
 use crate::api::answers::ErrorContext;
-use crate::api::error::{Error, ErrorKind, Result};
-use crate::api::handle::Session;
+use crate::api::error::{Error, ErrorKind};
 use crate::compat::Unknown;
+use crate::engine::{Engine, EngineError, ExceededLimit, Result};
 
 /// Merges the condition and the step of each key. The batch must come from a `Transaction`, which
 /// has at most one of each for a key.
@@ -55,10 +54,10 @@ fn as_read(outcome: SessionCallOutcome) -> SessionCallOutcome {
     }
 }
 
-impl Session {
+impl Engine<'_> {
     /// The error for a transaction beyond the limits.
-    fn transaction_too_large(&self) -> Error {
-        Error::oversized_transaction(ExceededLimit::KeysOrBytes(self.inline_bytes_max() as u32))
+    fn transaction_too_large(&self) -> EngineError {
+        EngineError::TooLarge(ExceededLimit::KeysOrBytes(self.inline_bytes_max() as u32))
     }
 
     /// Applies updates of distinct keys of one key set atomically, if all conditions hold.
@@ -81,11 +80,11 @@ impl Session {
             Ok(Reply::Written { position, .. }) => Ok(Commit::Done { position: Some(position) }),
             Ok(Reply::Unchanged { .. }) => Ok(Commit::Done { position: None }),
             Ok(Reply::Mismatch { .. }) => Ok(Commit::Conflict),
-            Ok(_) => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }),
+            Ok(_) => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }.into()),
             Err(error) if error.kind() == ErrorKind::ValueTooLarge && error.had_no_effect() => {
                 Err(self.transaction_too_large())
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 }

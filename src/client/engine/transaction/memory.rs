@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use tandem_protocol::collections::CollectionLimits;
 use tandem_protocol::message::{Action, StepAction};
-use tandem_protocol::wire::compat::ExceededLimit;
 
-use super::Transaction;
+use super::BufferedTransaction;
 use super::steps::MissingData;
-use crate::api::error::{Error, Result};
 use crate::api::handle::Session;
-use crate::api::memory::MemoryReservation;
+use crate::engine::memory::MemoryReservation;
+use crate::engine::{EngineError, Result};
 
 /// The memory of an element of a result, apart from its bytes.
 pub const ELEMENT_BYTES: usize = 64;
@@ -35,14 +34,13 @@ pub(super) struct TransactionMemory {
 
 impl TransactionMemory {
     pub(super) fn new(session: &Session) -> TransactionMemory {
-        let reservation = session.reserve_memory().map(Arc::new);
+        let reservation = session.engine().reserve_memory().map(Arc::new);
         TransactionMemory { reservation, result_bytes: SMALL_RESULT_BYTES, working_bytes: 0 }
     }
 }
 
-impl Transaction {
+impl BufferedTransaction {
     /// Reserves `bytes` for the caller's own data, instead of the amount of the previous call.
-    #[doc(hidden)]
     pub fn try_reserve(&mut self, bytes: usize) -> std::result::Result<(), MissingData> {
         self.memory.working_bytes = bytes;
         self.try_grow(0)
@@ -63,7 +61,7 @@ impl Transaction {
             }
             _ => 0,
         };
-        self.try_grow(padding.min(self.session.value_bytes_max()))
+        self.try_grow(padding.min(self.session.engine().value_bytes_max()))
     }
 
     fn try_grow(&self, further: usize) -> std::result::Result<(), MissingData> {
@@ -80,7 +78,7 @@ impl Transaction {
 
     /// Like `grow`, for reads that have arrived and that `read_bytes` does not count yet.
     pub(super) async fn admit_reads(&self, bytes: usize) -> Result<()> {
-        if self.read_bytes + bytes > self.session.command_bytes_max() {
+        if self.read_bytes + bytes > self.session.engine().command_bytes_max() {
             return Err(self.out_of_memory());
         }
         self.grow(bytes).await
@@ -88,7 +86,7 @@ impl Transaction {
 
     /// The limits for the next run of an operation.
     pub(super) fn collection_limits(&self) -> CollectionLimits {
-        let element_bytes_max = self.session.value_bytes_max();
+        let element_bytes_max = self.session.engine().value_bytes_max();
         let unlimited = CollectionLimits { element_bytes_max, ..CollectionLimits::UNLIMITED };
         if self.memory.reservation.is_none() {
             return unlimited;
@@ -102,7 +100,8 @@ impl Transaction {
 
     /// Fails if `collection_limits` are at their maximum.
     pub(super) fn raise_collection_limits(&mut self) -> Result<()> {
-        let (bytes, bytes_max) = (self.memory.result_bytes, self.session.command_bytes_max());
+        let (bytes, bytes_max) =
+            (self.memory.result_bytes, self.session.engine().command_bytes_max());
         self.memory.result_bytes = bytes.saturating_mul(RESULT_GROWTH).min(bytes_max);
         if bytes < bytes_max { Ok(()) } else { Err(self.out_of_memory()) }
     }
@@ -113,8 +112,7 @@ impl Transaction {
         self.read_bytes + self.written_bytes + result_bytes + working_bytes
     }
 
-    fn out_of_memory(&self) -> Error {
-        let bytes_max = u32::try_from(self.session.command_bytes_max()).unwrap_or(u32::MAX);
-        Error::oversized_transaction(ExceededLimit::Bytes(bytes_max))
+    fn out_of_memory(&self) -> EngineError {
+        EngineError::OutOfMemory { bytes_max: self.session.engine().command_bytes_max() }
     }
 }

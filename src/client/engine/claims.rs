@@ -10,7 +10,7 @@ use tandem_protocol::message::{Command, Decision, Resolution, ResolveCommand, Tr
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
-use super::handle::Session;
+use crate::api::handle::Session;
 
 /// Three heartbeats in a row may be late.
 const HEARTBEAT_INTERVAL: Span = Span::from_millis(RESERVATION_TIMEOUT.as_millis() / 4);

@@ -12,9 +12,10 @@ use tandem_protocol::message::{
 use tandem_protocol::placement::Partitioner;
 
 use crate::api::answers::ErrorContext;
-use crate::api::claims::Claims;
-use crate::api::error::{ErrorKind, Result};
+use crate::api::error::ErrorKind;
 use crate::api::handle::Session;
+use crate::engine::Result;
+use crate::engine::claims::Claims;
 
 /// Dropping the last clone releases the keys.
 #[derive(Clone)]
@@ -27,7 +28,7 @@ pub(super) struct KeyReservation {
 
 impl KeyReservation {
     pub(super) async fn new(session: &Session, is_first_attempt: bool) -> Result<KeyReservation> {
-        let (partitioner, claims) = (session.spread().await?, Claims::new(session));
+        let (partitioner, claims) = (session.engine().spread().await?, Claims::new(session));
         // The transactions of one client are as old as their order, so that they wound no other.
         let newest = &session.mailbox().newest_reservation_us;
         newest.fetch_max(1_000 * clock::wall_ahead_ms() + clock::now().0 / 1_000, Relaxed);
@@ -114,8 +115,8 @@ pub(super) async fn read(
                 own.is_denied.store(true, Relaxed);
                 batch.conditions.remove(0);
             }
-            reply => return reply,
+            reply => return Ok(reply?),
         }
     }
-    send(batch).await
+    Ok(send(batch).await?)
 }

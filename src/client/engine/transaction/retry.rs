@@ -14,70 +14,22 @@ use tandem_session::session::{NotDoneReason, Waiting};
 use super::hints::PageHint;
 use super::reads::{KeyReader, ReadTally};
 use super::reservation::KeyReservation;
-use super::{Attempt, Commit, CommitOutcome, Transaction, reads};
-use crate::api::error::{Error, ErrorKind, Result, describe};
+use super::{Attempt, BufferedTransaction, Commit, CommitOutcome, reads};
+use crate::api::error::{Error, ErrorKind, describe};
 use crate::api::handle::Session;
+use crate::engine::{Engine, Result};
 
 /// The range of the backoff. The minimum is about one commit.
 const BACKOFF_MIN: Span = Span::from_millis(1);
 const BACKOFF_MAX: Span = Span::from_millis(100);
 
-impl Session {
-    /// Runs `body` as a strictly serializable transaction on any keys, and commits it. After a
-    /// conflict, a clone of `body` runs on a new [`Transaction`], so it should have no other
-    /// effects. Of the transactions that conflict on a hot key, the oldest goes first.
-    ///
-    /// If `body` returns an error, nothing is written. Its reads are validated first, and an error
-    /// that may come from an inconsistent state is retried like a conflict.
-    ///
-    /// ```no_run
-    /// # use tandem_client::{Error, Session, Ttl};
-    /// # async fn example(session: Session) -> Result<(), Error> {
-    /// let is_moved = session
-    ///     .transact(async |transaction| {
-    ///         let Some(job) = transaction.get("queued/7").await? else { return Ok(false) };
-    ///         transaction.delete_blind("queued/7");
-    ///         transaction.put_blind("running/7", job, Ttl::Endless);
-    ///         Ok::<_, Error>(true)
-    ///     })
-    ///     .await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The error of `body`, or an [`Error`] of the commit. No attempt starts after the session's
-    /// timeout; the kind is then [`ErrorKind::TimedOut`]. A commit with an unknown outcome is not
-    /// retried.
-    pub async fn transact<T, E: From<Error>>(
-        &self,
-        // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure
-        // captures a reference.
-        body: impl AsyncFnOnce(&mut Transaction) -> std::result::Result<T, E> + Clone,
-    ) -> std::result::Result<T, E> {
-        let mut attempts = self.transaction_attempts();
-        loop {
-            let mut transaction = attempts.begin().await?;
-            let result = body.clone()(&mut transaction).await;
-            if result.is_err() {
-                transaction.discard_writes();
-            }
-            match attempts.commit(transaction).await {
-                Ok(Commit::Done { .. }) => return result,
-                Ok(Commit::Conflict) if attempts.may_retry() => {}
-                Ok(Commit::Conflict) => return Err(attempts.timed_out().into()),
-                Err(error) => return Err(error.into_released().into()),
-            }
-        }
-    }
-
-    /// The retry policy of [`Session::transact`], for callers that run their own loop.
-    #[doc(hidden)]
+impl Engine<'_> {
+    /// The retry policy of `Session::transact`, for callers that run their own loop.
     #[must_use]
     pub fn transaction_attempts(&self) -> TransactionAttempts {
         let id = self.unique_id();
         TransactionAttempts {
-            session: self.clone(),
+            session: self.0.clone(),
             deadline: clock::now() + Span::from(self.timeout()),
             jitter: (id ^ (id >> 64)) as u64,
             conflicts: 0,
@@ -90,9 +42,8 @@ impl Session {
     }
 }
 
-impl Transaction {
+impl BufferedTransaction {
     /// The keys and channels that the commit will name.
-    #[doc(hidden)]
     pub fn committed_keys(&self) -> impl Iterator<Item = &Key> {
         self.keys.keys().chain(self.guards.keys()).chain(self.messages.iter().map(|it| &it.key))
     }
@@ -132,8 +83,8 @@ impl TransactionAttempts {
         self.reservation.as_ref().is_some_and(KeyReservation::is_complete)
     }
 
-    /// Makes the first attempt reserve its keys too. That reservation
-    /// is not kept alive, so a stalled transaction soon blocks no other.
+    /// Makes the first attempt reserve its keys too. That reservation is not kept alive, so a
+    /// stalled transaction soon blocks no other.
     ///
     /// # Errors
     /// The key sets of the cluster are not known.
@@ -146,8 +97,8 @@ impl TransactionAttempts {
     ///
     /// # Errors
     /// A key of the previous attempt could not be read.
-    pub async fn begin(&mut self) -> Result<Transaction> {
-        let mut transaction = self.session.transaction();
+    pub async fn begin(&mut self) -> Result<BufferedTransaction> {
+        let mut transaction = self.session.engine().begin_transaction();
         let Some(ConflictedAttempt { read, is_read_only }) = self.last.take() else {
             transaction.reservation.clone_from(&self.reservation);
             return Ok(transaction);
@@ -197,8 +148,8 @@ impl TransactionAttempts {
     /// Commits the transaction that `begin` returned.
     ///
     /// # Errors
-    /// See [`Transaction::commit`].
-    pub async fn commit(&mut self, mut transaction: Transaction) -> Result<Commit> {
+    /// See `Transaction::commit`.
+    pub async fn commit(&mut self, mut transaction: BufferedTransaction) -> Result<Commit> {
         let attempt = if self.conflicts == 0 { Attempt::First } else { Attempt::Retry };
         let is_read_only = transaction.keys.values().all(|it| !it.is_written());
         if attempt == Attempt::First && is_read_only {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Decision, Outcome, Refusal, Reply,
     SetRevision, TransactionId,
@@ -22,12 +22,12 @@ use tandem_session::coordinator::{TransactionOutcome, as_not_done};
 use tandem_session::segments::{self, Segment, SegmentLimits};
 use tandem_session::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason, Waiting};
 
-use super::answers::ErrorContext;
-use super::atomic::batch_result;
+use super::batches::batch_result;
 use super::claims::Claims;
-use super::error::Result;
-use super::handle::Session;
 use super::removals::{REMOVAL_TIMEOUT, Recipient, takes_data, until_all_left};
+use crate::api::answers::ErrorContext;
+use crate::api::handle::Session;
+use crate::engine::{Engine, Result};
 
 /// A transaction above one of these sizes is staged even if its batches might fit in their entries,
 /// because its parallel prepares would delay the other keys of all workers at once.
@@ -90,43 +90,53 @@ pub(crate) fn is_large(transaction: &Batch) -> bool {
         || transaction.bytes() > limits.bytes
 }
 
-impl Session {
+impl Engine<'_> {
     /// Runs a batch of any size as one transaction, without results. It needs a key.
-    pub(crate) async fn execute_staged(&self, transaction: Batch) -> Result<StagedOutcome> {
-        let subject = ErrorContext::of_batch(&transaction);
-        let is_removal =
-            self.recipients().iter().any(Recipient::is_waiting) && takes_data(&transaction);
-        let limits = forced_limits().unwrap_or(SegmentLimits::USUAL);
-        let segments = segments::split(transaction, self.spread().await?, limits);
-        if segments.len() > 1 {
-            self.mailbox().count_two_phase_commits(1);
-        }
-        let mut attempts = 0;
-        let outcome = loop {
-            let attempt = StagedAttempt { session: self, claims: Claims::new(self), is_removal };
-            attempts += 1;
-            break match attempt.run(&segments).await {
-                Ok(position) => return Ok(StagedOutcome::Committed(position)),
-                Err(AttemptFailure::ConditionFailed(condition)) => {
-                    return Ok(StagedOutcome::ConditionFailed(condition));
-                }
-                Err(AttemptFailure::Aborted) if attempts < ATTEMPTS_MAX => {
-                    self.sleep(BACKOFF * attempts).await;
-                    continue;
-                }
-                Err(AttemptFailure::Aborted) => {
-                    let refusal = Some(Refusal::Busy);
-                    Some(TransactionOutcome::NotDone(NotDoneReason::Deadline {
-                        waiting: Waiting::Turn,
-                        refusal,
-                    }))
-                }
-                Err(AttemptFailure::NotDone(reason)) => Some(TransactionOutcome::NotDone(reason)),
-                Err(AttemptFailure::Unknown(reason)) => Some(TransactionOutcome::Unknown(reason)),
-                Err(AttemptFailure::Closed) => None,
+    pub(crate) fn execute_staged(
+        &self,
+        transaction: Batch,
+    ) -> BoxFuture<'_, Result<StagedOutcome>> {
+        Box::pin(async move {
+            let subject = ErrorContext::of_batch(&transaction);
+            let is_removal =
+                self.recipients().iter().any(Recipient::is_waiting) && takes_data(&transaction);
+            let limits = forced_limits().unwrap_or(SegmentLimits::USUAL);
+            let segments = segments::split(transaction, self.spread().await?, limits);
+            if segments.len() > 1 {
+                self.mailbox().count_two_phase_commits(1);
+            }
+            let mut attempts = 0;
+            let outcome = loop {
+                let attempt =
+                    StagedAttempt { session: self, claims: Claims::new(self), is_removal };
+                attempts += 1;
+                break match attempt.run(&segments).await {
+                    Ok(position) => return Ok(StagedOutcome::Committed(position)),
+                    Err(AttemptFailure::ConditionFailed(condition)) => {
+                        return Ok(StagedOutcome::ConditionFailed(condition));
+                    }
+                    Err(AttemptFailure::Aborted) if attempts < ATTEMPTS_MAX => {
+                        self.sleep(BACKOFF * attempts).await;
+                        continue;
+                    }
+                    Err(AttemptFailure::Aborted) => {
+                        let refusal = Some(Refusal::Busy);
+                        Some(TransactionOutcome::NotDone(NotDoneReason::Deadline {
+                            waiting: Waiting::Turn,
+                            refusal,
+                        }))
+                    }
+                    Err(AttemptFailure::NotDone(reason)) => {
+                        Some(TransactionOutcome::NotDone(reason))
+                    }
+                    Err(AttemptFailure::Unknown(reason)) => {
+                        Some(TransactionOutcome::Unknown(reason))
+                    }
+                    Err(AttemptFailure::Closed) => None,
+                };
             };
-        };
-        batch_result(&subject, outcome).and_then(|_| subject.unexpected_reply())
+            batch_result(&subject, outcome).and_then(|_| subject.unexpected_reply())
+        })
     }
 }
 
@@ -234,7 +244,7 @@ impl StagedAttempt<'_> {
         let outcome = tokio::select! {
             biased;
             outcome = session.submit(command) => outcome.ok_or(AttemptFailure::Closed)?,
-            () = until_all_left(session.recipients()), if self.is_removal => {
+            () = until_all_left(session.engine().recipients()), if self.is_removal => {
                 let reason = UnknownOutcomeReason::Deadline { waiting: Waiting::Answer };
                 SessionCallOutcome::Unknown(reason)
             }
