@@ -457,6 +457,8 @@ mutants! {
         "an abort does not cancel a prepare that still waits for its keys";
     ReservationNotTaken "reservation-not-taken"
         "an older transaction waits for the reservation of a younger one";
+    RenameOverwrites "rename-overwrites"
+        "an old key with the reserved prefix is renamed to a key that exists";
     CommitsAlone "commits-alone"
         "the active metaserver commits a batch that only its own disk has";
     KeepsOwnRows "keeps-own-rows"

@@ -587,6 +587,7 @@ pub enum WorkerEvent {
     /// A key of format 1 had a reserved name, and has got the name `to` (rule 35).
     ReservedKeyRenamed {
         set: KeySet,
+        from: Key,
         to: Key,
     },
     /// This many rows of a secondary differ from the primary's (rule 77).

@@ -1,16 +1,9 @@
 //! Goal: outdated disks, damaged logs and power cuts lose no acknowledged write.
 //! Method: two durable servers. The simulator's invariants check each step.
 
-use std::net::{Ipv4Addr, SocketAddr};
-
-use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::Machine;
-use tandem_protocol::message::{Command, DiskIdentity, LogEnd, Registration, ToMeta};
+use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{
-    DiskGeneration, Epoch, Incarnation, Key, LinkId, Member, Op, ServerId, StateDirectoryId, Value,
-    WorkerId,
-};
+use tandem_protocol::types::{Member, Op, Value};
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
 use tandem_sim::storage::server_disk::ServerDisk;

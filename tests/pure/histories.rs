@@ -5,13 +5,11 @@
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Command, Only, Step, Ttl, Update};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, KeySet, Position};
-use tandem_session::session::SessionCallOutcome;
+use tandem_protocol::types::{Key, KeySet};
 use tandem_session::watch::{WatchScope, WatchStart};
 use tandem_sim::clients::collections::standalone;
 use tandem_sim::clients::watchers::Consumer;
 use tandem_sim::clients::workload::key_in;
-use tandem_sim::invariants::healed;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
 
 use crate::world::{Scripted, TIMEOUT, node, start_healthy};

@@ -7,14 +7,10 @@ use tandem_protocol::message::{
     Command, LinkPurpose, ReconfigurationId, ReconfigurationKind, ToMeta,
 };
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{
-    Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
-};
+use tandem_protocol::types::{Configuration, Epoch, Member, RecoveryId, ServerId, Value};
+use tandem_sim::World;
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::network::Side;
-use tandem_sim::random::features::{Feature, Features};
-use tandem_sim::trace::Trace;
-use tandem_sim::{Node, SimulationOptions, World, WorldSettings, simulate};
 
 use crate::world::{SET, Scripted, node, quiet, start_cluster};
 

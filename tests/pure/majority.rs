@@ -9,8 +9,6 @@ use tandem_protocol::majority::{MetaserverId, Stamp, Term, Vote, VoterDisk, Vote
 use tandem_protocol::time::Time;
 use tandem_sim::majority::steps::RegisterWorld;
 use tandem_sim::majority::steps::VoterStep::{self, *};
-use tandem_sim::random::features::{Feature, Features};
-use tandem_sim::{SimulationOptions, simulate};
 
 /// Metaserver 2 may have had a committed batch on its lost disk, so its promise proves nothing.
 #[test]

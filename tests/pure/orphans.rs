@@ -3,18 +3,14 @@
 //! Method: a key is attached without telling the lease, and a new loss epoch starts the search for
 //! orphaned keys while the lease is still held.
 
-use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Command, LeaseAction, LeaseCommand, LeaseKind, Step, StepAction,
-};
+use tandem_protocol::message::{Command, LeaseAction, LeaseCommand, LeaseKind, Step, StepAction};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, LossEpoch};
+use tandem_sim::WorldSettings;
 use tandem_sim::clients::collections::standalone;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
-use tandem_sim::invariants::healed;
-use tandem_sim::trace::Trace;
-use tandem_sim::{World, WorldSettings};
 
 use crate::world::{Scripted, start_healthy};
 

@@ -8,7 +8,6 @@ use tandem_protocol::types::{Key, Value};
 use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::collections::{list_step, standalone};
 use tandem_sim::faults::Fault;
-use tandem_sim::invariants::healed;
 use tandem_sim::invariants::popped_once::popped_elements;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
 

@@ -2,13 +2,11 @@
 //! Method: a quiet cluster with tiny pages. The simulator's invariants check each step.
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
-use tandem_protocol::message::{Action, Command, Only, Reply, Step, Update};
-use tandem_protocol::system::NotificationKind;
+use tandem_protocol::message::{Action, Command, Only, Step, Update};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
-use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::collections::{list_step, standalone, unique_elements};
-use tandem_sim::invariants::{healed, quiescent};
+use tandem_sim::invariants::quiescent;
 use tandem_sim::{Node, World, WorldSettings};
 
 use crate::world::{SET, Scripted, TIMEOUT, quiet, start_healthy};
@@ -18,8 +16,7 @@ const KEY: Key = Key::from_static(b"list");
 /// A healthy cluster whose primary deletes two tiny pages in each entry.
 fn start(mut settings: WorldSettings) -> World {
     (settings.limits.collection_page_entries_max, settings.limits.index_page_rows_max) = (4, 2);
-    let mut world = start_healthy(settings);
-    world
+    start_healthy(settings)
 }
 
 fn long_push() -> Step {

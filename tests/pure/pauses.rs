@@ -7,10 +7,7 @@
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, Value};
-use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
-use tandem_sim::invariants::healed;
-use tandem_sim::trace::Trace;
 use tandem_sim::{ClientId, World, WorldSettings};
 
 use crate::world::{Scripted, start_healthy};

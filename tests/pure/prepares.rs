@@ -14,10 +14,8 @@ use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{KeySet, Origin, RequestNumber, Revision, SessionId};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::harness::{WorkerHarness, configuration, settings};
+use tandem_sim::WorldSettings;
 use tandem_sim::clients::workload::key_in;
-use tandem_sim::invariants::healed;
-use tandem_sim::trace::Trace;
-use tandem_sim::{World, WorldSettings};
 
 use crate::world::{Scripted, start_healthy};
 

@@ -1,27 +1,21 @@
 //! Goal: transactions, TTLs and leases are correct in orders that random worlds rarely reach.
 //! Method: the test acts as the coordinator. The simulator's invariants check each step.
 
-use std::rc::Rc;
-
 use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN, ServerLimits};
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Condition, Decision, LeaseAction,
-    LeaseCommand, LeaseKind, Only, Outcome, PeerMessage, Reply, Requirement, Resolution,
-    ResolveCommand, SetRevision, Step, StepAction, TransactionId, TransactionNonce, Ttl, Update,
+    LeaseCommand, LeaseKind, Only, Outcome, Reply, Requirement, Resolution, ResolveCommand,
+    SetRevision, Step, StepAction, TransactionId, TransactionNonce, Ttl, Update,
 };
-use tandem_protocol::row::{FormatVersion, LeaseId, RowChange};
-use tandem_protocol::system::{Intent, ResidentRow};
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{
-    EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, RowsChange, ServerId, Value,
-};
+use tandem_protocol::types::{Key, KeySet, Op, Revision, ServerId, Value};
 use tandem_replication::worker::harness::open_primary;
-use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
-use tandem_sim::invariants::{healed, quiescent};
+use tandem_sim::invariants::quiescent;
 use tandem_sim::oracle::OperationId;
-use tandem_sim::{ClientId, Node, World, WorldSettings};
+use tandem_sim::{ClientId, World, WorldSettings};
 
 use crate::world::{SET, Scripted, TIMEOUT, start_healthy};
 

@@ -593,11 +593,12 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             let message = "deleted the damaged keys at an administrator's request";
             summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
         }
-        WorkerEvent::ReservedKeyRenamed { set, to } => tracing::warn!(
-            %set,
-            "renamed a key with a reserved prefix to {}",
-            tandem_protocol::text::in_quotes(&to)
-        ),
+        WorkerEvent::ReservedKeyRenamed { set, from, to } => tracing::warn!(
+                    %set,
+                    "renamed {}, which has a reserved prefix, to {}",
+        tandem_protocol::text::in_quotes(&from),
+                    tandem_protocol::text::in_quotes(&to)
+                ),
         WorkerEvent::ReplicaDiverged { set, rows } => {
             let message = "rows differ from the primary's although their checksums are valid; \
                 replacing them. Check this host's memory, and report this as a bug";

@@ -93,6 +93,26 @@ fn a_key_that_passes_for_one_of_a_database_stays_readable() {
 }
 
 #[test]
+fn a_new_name_is_unused_and_within_the_limit_on_keys() {
+    let bytes_max = ServerLimits::default().key_bytes_max as usize;
+    // These have the largest size, and differ only in the part that a new name cannot keep.
+    let long_prefix = [SYSTEM_PREFIX, &vec![b'x'; bytes_max - SYSTEM_PREFIX.len() - 5]].concat();
+    let mut keys = [old_keys(SYSTEM_PREFIX, 1), old_keys(&long_prefix, 3)].concat();
+    let names = (0..100).map(|n| [format!("{{recovered-{n}}}/").as_bytes(), &keys[0]].concat());
+    keys.extend(Vec::from_iter(names.map(Key::from).filter(|name| key_set(name, SETS) == SET)));
+    let mut node = secondary_with(&keys);
+    promote(&mut node);
+    node.call(Command::Put { key: key(0, 0), value: Value::new() });
+
+    let renamed = renamed(&node);
+    let values: BTreeSet<&Key> = renamed.iter().map(|(_, value)| value).collect();
+    assert_eq!(values, keys.iter().collect());
+    for (name, _) in renamed {
+        assert!(matches!(node.call(Command::Get { key: name }), Reply::Found { .. }));
+    }
+}
+
+#[test]
 fn other_reserved_keys_can_be_read_and_deleted() {
     let key = old_keys(RESERVED_PREFIX, 1).remove(0);
     let mut node = secondary_with(std::slice::from_ref(&key));

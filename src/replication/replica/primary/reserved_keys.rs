@@ -5,7 +5,11 @@
 //!
 //! Invariant: a key set gets its first system row, `Format`, only after those keys are renamed. A
 //! primary that finds no such row therefore scans again, and no other write overtakes its scan.
+//!
+//! A new name is `{recovered-N}/KEY`. Each N is above that of every such key in the key set, so a
+//! name is unique even if KEY must be shortened.
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::Row;
 use tandem_protocol::system::{RESERVED_PREFIX, is_system};
@@ -21,11 +25,40 @@ use crate::replica::state::ReplicaState;
 /// The renames of one page may exceed the limit of the window by this many entries.
 const PAGE_KEYS_MAX: u32 = 16;
 
-/// The progress of a primary's scan of the keys with the reserved prefix.
+const NEW_PREFIX: &str = "{recovered-";
+
+/// The progress of a primary's scan: first of the keys with `NEW_PREFIX`, and then of those with
+/// the reserved prefix.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct ReservedKeyScan {
+    knows_names: bool,
+    /// The lowest N that no name has.
+    next_number: u128,
     after: Option<Key>,
     is_reading: bool,
+}
+
+impl ReservedKeyScan {
+    /// Skips the N of an existing name.
+    fn avoid(&mut self, name: &[u8]) {
+        let digits = name[NEW_PREFIX.len()..].split(|&byte| byte == b'}').next();
+        let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<u64>().ok());
+        if let Some(number) = number.filter(|_| !planted(Mutant::RenameOverwrites)) {
+            self.next_number = self.next_number.max(u128::from(number) + 1);
+        }
+    }
+
+    /// An unused name for `key` that belongs to the key set `set`.
+    fn new_name(&mut self, key: &[u8], set: KeySet, spread: Partitioner, bytes_max: usize) -> Key {
+        loop {
+            let mut name = format!("{NEW_PREFIX}{}}}/", self.next_number).into_bytes();
+            self.next_number += 1;
+            name.extend(key.iter().take(bytes_max.saturating_sub(name.len())));
+            if spread.key_set(&name) == set {
+                return name.into();
+            }
+        }
+    }
 }
 
 impl Primary {
@@ -42,7 +75,11 @@ impl Primary {
         };
         scan.is_reading = true;
         let token = self.requests.reads.start(ctx, PendingStoreRead::ReservedKeys);
-        let prefix = Key::from_static(RESERVED_PREFIX);
+        let prefix = Key::from_static(if scan.knows_names {
+            RESERVED_PREFIX
+        } else {
+            NEW_PREFIX.as_bytes()
+        });
         let size = PageLimits::new(PAGE_KEYS_MAX, ctx.limits.page_bytes_max);
         let after = scan.after.clone();
         ctx.effect(StoreRead::Range { set: state.set, token, prefix, after, size });
@@ -56,26 +93,33 @@ impl Primary {
         rows: Vec<Row>,
         through: Option<Key>,
     ) {
-        let Some(scan) = &mut self.reserved_keys else { return };
+        let Some(mut scan) = self.reserved_keys.clone() else { return };
         scan.is_reading = false;
+        if !scan.knows_names {
+            rows.iter().for_each(|row| scan.avoid(&row.key));
+            scan.knows_names = through.is_none();
+            self.reserved_keys = Some(ReservedKeyScan { after: through, ..scan });
+            return self.read_reserved_keys(state, ctx);
+        }
         // The next housekeeping reads the page again. The write floor does not apply, because the
         // writes that it refuses would otherwise wait.
         if !self.has_window_space(state, ctx) {
+            self.reserved_keys = Some(scan);
             return;
         }
         let (set, partitioner) = (state.set, ctx.view.spread());
         let is_misread = |row: &Row| is_system(&row.key) || partitioner.key_set(&row.key) != set;
         for Row { key, value, .. } in rows.into_iter().filter(is_misread) {
-            let (name, expiry) = (new_name(&key, set, partitioner), state.expiries.of(&key));
-            ctx.note(WorkerEvent::ReservedKeyRenamed { set, to: name.clone() });
+            let name = scan.new_name(&key, set, partitioner, ctx.limits.key_bytes_max as usize);
+            let expiry = state.expiries.of(&key);
+            ctx.note(WorkerEvent::ReservedKeyRenamed { set, from: key.clone(), to: name.clone() });
             let change = EntryChange::Several(vec![
                 TransactionChange { key: key.clone(), value: None, expiry: None },
                 TransactionChange { key: name, value: Some(value), expiry },
             ]);
             self.append(state, ctx, Mutation { key, change, written: Written::Stored }, None);
         }
-        self.reserved_keys =
-            through.map(|key| ReservedKeyScan { after: Some(key), is_reading: false });
+        self.reserved_keys = through.map(|key| ReservedKeyScan { after: Some(key), ..scan });
         if self.reserved_keys.is_some() {
             self.read_reserved_keys(state, ctx);
         } else {
@@ -84,10 +128,4 @@ impl Primary {
             self.admit_queued(state, ctx);
         }
     }
-}
-
-/// `{recovered-N}/KEY`, with the lowest N for which that name belongs to the key set `set`.
-fn new_name(key: &[u8], set: KeySet, partitioner: Partitioner) -> Key {
-    let mut names = (0_u64..).map(|n| [format!("{{recovered-{n}}}/").as_bytes(), key].concat());
-    names.find(|name| partitioner.key_set(name) == set).expect("there are infinitely many").into()
 }

@@ -172,9 +172,7 @@ fn an_acknowledgement_of_an_older_epoch_does_not_count() {
 /// A primary that has copied its key set to server 3, but cannot propose it without a metaserver.
 fn with_complete_learner() -> WorkerHarness {
     let mut harness = open_primary(ServerLimits::default());
-    let (recovery, learner) = (RecoveryId(1), member(3));
-    let order = ToServer::Copy { recovery, learner, sets: vec![(SET, Epoch(1))] };
-    harness.input(WorkerInput::FromMeta(order));
+    harness.add_learner(1, 3);
     harness.input(WorkerInput::MetaDown);
     harness.up(3, 30);
     let ack = harness.ack(1, 0);

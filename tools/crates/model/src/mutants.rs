@@ -11,7 +11,7 @@ use tandem_protocol::mutants::Mutant;
 pub enum Reach {
     /// This world finds it.
     Found(&'static str),
-    /// No world can find it, for this reason. A case or a seed of the simulator does (see
+    /// No world can find it, for this reason. A test or a seed of the simulator does (see
     /// `tools/mutants`).
     Out(&'static str),
 }
@@ -72,35 +72,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::BaseFromPrepared | Mutant::BaseByOpAlone | Mutant::ChangesWithoutDeletes => {
             Out("needs a member that is removed and added again: too many steps")
         }
-        Mutant::DamagedRowsServed
-        | Mutant::DamageNotCopied
-        | Mutant::RepairUndoesWrites
-        | Mutant::RepairFromOlderState
-        | Mutant::LostChangeIgnored
-        | Mutant::FormerMemberIgnored
-        | Mutant::DivergenceIgnored => Out("no store loses rows here"),
-        Mutant::ConfirmedByLease => Out("no clock stands still here"),
-        Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {
-            Out("no write is answered early here")
-        }
-        Mutant::HoldNotValidated | Mutant::CutByTimestamp => Out("no client here holds commits"),
-        Mutant::WatchSkipsEvicted
-        | Mutant::MergedWritesOneEvent
-        | Mutant::WatchSplitsTransaction
-        | Mutant::WatchStartsInTransaction
-        | Mutant::ResentEntryRedated
-        | Mutant::DeposedCommitDated
-        | Mutant::RecoveredEntryDated => Out("no client watches here"),
-        Mutant::ClockNotRelayed | Mutant::ClockNotAwaited => Out("no key has a TTL here"),
-        Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {
-            Out("the loss epoch never changes here")
-        }
-        Mutant::StaleFileApplies | Mutant::SettingsNotRecovered => Out("no settings change here"),
-        Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::CrashCountsAsStop | Mutant::StopCountsAsFailure => Out("changes only the status"),
-        Mutant::AckBeforeSynced | Mutant::AppendTruncates | Mutant::CutNotDurable => {
-            Out("what a member writes here is on its disk at once")
-        }
         Mutant::OldDiskCounts
         | Mutant::DiskGenerationNotPersisted
         | Mutant::NumberProvesDeath
@@ -109,18 +81,6 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::OldStateDecides => Out(
             "no disk here is copied or put back in time, neither a server's nor the metaserver's",
         ),
-        Mutant::ReadIndexWithoutLease | Mutant::ReadIndexNotReached | Mutant::SeenForgotten => {
-            Out("no client here asks a secondary")
-        }
-        Mutant::OldTermWrites => Out("there is one metaserver here"),
-        Mutant::PrimaryOnlyWithoutLease => Out("no client here asks for an early answer"),
-        Mutant::HalfTransaction => Out("the key set has one key here, and a transaction two"),
-        Mutant::AbsentKeyUnchanged => Out("no client here sends a condition on a key's history"),
-        Mutant::FullIgnored
-        | Mutant::FollowerSpaceIgnored
-        | Mutant::IntentsClaimNoSpace
-        | Mutant::SizeFromDiskUsage
-        | Mutant::SizesAveraged => Out("no server is full here: no world measures space"),
         Mutant::DelayedRemoval => Out(
             "needs the production metaserver, a link cut and mended, and a question in between: \
              too many steps",
@@ -151,7 +111,6 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::ReadOfUncommitted => Found("txn-get"),
         Mutant::BatchIgnoresLaterIntent => Found("txn-read-batch"),
         Mutant::ValidationSkipped => Found("txn-read-only"),
-        Mutant::NewerKeyNotValidated => Out("a reader here knows no revisions"),
         Mutant::WaitsOutOfOrder => Found("txn-retry"),
         Mutant::FollowerChecksOnArrival => Found("txn-follower"),
         Mutant::ScanMissesNewKey => Found("txn-scan"),
@@ -163,51 +122,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::SystemRowsNotTransferred => {
             Out("the transaction model assumes correct storage, copies and deduplication")
         }
-        Mutant::OldScanSkips => Out("there are no old clients here"),
-        Mutant::ExpiryPassesLock | Mutant::StaleIndexDeletes | Mutant::CursorNotRewound => {
-            Out("there is no TTL index here")
-        }
-        Mutant::PipelineUnordered
-        | Mutant::ContinuesAfterTimeout
-        | Mutant::GroupSharesRecordSet => Out("there is no Redis connection here"),
-        Mutant::RevokeMissesIntent
-        | Mutant::RevokeIgnoresId
-        | Mutant::AcquireSkipsQueue
-        | Mutant::RenewByValue
-        | Mutant::TokenIgnoresLossEpoch => Out("no client here uses a lease or a lock"),
-        Mutant::UncommittedPagesIgnored
-        | Mutant::PagesNotResolved
-        | Mutant::CollectionIdReused
-        | Mutant::CollectionIdUnreserved
-        | Mutant::SliceUnbounded
-        | Mutant::HeaderNotValidated
-        | Mutant::PopNotDeduplicated
-        | Mutant::PopRefusedWhenFull
-        | Mutant::GarbageUncommitted
-        | Mutant::GarbageNotResumed
-        | Mutant::LivePagesDetached
-        | Mutant::OverwrittenNotCollected
-        | Mutant::WakeUpLost
-        | Mutant::PollMissesChange
-        | Mutant::PopAbandoned
-        | Mutant::MessageOvertakes
-        | Mutant::MessageEvictedSilently
-        | Mutant::MessagesNotBackfilled => Out("no client here uses a collection or a channel"),
-        Mutant::OutcomeEvicted | Mutant::OutcomesNotCopied | Mutant::OutcomesNotRecovered => {
-            Out("no client here sends a batch")
-        }
-        Mutant::FloorNotRepeated
-        | Mutant::ExMemberKept
-        | Mutant::ExMemberOutlivesEpoch
-        | Mutant::CommitCapDropped => Out("min_write_copies is 1 here"),
-        Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
         Mutant::PartNumberUnchecked | Mutant::PartsConfirmedEarly => Found("txn-parts"),
-        Mutant::LostUploadIgnored
-        | Mutant::KeyResolvedBeforePages
-        | Mutant::MovedPagesDetached
-        | Mutant::ConversionDropsContent
-        | Mutant::ExtensionDropped
-        | Mutant::ReservationNotTaken => Out("no world here has uploads, pages or reservations"),
         Mutant::CommitsAlone
         | Mutant::KeepsOwnRows
         | Mutant::HigherPromiseIgnored
@@ -221,41 +136,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         }
         Mutant::CheckAsksOnlyVoters => Found("vote-back-change"),
         Mutant::CloneVotesTwice => Found("vote-clone"),
-        Mutant::VoterChecksumIgnored | Mutant::VoterMirrorIgnored => Out("no file is damaged here"),
-        Mutant::RegistersTwice | Mutant::CreatesBeforeHeartbeat | Mutant::FirstWallClockWins => {
-            Out("no server reports its process here")
-        }
-        Mutant::EmptyDiskVotes | Mutant::VotesBeforeSync => {
-            Out("no metaserver's disk is lost or slow here")
-        }
-        Mutant::PreVoteSkipped | Mutant::IsolatedStaysActive | Mutant::CreatesWithoutAllAnswers => {
-            Out("any metaserver may start a term here, and the first snapshot exists")
-        }
         Mutant::WaitingPrepareKept => Out("it only delays other transactions"),
-        Mutant::PageDatedAtStart => Out("no page here is read slowly"),
-        Mutant::AbandonedCopyKept | Mutant::ProposedCopyDropped | Mutant::ExcludedServerKept => {
-            Out("no target changes here")
-        }
-        Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),
-        Mutant::ScriptsShareRecordSet
-        | Mutant::CachedKeyNotRead
-        | Mutant::ResolvedBeforeCommit
-        | Mutant::BacklogRuns
-        | Mutant::RemovalTimesOut
-        | Mutant::AttemptOutlivesClient
-        | Mutant::PopNotPushedBack
-        | Mutant::ScriptPassesLock
-        | Mutant::ScriptIgnoresUncommitted
-        | Mutant::ScriptRetryUnlogged
-        | Mutant::TrackingUnchecked
-        | Mutant::AuthKeepsIdentity
-        | Mutant::FunctionCopyKept
-        | Mutant::SubscribersNotResent
-        | Mutant::DrainsWithoutLimit
-        | Mutant::ScanSkipsKeySet
-        | Mutant::ImportUnfenced
-        | Mutant::ImportIgnoresExpiry
-        | Mutant::OversizedWriteSkipped => Out("no sidecar runs here"),
-        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => Out("there are no caches here"),
+        _ => Out("the model has neither its mechanism nor the faults that reveal it"),
     }
 }
