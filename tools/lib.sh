@@ -27,6 +27,9 @@ skip() {
     exit 3
 }
 
+# cargo_for_tests ARGUMENT...: runs cargo for tools/test, and for the tools that share its build.
+cargo_for_tests() { RUSTC_WORKSPACE_WRAPPER="$PWD/.cargo/rustc-for-tests" cargo "$@"; }
+
 # build ARGUMENT...: an optimized `cargo build` into proof/, for tools that need speed.
 build() { cargo build --locked --profile proof --quiet "$@"; }
 
@@ -47,5 +50,5 @@ build_simulator() {
 # TANDEM_PROFILE=dev, it shares the build of tools/test instead.
 build_lightly() {
     [ "${TANDEM_PROFILE:-}" = dev ] || set -- --config .cargo/unoptimised.toml "$@"
-    cargo build --locked --features "$test_features" -p tandem "$@"
+    cargo_for_tests build --locked --features "$test_features" -p tandem "$@"
 }
