@@ -6,11 +6,11 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::ClusterSpec;
 use tandem_local::stats::{hundredth, median};
-use tandem_os::clock;
 
 use crate::harness::load::{GET_AND_PUT, LoadShape, LoadSpec};
 use crate::harness::rounds::interleave;
 use crate::harness::sut::{Peers, Sidecar, System, SystemsUnderTest};
+use crate::harness::timing::timed;
 use crate::harness::{BenchContext, metrics};
 use crate::systems::redis::programs::RedisTools;
 
@@ -141,9 +141,7 @@ pub fn pipelines(bench: &BenchContext, options: &PipelineOptions) -> Result<()> 
     }
     let input = tools.sets(commands);
     compare("redis-cli --pipe", &|port| {
-        let started = clock::now();
-        tools.pipe(port, &input)?;
-        Ok(commands as f64 / Duration::from(clock::now().since(started)).as_secs_f64())
+        Ok(commands as f64 / Duration::from(timed(|| tools.pipe(port, &input))?).as_secs_f64())
     })
 }
 

@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
 use tandem_certs::IssueOptions;
 use tandem_config::ClusterConfig;
 use tandem_os::clock;
@@ -73,19 +74,14 @@ impl Cluster {
         std::fs::write(&path, plan.cluster_toml()?)
             .with_context(|| format!("writing {}", path.display()))?;
         std::fs::create_dir_all(directory.join("logs")).with_context(|| format!("in {show}"))?;
-        let config = ClusterConfig::load(&path)?;
-        tandem_certs::init(&config, IssueOptions::default()).context("making certificates")?;
-        Ok(Cluster {
-            binary: binary.to_owned(),
-            directory,
-            config,
-            children: Vec::new(),
-            exited: Vec::new(),
-            environment: Vec::from_iter(
-                plan.logs_each_key_set.then(|| ("TANDEM_LOG".to_owned(), LOG_EACH_KEY_SET.into())),
-            ),
-            keep: false,
-        })
+        let mut cluster = Cluster::open(binary, &directory)?;
+        tandem_certs::init(&cluster.config, IssueOptions::default())
+            .context("making certificates")?;
+        cluster.keep = false;
+        if plan.logs_each_key_set {
+            cluster.environment.push(("TANDEM_LOG".to_owned(), LOG_EACH_KEY_SET.into()));
+        }
+        Ok(cluster)
     }
 
     /// Opens the cluster whose files are in `directory`, running or not.
@@ -143,7 +139,19 @@ impl Cluster {
     /// # Errors
     /// The process cannot be started.
     pub fn start_meta(&mut self) -> Result<()> {
-        self.start(Role::Meta, "meta", &["--role", "meta"], &[])
+        self.start_metaserver(1, None)
+    }
+
+    /// Starts the server or the metaserver of `role`.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn start_role(&mut self, role: Role) -> Result<()> {
+        match role {
+            Role::Server(id) => self.start_server(id),
+            Role::Standby(number) => self.start_metaserver(number, None),
+            Role::Meta | Role::Client => self.start_meta(),
+        }
     }
 
     /// Starts a metaserver with a failpoint: once `arm_meta_failpoint` has armed it, the process
@@ -152,9 +160,7 @@ impl Cluster {
     /// # Errors
     /// The process cannot be started.
     pub fn start_meta_with_failpoint(&mut self, step: &str) -> Result<()> {
-        let failpoint_file = self.failpoint_file();
-        let environment = [(EXIT_AT, OsStr::new(step)), (EXIT_IF, failpoint_file.as_os_str())];
-        self.start(Role::Meta, "meta", &["--role", "meta"], &environment)
+        self.start_metaserver(1, Some(step))
     }
 
     /// Starts metaserver `number`: 1, or a standby. `step` sets a failpoint as in
@@ -398,11 +404,7 @@ impl Cluster {
     /// # Errors
     /// A process cannot be killed.
     pub fn kill_matching(&mut self, filter: impl Fn(Role) -> bool) -> Result<()> {
-        let mut processes = self.processes()?;
-        processes.retain(|it| filter(it.role));
-        Process::kill_all(&processes, self.config.path(), KILL_TIMEOUT)?;
-        self.reap();
-        Ok(())
+        self.signal_matching(filter, Signal::KILL, KILL_TIMEOUT)
     }
 
     /// Sends SIGTERM to all processes whose role matches `filter`, and waits until they have
@@ -415,9 +417,18 @@ impl Cluster {
         filter: impl Fn(Role) -> bool,
         timeout: Duration,
     ) -> Result<()> {
+        self.signal_matching(filter, Signal::TERM, timeout)
+    }
+
+    fn signal_matching(
+        &mut self,
+        filter: impl Fn(Role) -> bool,
+        signal: Signal,
+        timeout: Duration,
+    ) -> Result<()> {
         let mut processes = self.processes()?;
         processes.retain(|it| filter(it.role));
-        Process::terminate_all(&processes, self.config.path(), timeout)?;
+        Process::signal_all(&processes, self.config.path(), signal, timeout)?;
         self.reap();
         Ok(())
     }

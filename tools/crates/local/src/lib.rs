@@ -15,6 +15,7 @@
 //! client, and `svg` draws plots.
 
 mod cluster;
+pub mod command;
 mod keys;
 mod kill;
 pub mod ledger;
@@ -47,7 +48,7 @@ pub use output::Output;
 pub use plan::{ADMIN, CLIENT, ClusterSpec, Hosts};
 pub use process::{Process, Role};
 pub use progress::bar;
-pub use resident::resident;
+pub use resident::{anonymous_rss, resident};
 pub use restart::{RestartResult, restart};
 pub use runtime::on_this_thread;
 pub use sidecar::Sidecar;

@@ -70,18 +70,14 @@ impl Process {
     /// # Errors
     /// The process cannot be signalled, or is still running after `timeout`.
     pub fn kill(self, config: &Path, timeout: Duration) -> Result<()> {
-        self.signal(config, Signal::KILL, Some(timeout))
+        Process::signal_all(&[self], config, Signal::KILL, timeout)
     }
 
-    /// Sends SIGKILL to all `processes`, then waits until all have exited.
+    /// Sends `signal` to all `processes`, then waits until all have exited.
     ///
     /// # Errors
     /// A process cannot be signalled, or is still running after `timeout`.
-    pub fn kill_all(processes: &[Process], config: &Path, timeout: Duration) -> Result<()> {
-        Process::signal_all(processes, config, Signal::KILL, timeout)
-    }
-
-    fn signal_all(
+    pub(crate) fn signal_all(
         processes: &[Process],
         config: &Path,
         signal: Signal,
@@ -95,20 +91,12 @@ impl Process {
         held.iter().try_for_each(|(it, pidfd)| it.wait(pidfd, timeout))
     }
 
-    /// Sends SIGTERM to all `processes`, then waits until all have exited.
-    ///
-    /// # Errors
-    /// A process cannot be signalled, or is still running after `timeout`.
-    pub fn terminate_all(processes: &[Process], config: &Path, timeout: Duration) -> Result<()> {
-        Process::signal_all(processes, config, Signal::TERM, timeout)
-    }
-
     /// Sends SIGTERM and waits for the exit.
     ///
     /// # Errors
     /// The process cannot be signalled, or is still running after `timeout`.
     pub fn terminate(self, config: &Path, timeout: Duration) -> Result<()> {
-        self.signal(config, Signal::TERM, Some(timeout))
+        Process::signal_all(&[self], config, Signal::TERM, timeout)
     }
 
     /// Stops the process's threads (SIGSTOP) until `resume`.
@@ -116,7 +104,7 @@ impl Process {
     /// # Errors
     /// The process may not be signalled.
     pub fn pause(self, config: &Path) -> Result<()> {
-        self.signal(config, Signal::STOP, None)
+        self.signal(config, Signal::STOP)
     }
 
     /// Continues the process after `pause`.
@@ -124,7 +112,7 @@ impl Process {
     /// # Errors
     /// The process may not be signalled.
     pub fn resume(self, config: &Path) -> Result<()> {
-        self.signal(config, Signal::CONT, None)
+        self.signal(config, Signal::CONT)
     }
 
     /// Sends SIGHUP, which reloads the certificates.
@@ -132,13 +120,12 @@ impl Process {
     /// # Errors
     /// The process cannot be signalled.
     pub fn send_sighup(self, config: &Path) -> Result<()> {
-        self.signal(config, Signal::HUP, None)
+        self.signal(config, Signal::HUP)
     }
 
-    fn signal(self, config: &Path, signal: Signal, timeout: Option<Duration>) -> Result<()> {
+    fn signal(self, config: &Path, signal: Signal) -> Result<()> {
         let Some(pidfd) = self.open_pidfd(config)? else { return Ok(()) };
-        self.send(&pidfd, signal)?;
-        timeout.map_or(Ok(()), |timeout| self.wait(&pidfd, timeout))
+        self.send(&pidfd, signal)
     }
 
     /// Sends a signal. Succeeds if the process has already exited.

@@ -32,14 +32,10 @@ pub fn restart(testbed: &mut Testbed, load: &Load, role: Role) -> Result<Restart
     let _ = load.take_slowest();
     let begun = clock::now();
     let stopped = testbed.stop(role)?;
-    match role {
-        Role::Server(id) => {
-            testbed.cluster.start_server(id)?;
-            let old = before.servers.iter().find(|it| it.id == id);
-            testbed.until_rejoined(old.context("a cluster has its servers")?, HEALTH_TIMEOUT)?;
-        }
-        Role::Standby(number) => testbed.cluster.start_metaserver(number, None)?,
-        Role::Meta | Role::Client => testbed.cluster.start_meta()?,
+    testbed.cluster.start_role(role)?;
+    if let Role::Server(id) = role {
+        let old = before.servers.iter().find(|it| it.id == id);
+        testbed.until_rejoined(old.context("a cluster has its servers")?, HEALTH_TIMEOUT)?;
     }
     testbed.until_healthy()?;
     let recovery_time = clock::now().since(begun);

@@ -10,6 +10,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+use crate::on_this_thread;
+
 /// Runs `work` until it completes, a signal arrives, or `time_max` elapses, and then runs
 /// `cleanup`. A panic hook also runs `cleanup`, because a release build aborts on panic and runs no
 /// destructors.
@@ -42,16 +44,12 @@ pub fn limited<T: Send + 'static>(
     time_max: Duration,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting a runtime")?;
     let (done, result) = oneshot::channel();
     std::thread::Builder::new().name("work".to_owned()).spawn(move || {
         // The receiver is gone only when the process is about to exit.
         let _ = done.send(work());
     })?;
-    runtime.block_on(async {
+    on_this_thread(async {
         let mut interrupted = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
         let mut terminated = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         tokio::select! {

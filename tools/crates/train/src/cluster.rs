@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tandem_client::{Client, ClientOptions, ServerId};
 use tandem_local::{
-    ADMIN, CLIENT, Cluster, ClusterPaths, ClusterSpec, Role, Testbed, restart, scratch, wait,
+    ADMIN, CLIENT, Cluster, ClusterPaths, ClusterSpec, Role, Testbed, command, restart, scratch,
+    wait,
 };
 
 const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
@@ -78,9 +79,7 @@ impl TrainedCluster {
     pub fn stop(mut self) -> Result<()> {
         let cluster = &mut self.testbed.cluster;
         // After SIGTERM, the last replica of an in-memory key set would wait for a successor.
-        let stop =
-            cluster.client(ADMIN).args(["admin", "stop-cluster", "--accept-loss"]).output()?;
-        ensure!(stop.status.success(), "{}", String::from_utf8_lossy(&stop.stderr));
+        command::run(cluster.client(ADMIN).args(["admin", "stop-cluster", "--accept-loss"]))?;
         let servers: Vec<Role> =
             cluster.config().servers().iter().map(|it| Role::Server(it.id)).collect();
         for role in servers.into_iter().chain([Role::Meta]) {

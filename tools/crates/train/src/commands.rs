@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
-use tandem_local::throughput;
+use anyhow::{Context, Result};
+use tandem_local::{command, throughput};
 
 use crate::cluster::TrainedCluster;
 use crate::{KEYS, VALUE_BYTES};
@@ -20,9 +20,7 @@ pub fn run(cluster: &TrainedCluster) -> Result<()> {
     file.flush()?;
     let path = path.to_str().context("the directory's name is not UTF-8")?;
     for arguments in [&["import", path][..], &["count"], &["count", "key-"], &["export", "key-"]] {
-        let output = cluster.command("cli").args(arguments).stdout(Stdio::null()).output()?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "tandem {}: {stderr}", arguments.join(" "));
+        command::run(cluster.command("cli").args(arguments).stdout(Stdio::null()))?;
     }
     Ok(())
 }

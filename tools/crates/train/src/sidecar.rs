@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use anyhow::{Context, Result, bail, ensure};
 use tandem_local::resp::{RespConnection, error_in};
+use tandem_local::throughput::SplitMix;
 use tandem_local::{Role, ports, wait};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
@@ -104,13 +105,11 @@ fn run_mode(cluster: &mut TrainedCluster, role: &str, options: &[&str]) -> Resul
 fn send(address: SocketAddr, commands: &[&str], depth: usize, seed: u64) -> Result<()> {
     let mut connection = RespConnection::tcp(TcpStream::connect(address)?)?;
     let end = clock::now() + LENGTH;
-    let mut random = seed;
+    let mut random = SplitMix(seed);
     while clock::now() < end {
         let mut requests = Vec::new();
         for _ in 0..depth {
-            // Knuth's linear congruential generator.
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let number = format!("{:012}", (random >> 32) % KEYS);
+            let number = format!("{:012}", random.below(KEYS));
             requests.extend(commands.iter().map(|command| fill_in(command, &number)));
         }
         // An error reply would train the wrong path.

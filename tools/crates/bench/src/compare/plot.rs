@@ -4,6 +4,7 @@ use tandem_local::svg::{Font, Page, Rect};
 
 use super::row::{behind, cell};
 use crate::harness::Report;
+use crate::harness::chart::{self, BLUE, GREEN, HEAD, INK, LABEL, ORANGE, PAPER};
 
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 190.0;
@@ -11,29 +12,16 @@ const BARS: f64 = 560.0;
 const BAR: f64 = 17.0;
 const GAP: f64 = 16.0;
 
-const INK: &str = "#1f2933";
-const SOFT: &str = "#66758a";
-const PAPER: &str = "#fbfcfe";
-const TANDEM: &str = "#2b6cb0";
 const TANDEM_OWN: &str = "#8fb8e3";
-const PEER: &str = "#d1632f";
-const ETCD: &str = "#1a9c5b";
 const LIMIT: &str = "#c5cdd8";
 
-const TITLE: Font = Font::new(20.0, INK).bold();
-const HEAD: Font = Font::new(13.0, INK).bold();
-const LABEL: Font = Font::new(11.0, SOFT);
 const VALUE: Font = Font::new(11.0, INK);
 
 /// Draws `rows`.
 #[must_use]
 pub fn draw(rows: &[Report]) -> String {
-    let mut page = Page::default();
-    page.text(24.0, 36.0, TITLE, "Tandem, its peer and the bare network under the same load");
-    page.text(
-        24.0,
-        56.0,
-        LABEL,
+    let mut page = chart::page(
+        "Tandem, its peer and the bare network under the same load",
         "medians; each panel has its own scale; higher throughput and lower latency are better",
     );
     let mut y = 80.0;
@@ -51,10 +39,10 @@ fn panel(page: &mut Page, top: f64, row: &Report) -> f64 {
         format!("{} {}: {ratio} {relation}  {}", row.text("op"), row.text("load"), behind(row));
     page.text(24.0, top + 12.0, HEAD, caption.trim_end());
     let bars = [
-        ("tandem", "Tandem", TANDEM),
+        ("tandem", "Tandem", BLUE),
         ("tandem_own_connections", "Tandem, own connections", TANDEM_OWN),
-        ("peer", row.text("peer_name"), PEER),
-        ("etcd", row.text("etcd_name"), ETCD),
+        ("peer", row.text("peer_name"), ORANGE),
+        ("etcd", row.text("etcd_name"), GREEN),
         ("limit", "bare QUIC echo", LIMIT),
         ("limit_own_connections", "echo, own connections", LIMIT),
     ];

@@ -3,6 +3,7 @@
 use tandem_local::svg::{Font, Page, Rect};
 
 use super::Point;
+use crate::harness::chart::{self, BLUE, GREEN, HEAD, INK, LABEL, ORANGE, PAPER};
 
 const PANEL: f64 = 380.0;
 const HEIGHT: f64 = 190.0;
@@ -17,17 +18,7 @@ const DOT: f64 = 3.0;
 /// The approximate width of a character in a legend.
 const CHAR_WIDTH: f64 = 7.0;
 
-const INK: &str = "#1f2933";
-const SOFT: &str = "#66758a";
 const GRID: &str = "#e3e8ef";
-const PAPER: &str = "#fbfcfe";
-const GETS: &str = "#2b6cb0";
-const PUTS: &str = "#d1632f";
-const MEMORY: &str = "#1a9c5b";
-
-const TITLE: Font = Font::new(20.0, INK).bold();
-const HEAD: Font = Font::new(13.0, INK).bold();
-const LABEL: Font = Font::new(11.0, SOFT);
 
 /// One data series of a panel.
 struct Curve<'a> {
@@ -39,20 +30,21 @@ struct Curve<'a> {
 /// Draws the curves.
 #[must_use]
 pub fn draw(curves: &[(&str, Vec<Point>)]) -> String {
-    let mut page = Page::default();
-    page.text(24.0, 36.0, TITLE, "Throughput and memory as the work grows");
-    page.text(24.0, 56.0, LABEL, "the x axis is logarithmic; the y axis starts at zero");
+    let mut page = chart::page(
+        "Throughput and memory as the work grows",
+        "the x axis is logarithmic; the y axis starts at zero",
+    );
     let mut top = TOP;
     for (title, points) in curves {
         let values = |of: fn(&Point) -> f64| points.iter().map(of).collect();
         let positions: Vec<u64> = points.iter().map(|it| it.at).collect();
         let rates = [
-            Curve { name: "get/s", colour: GETS, values: values(|it| it.gets) },
-            Curve { name: "put/s", colour: PUTS, values: values(|it| it.puts) },
+            Curve { name: "get/s", colour: BLUE, values: values(|it| it.gets) },
+            Curve { name: "put/s", colour: ORANGE, values: values(|it| it.puts) },
         ];
         let memory = [Curve {
             name: "MiB in all servers",
-            colour: MEMORY,
+            colour: GREEN,
             values: values(|it| it.bytes as f64 / f64::from(1 << 20)),
         }];
         panel(&mut page, (LEFT, top), title, &positions, &rates);

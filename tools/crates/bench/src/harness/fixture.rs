@@ -1,17 +1,15 @@
 //! The setup that drills share: a healthy cluster under a checked background load.
 
-use std::process::Stdio;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use tandem_local::stats::{MedianMax, ms};
-use tandem_local::testbed::epochs;
-use tandem_local::{ADMIN, ClusterSpec, Load, Testbed, bar};
-use tandem_os::clock;
-use tandem_protocol::status::{ServerStatus, Status};
+use tandem_local::testbed::{epochs, member};
+use tandem_local::{ADMIN, ClusterSpec, Load, Testbed, bar, command};
+use tandem_protocol::status::{ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
+use tandem_protocol::types::{KeySet, ServerId};
 
+use super::timing::timed;
 use super::{BenchContext, Report, metrics};
 
 /// Acknowledged writes that show that the load has recovered from the previous step.
@@ -100,9 +98,7 @@ impl Fixture {
     /// Runs `step` and measures its impact. Fails if the load has found a violation.
     pub fn measure(&mut self, step: impl FnOnce(&mut Testbed) -> Result<()>) -> Result<Impact> {
         let _ = self.load.take_slowest();
-        let begun = clock::now();
-        step(&mut self.testbed)?;
-        let duration = clock::now().since(begun);
+        let duration = timed(|| step(&mut self.testbed))?;
         let latency_max = self.load.take_slowest().latency;
         self.load.check()?;
         Ok(Impact { duration, latency_max })
@@ -136,24 +132,26 @@ pub fn epochs_changed(before: &Status, after: &Status) -> usize {
     epochs(after).iter().filter(|(set, epoch)| before.get(set) != Some(epoch)).count()
 }
 
-/// Runs one admin command, and meanwhile kills and restarts `victim`.
-pub fn run_admin(testbed: &mut Testbed, words: &[&str], victim: Option<ServerId>) -> Result<()> {
-    let mut command = testbed.cluster.client(ADMIN);
-    command.arg("admin").args(words).stdout(Stdio::null()).stderr(Stdio::piped());
-    let running = command.spawn().context("starting an admin command")?;
-    if let Some(victim) = victim {
-        let status = testbed.status().map_err(anyhow::Error::msg)?;
-        testbed.kill(server(&status, victim)?)?;
-        testbed.cluster.start_server(victim)?;
-    }
-    let output = running.wait_with_output().context("waiting for an admin command")?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "admin {}: {stderr}", words.join(" "));
-    Ok(())
+/// Runs an admin command that must succeed.
+pub fn run_admin(testbed: &Testbed, words: &[&str]) -> Result<()> {
+    command::run(testbed.cluster.client(ADMIN).arg("admin").args(words)).map(drop)
 }
 
 pub fn server(status: &Status, id: ServerId) -> Result<&ServerStatus> {
     status.servers.iter().find(|server| server.id == id).context("a cluster has its servers")
+}
+
+/// The key sets that have a replica on this incarnation of `server`.
+pub fn held_by(status: &Status, server: &ServerStatus) -> Vec<KeySet> {
+    let is_held =
+        |set: &&SetStatus| set.configuration.as_ref().is_some_and(|it| it.contains(member(server)));
+    status.sets.iter().filter(is_held).map(|it| it.set).collect()
+}
+
+/// The logs of all processes that the testbed has started, concatenated.
+pub fn logs(testbed: &Testbed) -> Result<String> {
+    let files = std::fs::read_dir(testbed.cluster.directory().join("logs"))?;
+    files.map(|file| std::fs::read_to_string(file?.path()).context("reading a log")).collect()
 }
 
 /// The server that is primary for the most key sets.

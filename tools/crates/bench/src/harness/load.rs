@@ -1,13 +1,16 @@
 //! The description of a load, from which `tandem_local::throughput` drives any system.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use tandem_client::Session;
+use tandem_client::{Operation, Session, block_on};
 use tandem_local::throughput::{
     self, KeyDistribution, OpGenerator, Pipeline, RunSettings, RunStats, WorkloadKind,
 };
+
+use super::background::StopSignal;
 
 /// The workloads that comparisons measure, with their names.
 pub const GET_AND_PUT: [(&str, WorkloadKind); 2] =
@@ -87,6 +90,38 @@ pub fn boxed(pipelines: impl IntoIterator<Item = impl Pipeline + 'static>) -> Pi
 /// Pipelines of Tandem's client library, whose reads expect values of `value_bytes`.
 pub fn pipelines(sessions: impl IntoIterator<Item = Session>, value_bytes: usize) -> Pipelines {
     boxed(sessions.into_iter().map(|session| throughput::pipeline(session, value_bytes)))
+}
+
+/// Runs `operations` as one batch. All must succeed.
+pub fn run_batch(session: &Session, operations: impl IntoIterator<Item = Operation>) -> Result<()> {
+    for result in block_on(session.batch(operations.into_iter().collect())) {
+        result?;
+    }
+    Ok(())
+}
+
+/// A closed loop of `operation(0)`, `operation(1)` and so on, until `stop` is set. Counts the
+/// completions in `completed`.
+pub fn keep_in_flight(
+    session: &Session,
+    in_flight: usize,
+    completed: &AtomicU64,
+    stop: &StopSignal,
+    operation: impl Fn(u64) -> Operation,
+) -> Result<()> {
+    let mut pipeline = session.pipeline();
+    let mut next = 0;
+    let mut ended = Vec::new();
+    while !stop.is_set() {
+        while pipeline.in_flight() < in_flight {
+            pipeline.submit(operation(next), next);
+            next += 1;
+        }
+        block_on(pipeline.next_batch(&mut ended));
+        completed.fetch_add(ended.len() as u64, Ordering::Relaxed);
+        ended.drain(..).try_for_each(|(_, result)| result.map(drop))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,16 +3,17 @@
 //! Latency is measured from the time at which a read was due, which avoids coordinated omission.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread::{Scope, ScopedJoinHandle};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use tandem_client::{Client, Session, block_on};
 use tandem_local::testbed::HEALTH_TIMEOUT;
 use tandem_local::wait;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
+
+use super::background::{StopSignal, alongside_each};
 
 /// Number of keys that are read, and of their readers.
 const KEYS: usize = 1_000;
@@ -26,19 +27,6 @@ pub const PER_SECOND: u64 = READERS as u64 * 1_000_000 / (INTERVAL.0 / 1_000);
 
 /// The due time and the latency of each read.
 type Samples = Vec<(Time, Span)>;
-
-/// Running readers.
-pub struct Readers<'scope> {
-    threads: Vec<ScopedJoinHandle<'scope, Result<Samples>>>,
-    state: &'scope ReaderState,
-}
-
-/// The state that the readers share with their owner.
-#[derive(Default)]
-pub struct ReaderState {
-    ready: AtomicUsize,
-    over: AtomicBool,
-}
 
 /// Stores the keys that are read.
 ///
@@ -56,58 +44,47 @@ fn key(number: usize) -> String {
     format!("read-{number}")
 }
 
-impl<'scope> Readers<'scope> {
-    /// Starts the readers.
-    pub fn start(
-        scope: &'scope Scope<'scope, '_>,
-        client: &Client,
-        state: &'scope ReaderState,
-    ) -> Self {
-        let threads = (0..READERS)
-            .map(|first| {
-                let session = client.session();
-                scope.spawn(move || read(&session, first, state))
-            })
-            .collect();
-        Readers { threads, state }
-    }
-
-    /// Waits until all readers know the primaries.
-    ///
-    /// # Errors
-    /// They do not find them in time.
-    pub fn until_ready(&self) -> Result<()> {
+/// Runs `work` once all readers know the primaries. Returns their latencies and its result.
+///
+/// # Errors
+/// `work` or a read failed, or the readers do not find the primaries in time.
+pub fn during<T>(client: &Client, work: impl FnOnce() -> Result<T>) -> Result<(ReadLatencies, T)> {
+    let ready = AtomicUsize::new(0);
+    let reader = |first: usize, stop: &StopSignal| read(&client.session(), first, &ready, stop);
+    let (samples, result) = alongside_each(0..READERS, reader, || {
         wait::until("the readers' readiness", HEALTH_TIMEOUT, || {
-            match self.state.ready.load(Ordering::Relaxed) {
+            match ready.load(Ordering::Relaxed) {
                 READERS => Ok(()),
                 count => Err(format!("{count} of {READERS} are")),
             }
-        })
-    }
-
-    /// Stops the readers and returns their latencies.
-    ///
-    /// # Errors
-    /// A read failed.
-    pub fn stop(self) -> Result<ReadLatencies> {
-        self.state.over.store(true, Ordering::Relaxed);
-        let mut latencies = Vec::new();
-        for thread in self.threads {
-            latencies.extend(thread.join().map_err(|_| anyhow!("a reader panicked"))??);
-        }
-        Ok(ReadLatencies(latencies))
-    }
+        })?;
+        work()
+    })?;
+    Ok((ReadLatencies(samples.concat()), result))
 }
 
-/// Reads until the readers are stopped.
-fn read(session: &Session, first: usize, state: &ReaderState) -> Result<Samples> {
+/// Sleeps for `length`, and returns that period.
+pub fn period(length: Duration) -> Range<Time> {
+    let begun = clock::now();
+    std::thread::sleep(length);
+    begun..clock::now()
+}
+
+fn read(
+    session: &Session,
+    first: usize,
+    ready: &AtomicUsize,
+    stop: &StopSignal,
+) -> Result<Samples> {
     // The first reads find the primaries.
     for number in 0..KEYS {
         block_on(session.get(key(number)))?;
     }
-    state.ready.fetch_add(1, Ordering::Relaxed);
-    let (mut latencies, mut due, mut number) = (Vec::new(), clock::now(), first);
-    while !state.over.load(Ordering::Relaxed) {
+    ready.fetch_add(1, Ordering::Relaxed);
+    let mut latencies = Vec::new();
+    let mut due = clock::now();
+    let mut number = first;
+    while !stop.is_set() {
         std::thread::sleep(Duration::from(due.since(clock::now())));
         let found = block_on(session.get(key(number)))?;
         ensure!(found.item.is_some(), "a stored key is missing");

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use tandem_client::{ReadFrom, Session, WriteTo};
-use tandem_local::throughput::{self, KeyDistribution, OpGenerator, RunStats, WorkloadKind};
+use tandem_local::throughput::{
+    self, KeyDistribution, OpGenerator, RunStats, SplitMix, WorkloadKind,
+};
 use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, on_this_thread, ports, wait};
 use tandem_os::clock;
 use tokio::sync::Notify;
@@ -15,6 +17,7 @@ use tokio::sync::Notify;
 use super::BenchContext;
 use super::cpu::{CpuMeter, CpuUsage};
 use super::load::{LoadShape, LoadSpec, Pipelines, boxed, pipelines};
+use super::timing::seconds_since;
 use crate::systems::disk;
 use crate::systems::echo::Echo;
 use crate::systems::etcd::{self, Etcd};
@@ -230,14 +233,7 @@ impl SystemsUnderTest {
     /// The incompressible value of every key.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        let mut state = 0x2545_f491_4f6c_dd1d_u64;
-        let bytes = (0..self.value_bytes).map(|_| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state as u8
-        });
-        bytes.collect()
+        SplitMix(0).bytes(self.value_bytes).into()
     }
 
     /// Connects Tandem's sessions to every server in advance, because the peers' sessions are
@@ -258,7 +254,7 @@ impl SystemsUnderTest {
         let syncs_before = disk::syncs();
         let begun = clock::now();
         let mut stats = on_this_thread(self.drive(system, load, &Notify::new()))?;
-        let seconds = Duration::from(clock::now().since(begun)).as_secs_f64();
+        let seconds = seconds_since(begun);
         stats.syncs_per_second = disk::syncs().saturating_sub(syncs_before) as f64 / seconds;
         Ok(stats)
     }

@@ -1,7 +1,6 @@
 //! Measures latency and false failovers on a machine under CPU contention.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -11,10 +10,9 @@ use rustix::process::Signal;
 use tandem_config::KEY_SETS;
 use tandem_local::throughput::{RunStats, WorkloadKind, YcsbMix};
 use tandem_local::{ClusterSpec, Process, bar, on_this_thread};
-use tandem_os::clock;
-use tandem_protocol::time::Span;
 use tokio::sync::Notify;
 
+use crate::harness::background::{StopSignal, alongside, alongside_each};
 use crate::harness::load::{LoadShape, LoadSpec};
 use crate::harness::sut::{Peers, System, SystemsUnderTest};
 use crate::harness::{BenchContext, Report, metrics};
@@ -80,18 +78,13 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let servers = sut.testbed.servers()?.into_iter();
     let pairs: Vec<(Process, u32)> = servers.zip(etcd.processes.clone()).collect();
     let config = sut.testbed.cluster.config().path();
-    let is_over = AtomicBool::new(false);
-    let (results, load) = std::thread::scope(|scope| {
-        for _ in 0..options.work {
-            scope.spawn(|| compute(&is_over));
-        }
-        let pauses = scope.spawn(|| pauses(options, &pairs, config, &is_over));
-        let results = slices(&sut, options);
-        let load = load_average();
-        is_over.store(true, Ordering::Relaxed);
-        pauses.join().expect("it does not panic")?;
-        anyhow::Ok((results?, load?))
-    })?;
+    let contend = |_: u16, stop: &StopSignal| {
+        compute(stop);
+        anyhow::Ok(())
+    };
+    let measure = || anyhow::Ok((slices(&sut, options)?, load_average()?));
+    let with_pauses = || alongside(|stop| pauses(options, &pairs, config, stop), measure);
+    let (_, ((), (results, load))) = alongside_each(0..options.work, contend, with_pauses)?;
     let Options { work, pauses, pause, .. } = options;
     let load = format!(
         "{} with {work} busy threads (load {load:.0}), {pauses} pauses of {pause:?} per server",
@@ -109,10 +102,10 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Keeps a core busy until `is_over`.
-pub fn compute(is_over: &AtomicBool) {
+/// Keeps a core busy until `stop` is set.
+pub fn compute(stop: &StopSignal) {
     let mut state = 1_u64;
-    while !is_over.load(Ordering::Relaxed) {
+    while !stop.is_set() {
         for _ in 0..10_000 {
             state = std::hint::black_box(state.wrapping_mul(6_364_136_223_846_793_005) + 1);
         }
@@ -124,17 +117,13 @@ fn pauses(
     options: &Options,
     pairs: &[(Process, u32)],
     config: &Path,
-    is_over: &AtomicBool,
+    stop: &StopSignal,
 ) -> Result<()> {
     let count = u32::from(options.pauses) * pairs.len() as u32;
     let Some(interval) = options.length.checked_div(count) else { return Ok(()) };
     for (server, node) in pairs.iter().cycle().take(count as usize) {
-        let next = clock::now() + Span::from(interval);
-        while clock::now() < next {
-            if is_over.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            std::thread::sleep(Duration::from_millis(50));
+        if stop.is_set_within(interval) {
+            return Ok(());
         }
         server.pause(config)?;
         etcd::signal(*node, Signal::STOP)?;

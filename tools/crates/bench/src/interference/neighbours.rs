@@ -1,21 +1,22 @@
 //! Noisy neighbours: read latency while another client scans, backs up or restores.
 
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use tandem_client::{Client, Operation, ScanOptions, Session, block_on};
 use tandem_config::KEY_SETS;
+use tandem_local::Testbed;
 use tandem_local::stats::{median, thousandth};
 use tandem_local::testbed::epochs;
-use tandem_local::{ADMIN, Testbed};
-use tandem_os::clock;
 use tandem_protocol::types::KeySet;
 
 use super::busy::compute;
-use crate::harness::readers::{self, PER_SECOND, Readers, p99_us};
+use crate::harness::background::{StopSignal, alongside};
+use crate::harness::fixture::run_admin;
+use crate::harness::load::{keep_in_flight, run_batch};
+use crate::harness::readers::{self, PER_SECOND, p99_us};
 use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// The number of small records, and of deleted keys.
@@ -88,16 +89,16 @@ impl Neighbour {
         }
     }
 
-    /// Runs the neighbour's workload until `over` is set.
-    fn work(self, testbed: &Testbed, client: &Client, over: &AtomicBool) -> Result<()> {
+    /// Runs the neighbour's workload until `stop` is set.
+    fn work(self, testbed: &Testbed, client: &Client, stop: &StopSignal) -> Result<()> {
         let session = client.session();
-        while !over.load(Ordering::Relaxed) {
+        while !stop.is_set() {
             match self {
-                Neighbour::Computes => compute(over),
-                Neighbour::Small => scan(&session, "small-", over)?,
-                Neighbour::Deleted => scan(&session, "gone-", over)?,
-                Neighbour::Large => scan(&session, "large-", over)?,
-                Neighbour::Pages => keep_pages(&session, over)?,
+                Neighbour::Computes => compute(stop),
+                Neighbour::Small => scan(&session, "small-", stop)?,
+                Neighbour::Deleted => scan(&session, "gone-", stop)?,
+                Neighbour::Large => scan(&session, "large-", stop)?,
+                Neighbour::Pages => keep_pages(&session, stop)?,
                 Neighbour::BackUp => back_up(testbed, "again")?,
                 Neighbour::Restore => restore(testbed)?,
             }
@@ -154,26 +155,13 @@ fn measure(
     options: &Options,
 ) -> Result<(f64, f64)> {
     let other = testbed.connect()?;
-    let (state, over) = (readers::ReaderState::default(), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let readers = Readers::start(scope, client, &state);
-        let ready = readers.until_ready();
-        let from = clock::now();
-        std::thread::sleep(options.length);
-        let begun = clock::now();
-        let work = scope.spawn(|| neighbour.work(testbed, &other, &over));
-        std::thread::sleep(options.length);
-        let ended = clock::now();
-        over.store(true, Ordering::Relaxed);
-        let worked = work.join();
-        let latencies = readers.stop()?;
-        ready?;
-        worked
-            .map_err(|_| anyhow::anyhow!("the other client panicked"))?
-            .context(neighbour.name())?;
-        let before = p99_us(latencies.within(from..begun).into_iter());
-        Ok((before, p99_us(latencies.within(begun..ended).into_iter())))
-    })
+    let work = |stop: &StopSignal| neighbour.work(testbed, &other, stop).context(neighbour.name());
+    let (latencies, periods) = readers::during(client, || {
+        let before = readers::period(options.length);
+        let ((), during) = alongside(work, || Ok(readers::period(options.length)))?;
+        Ok([before, during])
+    })?;
+    Ok(periods.map(|period| p99_us(latencies.within(period).into_iter())).into())
 }
 
 /// Preloads the neighbours' data.
@@ -183,32 +171,25 @@ fn fill(client: &Client) -> Result<()> {
         key: format!("{name}-{number:08}").into(),
         value: vec![b'v'; bytes].into(),
     };
-    let done = |operations: Vec<Operation>| -> Result<()> {
-        block_on(session.batch(operations)).into_iter().try_for_each(|it| it.map(drop))?;
-        Ok(())
-    };
     for first in (0..SMALL).step_by(BATCH_SIZE as usize) {
         let numbers = first..first + BATCH_SIZE;
-        done(numbers.clone().map(|it| put("small", it, 100)).collect())?;
-        done(numbers.clone().map(|it| put("gone", it, 100)).collect())?;
+        run_batch(&session, numbers.clone().map(|it| put("small", it, 100)))?;
+        run_batch(&session, numbers.clone().map(|it| put("gone", it, 100)))?;
         let delete = |it| Operation::Delete { key: format!("gone-{it:08}").into() };
-        done(numbers.map(delete).collect())?;
+        run_batch(&session, numbers.map(delete))?;
     }
-    for number in 0..LARGE {
-        done(vec![put("large", number, 1_000_000)])?;
-    }
-    Ok(())
+    (0..LARGE).try_for_each(|number| run_batch(&session, [put("large", number, 1_000_000)]))
 }
 
-fn scan(session: &Session, prefix: &str, over: &AtomicBool) -> Result<()> {
+fn scan(session: &Session, prefix: &str, stop: &StopSignal) -> Result<()> {
     let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
     let mut scan = session.scan(prefix.to_owned(), options);
-    while !over.load(Ordering::Relaxed) && block_on(scan.next())?.is_some() {}
+    while !stop.is_set() && block_on(scan.next())?.is_some() {}
     Ok(())
 }
 
 /// Requests the first page of each key set in a loop, with many requests in flight.
-fn keep_pages(session: &Session, over: &AtomicBool) -> Result<()> {
+fn keep_pages(session: &Session, stop: &StopSignal) -> Result<()> {
     let sets = block_on(session.key_sets())?;
     let page = |number: u64| Operation::Scan {
         set: KeySet((number % u64::from(sets)) as u16),
@@ -217,16 +198,7 @@ fn keep_pages(session: &Session, over: &AtomicBool) -> Result<()> {
         items_max: u32::MAX,
         bytes_max: u32::MAX,
     };
-    let (mut pipeline, mut next, mut ended) = (session.pipeline(), 0, Vec::new());
-    while !over.load(Ordering::Relaxed) {
-        while pipeline.in_flight() < PAGES {
-            pipeline.submit(page(next), next);
-            next += 1;
-        }
-        block_on(pipeline.next_batch(&mut ended));
-        ended.drain(..).try_for_each(|(_, result)| result.map(drop))?;
-    }
-    Ok(())
+    keep_in_flight(session, PAGES, &AtomicU64::default(), stop, page)
 }
 
 fn back_up(testbed: &Testbed, name: &str) -> Result<()> {
@@ -234,17 +206,10 @@ fn back_up(testbed: &Testbed, name: &str) -> Result<()> {
     if directory.exists() {
         std::fs::remove_dir_all(&directory)?;
     }
-    admin(testbed, &["backup"], &directory)
+    run_admin(testbed, &["backup", &directory.to_string_lossy()])
 }
 
 fn restore(testbed: &Testbed) -> Result<()> {
-    admin(testbed, &["restore", "--over"], &testbed.cluster.directory().join("first"))
-}
-
-fn admin(testbed: &Testbed, arguments: &[&str], directory: &Path) -> Result<()> {
-    let mut command = testbed.cluster.client(ADMIN);
-    let output = command.arg("admin").args(arguments).arg(directory).output()?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`tandem admin {}` failed: {stderr}", arguments.join(" "));
-    Ok(())
+    let directory = testbed.cluster.directory().join("first");
+    run_admin(testbed, &["restore", "--over", &directory.to_string_lossy()])
 }

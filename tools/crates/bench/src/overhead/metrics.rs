@@ -2,8 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{park_timeout, scope};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,6 +10,7 @@ use tandem_local::{ClusterSpec, ports};
 
 use crate::harness::BenchContext;
 use crate::harness::ab::{self, AbRounds};
+use crate::harness::background::{StopSignal, alongside};
 use crate::harness::load::GET_AND_PUT;
 
 /// Compares gets and puts with a Prometheus scrape every second and without scraping.
@@ -53,28 +52,19 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{first}\"");
     let plan = ClusterSpec { durable: false, settings: vec![section], ..ClusterSpec::default() };
     let sut = ab::start(bench, &plan)?;
+    let scrape_all = |stop: &StopSignal| -> Result<()> {
+        loop {
+            (first..first + 4).try_for_each(scrape)?;
+            if stop.is_set_within(Duration::from_secs(1)) {
+                return Ok(());
+            }
+        }
+    };
     for (name, work) in GET_AND_PUT {
-        let once = |seed| options.rounds.measure(&sut, work, seed);
-        let with = |round| {
-            let over = AtomicBool::new(false);
-            scope(|threads| {
-                let scraper = threads.spawn(|| -> Result<()> {
-                    while !over.load(Ordering::Relaxed) {
-                        for port in first..first + 4 {
-                            scrape(port)?;
-                        }
-                        park_timeout(Duration::from_secs(1));
-                    }
-                    Ok(())
-                });
-                let found = once(round);
-                over.store(true, Ordering::Relaxed);
-                scraper.thread().unpark();
-                scraper.join().expect("it does not panic")?;
-                found
-            })
+        let measure = |is_scraped: bool, seed: u64| -> Result<f64> {
+            let run = || options.rounds.measure(&sut, work, seed);
+            if is_scraped { Ok(alongside(scrape_all, run)?.1) } else { run() }
         };
-        let measure = |is_scraped, seed| if is_scraped { with(seed) } else { once(seed) };
         bench.print(&options.rounds.compare(name, measure)?);
     }
     Ok(())

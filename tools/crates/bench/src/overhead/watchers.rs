@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use tandem_client::{Client, WatchEvent, WatchFrom};
-use tandem_local::ClusterSpec;
 use tandem_local::throughput::WorkloadKind;
+use tandem_local::{ClusterSpec, on_this_thread};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::ab::{self, AbRounds};
+use crate::harness::background::{Background, StopSignal};
 use crate::harness::{BenchContext, metrics};
 
 /// The timeout for all watches to start.
@@ -45,31 +46,28 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let watched = ab::start(bench, &ClusterSpec::in_memory())?;
     let other = ab::start_other(bench, &bench.paths.binary, &ClusterSpec::in_memory())?;
     let client = watched.testbed.connect()?;
-    let (over, is_over) = oneshot::channel();
     let (ready, begun) = oneshot::channel();
     let count = options.watches;
-    let watching = std::thread::spawn(move || {
-        tandem_local::on_this_thread(keep_watching(client, count, ready, is_over))
-    });
+    let watching =
+        Background::start(move |stop| on_this_thread(keep_watching(client, count, ready, stop)));
     let ratio = begun.blocking_recv().map_err(|_| anyhow!("the watches ended")).and_then(|()| {
         options.rounds.compare("put", |is_watched, seed| {
             let sut = if is_watched { &watched } else { &other };
             options.rounds.measure(sut, WorkloadKind::Put, seed)
         })
     });
-    // If the thread has already exited, `join` reports why.
-    let _ = over.send(());
-    watching.join().map_err(|_| anyhow!("the watches' thread panicked"))??;
+    // If the thread has already exited, its error is the cause.
+    watching.finish()?;
     bench.print(&ratio?.with(metrics! { "watches": count }));
     Ok(())
 }
 
-/// Keeps `count` watches open until `is_over`. Signals `ready` once each has delivered a change.
+/// Keeps `count` watches open until `stop`. Signals `ready` once each has delivered a change.
 async fn keep_watching(
     client: Client,
     count: u16,
     ready: oneshot::Sender<()>,
-    mut is_over: oneshot::Receiver<()>,
+    stop: &StopSignal,
 ) -> Result<()> {
     let (delivered, mut changes) = mpsc::unbounded_channel();
     let mut tasks = tokio::task::JoinSet::new();
@@ -106,9 +104,12 @@ async fn keep_watching(
         bail!("{} of {count} watches did not start within {START_TIMEOUT:?}", missing.len());
     }
     let _ = ready.send(());
-    tokio::select! {
-        _ = &mut is_over => {}
-        Some(Ok(error)) = tasks.join_next() => return Err(error),
+    while !stop.is_set() {
+        sleep(Duration::from_millis(100)).await;
+        // A watch ends only if it fails.
+        if let Some(ended) = tasks.try_join_next() {
+            return Err(ended?);
+        }
     }
     tasks.shutdown().await;
     client.close().await;

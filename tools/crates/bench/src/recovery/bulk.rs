@@ -1,6 +1,5 @@
 //! Measures re-replication bandwidth against raw QUIC, and its effect on read latency.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,16 +7,15 @@ use clap::Args;
 use tandem_client::Client;
 use tandem_config::KEY_SETS;
 use tandem_local::stats::{hundredth, median, thousandth};
-use tandem_local::testbed::{HEALTH_TIMEOUT, member};
+use tandem_local::testbed::HEALTH_TIMEOUT;
 use tandem_local::{Testbed, on_this_thread, throughput, wait};
-use tandem_os::clock;
 use tandem_protocol::placement;
 use tandem_protocol::status::{ServerStatus, Status};
-use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::KeySet;
+use tandem_protocol::time::Span;
 
+use crate::harness::fixture::held_by;
 use crate::harness::load::pipelines;
-use crate::harness::readers::{self, PER_SECOND, Readers, p99_us};
+use crate::harness::readers::{self, PER_SECOND, p99_us};
 use crate::harness::{BenchContext, Report, in_memory, metrics};
 use crate::systems::echo::Echo;
 
@@ -117,43 +115,15 @@ fn copy_once(
         let open = status.sets.iter().all(|it| it.open);
         if held == 0 && open { Ok(()) } else { Err(format!("{held} key sets name it")) }
     })?;
-    let state = readers::ReaderState::default();
-    std::thread::scope(|scope| {
-        let readers = Readers::start(scope, client, &state);
-        let copied = copy(testbed, lost, &readers);
-        let latencies = readers.stop()?;
-        let (baseline, copying) = copied?;
-        let took = copying.end.since(copying.start);
-        Ok(BulkRound {
-            copied_bytes,
-            took,
-            bare,
-            before: latencies.within(baseline),
-            during: latencies.within(copying),
-        })
-    })
-}
-
-/// Returns two periods: the baseline, with all readers running, and the period from the server's
-/// registration to full redundancy.
-fn copy(
-    testbed: &mut Testbed,
-    lost: &ServerStatus,
-    readers: &Readers<'_>,
-) -> Result<(Range<Time>, Range<Time>)> {
-    readers.until_ready()?;
-    let baseline = clock::now();
-    std::thread::sleep(BASELINE);
-    let baseline = baseline..clock::now();
-    testbed.cluster.start_server(lost.id)?;
-    Ok((baseline, testbed.until_rejoined(lost, HEALTH_TIMEOUT)?))
-}
-
-fn held_by(status: &Status, server: &ServerStatus) -> Vec<KeySet> {
-    let names = |it: &&tandem_protocol::status::SetStatus| {
-        it.configuration.as_ref().is_some_and(|it| it.contains(member(server)))
-    };
-    status.sets.iter().filter(names).map(|it| it.set).collect()
+    let (latencies, (baseline, copying)) = readers::during(client, || {
+        let baseline = readers::period(BASELINE);
+        testbed.cluster.start_server(lost.id)?;
+        // The copy lasts from the server's registration to full redundancy.
+        Ok((baseline, testbed.until_rejoined(lost, HEALTH_TIMEOUT)?))
+    })?;
+    let took = copying.end.since(copying.start);
+    let before = latencies.within(baseline);
+    Ok(BulkRound { copied_bytes, took, bare, before, during: latencies.within(copying) })
 }
 
 /// Bytes of the values that `server` holds.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use clap::Args;
 use tandem_client::{Session, block_on};
 use tandem_config::KEY_SETS;
@@ -15,6 +15,7 @@ use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Epoch;
 
+use crate::harness::background::{StopSignal, alongside_each};
 use crate::harness::{BenchContext, Report, in_memory, metrics};
 
 /// How long the baseline latency is measured before SIGTERM.
@@ -107,35 +108,27 @@ fn stop_under_writes(
     leaving: &ServerStatus,
     keys: &[String],
 ) -> Result<Vec<WriterLatencies>> {
-    let (stopping, over) = (AtomicBool::new(false), AtomicBool::new(false));
+    let stopping = AtomicBool::new(false);
     let client = testbed.connect()?;
-    let sessions: Vec<Session> = keys.iter().map(|_| client.session()).collect();
-    std::thread::scope(|scope| {
-        let writers: Vec<_> = keys
-            .iter()
-            .zip(sessions)
-            .map(|(key, session)| scope.spawn(|| write(session, key, &stopping, &over)))
-            .collect();
+    let writer = |key: &String, stop: &StopSignal| write(client.session(), key, &stopping, stop);
+    let (latencies, _) = alongside_each(keys, writer, || {
         std::thread::sleep(BASELINE);
         stopping.store(true, Ordering::Relaxed);
-        let stopped = testbed.stop(Role::Server(leaving.id));
-        over.store(true, Ordering::Relaxed);
-        stopped?;
-        let joined = writers.into_iter().map(|it| it.join());
-        joined.map(|it| it.map_err(|_| anyhow!("a writer panicked"))?).collect()
-    })
+        testbed.stop(Role::Server(leaving.id))
+    })?;
+    Ok(latencies)
 }
 
 fn write(
     session: Session,
     key: &str,
     stopping: &AtomicBool,
-    over: &AtomicBool,
+    stop: &StopSignal,
 ) -> Result<WriterLatencies> {
     // The first write finds the primary.
     block_on(session.put(key.to_owned(), "0"))?;
     let mut latencies = WriterLatencies::default();
-    while !over.load(Ordering::Relaxed) {
+    while !stop.is_set() {
         let begun = clock::now();
         let written = block_on(session.put(key.to_owned(), "1"))?;
         let latency = clock::now().since(begun);

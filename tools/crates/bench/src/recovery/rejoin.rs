@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
 use tandem_client::{Operation, block_on};
 use tandem_config::KEY_SETS;
-use tandem_local::testbed::member;
 use tandem_local::throughput::{KEY_BYTES, key};
 use tandem_local::{ClusterSpec, Testbed};
 use tandem_os::clock;
@@ -15,6 +14,8 @@ use tandem_protocol::placement;
 use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::time::Span;
 
+use crate::harness::fixture::{held_by, logs};
+use crate::harness::load::run_batch;
 use crate::harness::sut::{self, Peers, SystemsUnderTest};
 use crate::harness::{BenchContext, Report, in_memory, metrics};
 
@@ -105,11 +106,7 @@ fn write(
 ) -> Result<DataVolume> {
     let client = sut.testbed.connect()?;
     let session = client.session();
-    let held: Vec<bool> = status
-        .sets
-        .iter()
-        .map(|it| it.configuration.as_ref().is_some_and(|it| it.contains(member(away))))
-        .collect();
+    let held = held_by(status, away);
     let value = sut.value();
     let mut missed = DataVolume::default();
     let every = Span::from(Duration::from_secs(1)).scaled(BATCH_SIZE, options.writes);
@@ -121,15 +118,13 @@ fn write(
         let keys: Vec<_> = numbers.map(key).collect();
         for key in &keys {
             let set = placement::key_set(key, options.key_sets);
-            if held[usize::from(set.0)] {
+            if held.contains(&set) {
                 missed.keys += 1;
                 missed.bytes += (KEY_BYTES + options.value) as u64;
             }
         }
         let writes = keys.into_iter().map(|key| Operation::Put { key, value: value.clone() });
-        for answer in block_on(session.batch(writes.collect())) {
-            answer?;
-        }
+        run_batch(&session, writes)?;
         number += BATCH_SIZE;
         due += every;
         std::thread::sleep(Duration::from(due.since(clock::now())));
@@ -140,15 +135,11 @@ fn write(
 
 /// The amount copied to the server after its restart, according to the primaries' logs.
 fn copied(testbed: &Testbed, away: &ServerStatus) -> Result<DataVolume> {
-    let logs = testbed.cluster.directory().join("logs");
     let mut amount = DataVolume::default();
-    for log in std::fs::read_dir(&logs).context("the servers' logs")?.flatten() {
-        let text = std::fs::read_to_string(log.path()).context("a server's log")?;
-        let to = format!("copying key sets to s{}.", away.id.0);
-        for line in text.lines().filter(|it| it.contains(&to)) {
-            amount.keys += number(line, "keys=").unwrap_or(0);
-            amount.bytes += number(line, "bytes=").unwrap_or(0);
-        }
+    let to = format!("copying key sets to s{}.", away.id.0);
+    for line in logs(testbed)?.lines().filter(|it| it.contains(&to)) {
+        amount.keys += number(line, "keys=").unwrap_or(0);
+        amount.bytes += number(line, "bytes=").unwrap_or(0);
     }
     Ok(amount)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use tandem_local::command;
 
 use super::Options;
 use super::table::with_separators;
@@ -31,9 +32,7 @@ pub struct Origin {
 impl Origin {
     /// Asks the `tandem` binary, the peer and the kernel.
     pub fn detect(binary: &Path, options: &Options) -> Result<Origin> {
-        let output = Command::new(binary).arg("--version").output();
-        let output = output.with_context(|| format!("starting {}", binary.display()))?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let text = command::run(Command::new(binary).arg("--version"))?;
         // For example, "tandem 0.2.0 (abc1234)".
         let mut words = text.split_whitespace().skip(1);
         let version = words.next().context("tandem printed no version")?;

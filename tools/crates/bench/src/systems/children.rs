@@ -32,11 +32,9 @@ impl Children {
     /// # Errors
     /// The process cannot be started.
     pub fn start_piped(&self, command: &mut Command) -> Result<ChildStdout> {
-        let program = command.get_program().display().to_string();
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().with_context(|| format!("starting {program}"))?;
-        let output = child.stdout.take();
-        self.lock().push(child);
+        let pid = self.start(command.stdin(Stdio::piped()).stdout(Stdio::piped()))?;
+        let output =
+            self.lock().iter_mut().rfind(|it| it.id() == pid).and_then(|it| it.stdout.take());
         output.context("the process has no stdout")
     }
 

@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 
 use super::certificates::endpoint;
 use super::children::Children;
+use crate::harness::timing::seconds_since;
 
 /// The first argument with which this program becomes the echo process.
 pub const SUBCOMMAND: &str = "echo";
@@ -80,7 +81,7 @@ impl Echo {
         send.finish()?;
         let count = recv.read_to_end(size_of::<u64>()).await?;
         let count = u64::from_be_bytes(count.as_slice().try_into().context("a count")?);
-        Ok(count as f64 / Duration::from(clock::now().since(begun)).as_secs_f64())
+        Ok(count as f64 / seconds_since(begun))
     }
 
     /// Connections with frames of `frame_bytes`; the endpoint must outlive them.
@@ -228,19 +229,15 @@ impl Pipeline for EchoPipeline {
 
     fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         while !self.out.is_empty() {
-            match AsyncWrite::poll_write(Pin::new(&mut self.send), context, &self.out) {
-                Poll::Ready(Ok(count)) => self.out.advance(count),
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending => break,
-            }
+            let written = AsyncWrite::poll_write(Pin::new(&mut self.send), context, &self.out)?;
+            let Poll::Ready(count) = written else { break };
+            self.out.advance(count);
         }
         let before = done.len();
         loop {
             let mut buffer = ReadBuf::new(&mut self.buffer);
-            match AsyncRead::poll_read(Pin::new(&mut self.recv), context, &mut buffer) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending => break,
+            if AsyncRead::poll_read(Pin::new(&mut self.recv), context, &mut buffer)?.is_pending() {
+                break;
             }
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(anyhow!("the echo closed its stream")));

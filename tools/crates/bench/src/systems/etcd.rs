@@ -303,10 +303,7 @@ impl Pipeline for EtcdPipeline {
             return Poll::Pending;
         }
         for ended in completions.ended.drain(..) {
-            match ended {
-                Ok(ticket) => done.push(ticket),
-                Err(error) => return Poll::Ready(Err(error)),
-            }
+            done.push(ended?);
         }
         Poll::Ready(Ok(()))
     }

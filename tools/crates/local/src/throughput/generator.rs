@@ -233,6 +233,14 @@ impl SplitMix {
         ((u128::from(self.next()) * u128::from(limit)) >> 64) as u64
     }
 
+    /// `length` incompressible bytes.
+    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
+        let words = (0..length.div_ceil(8)).map(|_| self.next().to_le_bytes());
+        let mut bytes = Vec::from_iter(words).into_flattened();
+        bytes.truncate(length);
+        bytes
+    }
+
     /// A uniform number in `[0, 1)`.
     fn fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
+use tandem_local::throughput::SplitMix;
 
 use super::handshakes::AttackTarget;
 
@@ -11,7 +12,7 @@ use super::handshakes::AttackTarget;
 const BURST: u64 = 64;
 
 /// The longest datagram on a path with an MTU of 1500 bytes.
-const LENGTH_MAX: usize = 1_452;
+const LENGTH_MAX: u64 = 1_452;
 
 /// Sends `count` datagrams to `target`; returns their number.
 ///
@@ -19,7 +20,7 @@ const LENGTH_MAX: usize = 1_452;
 /// A socket cannot be opened.
 pub async fn attack(target: &AttackTarget, count: u64, bar: &ProgressBar) -> Result<u64> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("no free UDP port")?;
-    let mut random = Random(0x5eed ^ u64::from(target.address.port()));
+    let mut random = SplitMix(0x5eed ^ u64::from(target.address.port()));
     for number in 0..count {
         let datagram = garbage(&mut random, number);
         socket.send_to(&datagram, target.address).context("sending garbage")?;
@@ -33,9 +34,9 @@ pub async fn attack(target: &AttackTarget, count: u64, bar: &ProgressBar) -> Res
 }
 
 /// Random bytes, or random bytes behind the header of an Initial packet.
-fn garbage(random: &mut Random, number: u64) -> Vec<u8> {
-    let length = 1 + random.below(LENGTH_MAX);
-    let mut bytes: Vec<u8> = (0..length).map(|_| random.next() as u8).collect();
+fn garbage(random: &mut SplitMix, number: u64) -> Vec<u8> {
+    let length = 1 + random.below(LENGTH_MAX) as usize;
+    let mut bytes = random.bytes(length);
     if number.is_multiple_of(2) {
         return bytes;
     }
@@ -51,20 +52,4 @@ fn garbage(random: &mut Random, number: u64) -> Vec<u8> {
     let rest = (bytes.len() - 26) as u16;
     bytes[24..26].copy_from_slice(&(0x4000 | rest).to_be_bytes());
     bytes
-}
-
-/// A fixed sequence of pseudo-random numbers, the same in every run (xorshift64*).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32
-    }
-
-    fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit as u64) as usize
-    }
 }

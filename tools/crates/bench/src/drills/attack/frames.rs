@@ -16,15 +16,12 @@ use tandem_net::ALPN;
 use tandem_protocol::identity::NODE_NAME;
 use tandem_protocol::wire::{self, Limits};
 
-use super::AttackResults;
 use super::handshakes::{AttackKind, AttackTarget};
+use super::{AttackResults, RefusedAttempt};
 use crate::systems::certificates::{CertificateFiles, client_config};
 
 /// Deadline for the other side to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Concurrent attempts.
-const CONCURRENCY: u64 = 6;
 
 /// Sends `count` invalid frames to `target`, each on a new connection.
 ///
@@ -41,25 +38,13 @@ pub async fn attack(
     let mut endpoint = quinn::Endpoint::client(any).context("no free UDP port")?;
     endpoint.set_default_client_config(good_tls(config, target)?);
     let bytes = bytes(kind, target)?;
-    let mut results = AttackResults::default();
-    let mut done = 0;
-    while done < count {
-        let mut in_flight = tokio::task::JoinSet::new();
-        for _ in 0..CONCURRENCY.min(count - done) {
-            let connecting = endpoint.connect(target.address, NODE_NAME)?;
-            let bytes = bytes.clone();
-            in_flight.spawn_local(async move { attempt(connecting, &bytes).await });
-            done += 1;
-        }
-        while let Some(ended) = in_flight.join_next().await {
-            match ended.context("an attempt panicked")? {
-                None => results.on_accepted(),
-                Some(error) => results.on_refused(name(&error), || error.to_string()),
-            }
-            bar.inc(1);
-        }
-    }
-    Ok(results)
+    AttackResults::gather(count, bar, async || {
+        let error = attempt(endpoint.connect(target.address, NODE_NAME)?, &bytes).await;
+        anyhow::Ok(
+            error.map(|error| RefusedAttempt { name: name(&error), message: error.to_string() }),
+        )
+    })
+    .await
 }
 
 /// Sends `bytes` and finishes the stream; returns the error with which the peer closes, if it does.

@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,15 +17,11 @@ use tandem_protocol::message::{Hello, LinkPurpose};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
 use tandem_protocol::wire::{self, HelloRefusal};
-use tokio::task::JoinSet;
 
-use super::AttackResults;
+use super::{AttackResults, RefusedAttempt};
 
 /// The identity in the attacker's server certificates.
 const ATTACKER: Member = Member { server: ServerId(2), incarnation: Incarnation(1_000) };
-
-/// Concurrent attempts: few enough that an endpoint does not ask for address validation.
-const CONCURRENCY: u64 = 6;
 
 /// The kinds of invalid connections.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -172,28 +167,19 @@ pub async fn attack(
 ) -> Result<AttackResults> {
     let credentials = Arc::new(credentials(config, kind, target)?);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let endpoint = Rc::new(QuicEndpoint::bind(any, credentials, EndpointOptions::default())?);
+    let endpoint = QuicEndpoint::bind(any, credentials, EndpointOptions::default())?;
     let hello = hello(kind, target);
-    let (mut results, mut started) = (AttackResults::default(), 0);
-    let mut in_flight = JoinSet::new();
-    loop {
-        while started < count && (in_flight.len() as u64) < CONCURRENCY {
-            let (endpoint, target, hello) = (endpoint.clone(), target.clone(), hello.clone());
-            in_flight.spawn_local(async move {
-                endpoint.dial(target.address, &target.identity, hello).await
-            });
-            started += 1;
+    let attempt = async || match endpoint
+        .dial(target.address, &target.identity, hello.clone())
+        .await
+    {
+        Ok(connection) => {
+            connection.close(CloseReason::Done);
+            anyhow::Ok(None)
         }
-        let Some(ended) = in_flight.join_next().await else { return Ok(results) };
-        match ended.context("an attempt panicked")? {
-            Ok(connection) => {
-                results.on_accepted();
-                connection.close(CloseReason::Done);
-            }
-            Err(error) => results.on_refused(name(&error), || error.to_string()),
-        }
-        bar.inc(1);
-    }
+        Err(error) => Ok(Some(RefusedAttempt { name: name(&error), message: error.to_string() })),
+    };
+    AttackResults::gather(count, bar, attempt).await
 }
 
 fn hello(kind: AttackKind, target: &AttackTarget) -> Hello {
@@ -246,7 +232,7 @@ fn credentials(
         AttackKind::Expired => {
             let now = clock::wall_clock();
             let validity = Validity { not_before: now - DAY * 20, not_after: now - DAY };
-            issue_leaf(&authority(config)?, &server, validity)?
+            issue_leaf(&Authority::from_pem(ca(config)?)?, &server, validity)?
         }
         AttackKind::OtherName => misnamed(config)?,
         AttackKind::OtherCluster if target.purpose != LinkPurpose::Client => return own(&server),
@@ -268,11 +254,6 @@ fn credentials(
 const DAY: time::Duration = time::Duration::DAY;
 
 /// The cluster's own CA.
-fn authority(config: &ClusterConfig) -> Result<Authority> {
-    let pem = ca(config)?;
-    Authority::from_pem(pem)
-}
-
 fn ca(config: &ClusterConfig) -> Result<Pem> {
     let certificate = config.ca_file();
     let key = config.ca_key_file();

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use futures_util::{StreamExt, stream};
+use indicatif::ProgressBar;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_local::testbed::epochs;
@@ -44,6 +46,9 @@ impl Options {
     }
 }
 
+/// Concurrent attempts: few enough that an endpoint does not ask for address validation.
+const CONCURRENCY: usize = 6;
+
 /// Number of kinds with a handshake.
 const KINDS: u64 = 9;
 
@@ -56,14 +61,31 @@ pub struct AttackResults {
     accepted: u64,
 }
 
-impl AttackResults {
-    /// Counts an attempt that was refused with the error `name`.
-    pub fn on_refused(&mut self, name: String, message: impl FnOnce() -> String) {
-        self.errors.entry(name).or_insert_with(|| (0, message())).0 += 1;
-    }
+/// The name of the error with which an attempt was refused, and its full message.
+struct RefusedAttempt {
+    name: String,
+    message: String,
+}
 
-    pub fn on_accepted(&mut self) {
-        self.accepted += 1;
+impl AttackResults {
+    /// Makes `count` attempts. An attempt returns none if it was accepted.
+    async fn gather(
+        count: u64,
+        bar: &ProgressBar,
+        attempt: impl AsyncFn() -> Result<Option<RefusedAttempt>>,
+    ) -> Result<AttackResults> {
+        let mut results = AttackResults::default();
+        let mut attempts = stream::iter(0..count).map(|_| attempt()).buffer_unordered(CONCURRENCY);
+        while let Some(ended) = attempts.next().await {
+            match ended? {
+                None => results.accepted += 1,
+                Some(RefusedAttempt { name, message }) => {
+                    results.errors.entry(name).or_insert((0, message)).0 += 1
+                }
+            }
+            bar.inc(1);
+        }
+        Ok(results)
     }
 
     fn count(&self) -> u64 {

@@ -12,6 +12,7 @@ use tandem_os::clock;
 use tandem_protocol::time::Span;
 
 use crate::harness::fixture::{Fixture, busiest_server};
+use crate::harness::options::seconds;
 use crate::harness::{BenchContext, Report};
 
 /// The interval between two client starts during the outage.
@@ -22,8 +23,8 @@ const CLIENT_INTERVAL: Duration = Duration::from_secs(5);
 #[command(alias = "absence")]
 pub struct Options {
     /// Duration of the metaserver outage.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
-    seconds: u16,
+    #[arg(long, default_value = "60", value_parser = seconds())]
+    seconds: Duration,
     /// Initial clients, each with a writer and a reader. More clients join during the outage.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
@@ -33,11 +34,7 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(180) + self.length()
-    }
-
-    fn length(&self) -> Duration {
-        Duration::from_secs(self.seconds.into())
+        Duration::from_secs(180) + self.seconds
     }
 }
 
@@ -50,9 +47,9 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let _ = load.take_slowest();
     testbed.cluster.kill(Role::Meta)?;
     let begun = clock::now();
-    let bar = bar(&bench.name, options.seconds.into())?;
+    let bar = bar(&bench.name, options.seconds.as_secs())?;
     let (mut joined, mut join_max) = (0_u32, Span::ZERO);
-    while clock::now().since(begun) < Span::from(options.length()) {
+    while clock::now().since(begun) < Span::from(options.seconds) {
         let started = clock::now();
         let client = testbed.connect()?;
         let session = client.session().with_timeout(Duration::from_secs(10));
@@ -62,7 +59,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
         join_max = join_max.max(wait);
         load.join(&client, &format!("joined-{joined}"), 1);
         joined += 1;
-        let left = Span::from(options.length()).0.saturating_sub(clock::now().since(begun).0);
+        let left = Span::from(options.seconds).0.saturating_sub(clock::now().since(begun).0);
         std::thread::sleep(CLIENT_INTERVAL.min(Duration::from_nanos(left)));
         bar.set_position(clock::now().since(begun).as_millis() / 1_000);
         load.check()?;
@@ -101,7 +98,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     testbed.until_recovered(member(victim))?;
     let recovered = clock::now().since(begun);
     let tally = load.finish(&testbed.client)?;
-    report.metric("seconds", options.seconds);
+    report.metric("seconds", options.seconds.as_secs());
     report.metric("reads", tally.reads);
     report.metric("writes", tally.writes);
     report.metric("clients_joined", joined);

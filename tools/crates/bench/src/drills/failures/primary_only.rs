@@ -1,6 +1,6 @@
 //! Kills servers under primary-only writes: the cluster must identify every lost write.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -11,6 +11,7 @@ use tandem_local::{ClusterSpec, bar, wait};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::Position;
 
+use crate::harness::background::{StopSignal, alongside};
 use crate::harness::{BenchContext, Report};
 
 /// Writes in one batch, and the batches before each kill.
@@ -34,37 +35,26 @@ impl Options {
     }
 }
 
-/// The state that the drill shares with its writer.
-#[derive(Default)]
-struct WriterState {
-    batches: AtomicU64,
-    is_over: AtomicBool,
-}
-
 /// # Errors
 /// The cluster does not recover, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
-    let mut testbed =
-        bench.start(&ClusterSpec { durable: false, spawn: false, ..ClusterSpec::default() })?;
+    let mut testbed = bench.start(&ClusterSpec { spawn: false, ..ClusterSpec::in_memory() })?;
     let reader = testbed.client.session();
     let writer = testbed.client.session().with_writes(WriteTo::Primary);
     let progress = bar("kills", options.kills.into())?;
     let (mut answered, mut absent, mut wrong) = (0_u64, 0_u64, Vec::new());
     for round in 0..usize::from(options.kills) {
         let servers = testbed.until_healthy()?.servers;
-        let (victim, writing) = (&servers[round % servers.len()], WriterState::default());
-        let written = std::thread::scope(|scope| {
-            let written = scope.spawn(|| write(&writer, round, &writing));
-            let begun = wait::until("writes", HEALTH_TIMEOUT, || {
-                match writing.batches.load(Ordering::Relaxed) {
-                    BATCHES.. => Ok(()),
-                    count => Err(format!("{count} batches")),
-                }
-            });
-            let killed = begun.and_then(|()| testbed.kill(victim));
-            writing.is_over.store(true, Ordering::Relaxed);
-            killed.and(written.join().expect("it does not panic"))
-        })?;
+        let victim = &servers[round % servers.len()];
+        let batches = AtomicU64::new(0);
+        let kill = || {
+            wait::until("writes", HEALTH_TIMEOUT, || match batches.load(Ordering::Relaxed) {
+                BATCHES.. => Ok(()),
+                count => Err(format!("{count} batches")),
+            })?;
+            testbed.kill(victim)
+        };
+        let (written, ()) = alongside(|stop| write(&writer, round, &batches, stop), kill)?;
         testbed.cluster.start_server(victim.id)?;
         testbed.until_recovered(member(victim))?;
         testbed.until_healthy()?;
@@ -106,11 +96,12 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
 fn write(
     session: &Session,
     round: usize,
-    writing: &WriterState,
+    batches: &AtomicU64,
+    stop: &StopSignal,
 ) -> Result<Vec<(String, Position)>> {
     let mut written = Vec::new();
-    while !writing.is_over.load(Ordering::Relaxed) {
-        let batch = writing.batches.fetch_add(1, Ordering::Relaxed);
+    while !stop.is_set() {
+        let batch = batches.fetch_add(1, Ordering::Relaxed);
         let keys: Vec<String> = (0..BATCH_SIZE).map(|it| format!("{round}-{batch}-{it}")).collect();
         let put =
             |key: &String| Operation::Put { key: key.clone().into(), value: VALUE[..].into() };

@@ -1,6 +1,5 @@
 //! Enqueues and drains a backlog of jobs that is many times the servers' memory budget.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -8,6 +7,7 @@ use clap::{Args, value_parser};
 use redis_protocol::resp2::types::OwnedFrame;
 use serde_json::json;
 use tandem_local::stats::ms;
+use tandem_local::throughput::SplitMix;
 use tandem_local::{CLIENT, ClusterSpec, Sidecar};
 use tandem_os::clock;
 
@@ -42,12 +42,7 @@ impl Options {
 
     /// The content is pseudo-random, so that the store cannot compress it.
     fn job(&self, number: usize) -> Vec<u8> {
-        let word =
-            |index: usize| BuildHasherDefault::<DefaultHasher>::new().hash_one((number, index));
-        let words = (0..self.job_bytes.div_ceil(8) as usize).map(|it| word(it).to_le_bytes());
-        let mut job = Vec::from_iter(words).into_flattened();
-        job.truncate(self.job_bytes as usize);
-        job
+        SplitMix(number as u64).bytes(self.job_bytes as usize)
     }
 }
 

@@ -1,7 +1,6 @@
 //! The cluster of one size: its data, the checks of that data, and its figures.
 
 use std::io::BufWriter;
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +8,7 @@ use futures_util::future::try_join_all;
 use tandem_client::block_on;
 use tandem_local::stats::{hundredth, ms};
 use tandem_local::throughput::{self, KEY_BYTES};
-use tandem_local::{CLIENT, ClusterSpec, Testbed, on_this_thread, wait};
+use tandem_local::{CLIENT, ClusterSpec, Testbed, command, on_this_thread, wait};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -19,6 +18,7 @@ use super::step_timeout;
 use super::table::{Column, Figure};
 use crate::harness::BenchContext;
 use crate::harness::cpu::percent_during;
+use crate::harness::timing::timed;
 
 pub const KEY_SETS: u16 = 64;
 
@@ -87,21 +87,10 @@ impl LoadedCluster {
 
     /// Pipes the data set into `tandem import`.
     pub fn import(&mut self, shuffle: bool) -> Result<()> {
-        let mut command = self.testbed.cluster.client(CLIENT);
-        command.args(["import", "-"]).stdin(Stdio::piped());
-        let begun = clock::now();
-        let mut import = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-        let input = BufWriter::with_capacity(1 << 16, import.stdin.take().context("a pipe")?);
+        let mut import = self.testbed.cluster.client(CLIENT);
         let data = &self.data;
-        let (written, output) = std::thread::scope(|scope| {
-            let writer = scope.spawn(|| data.write_tsv(shuffle, input));
-            let output = import.wait_with_output();
-            (writer.join().expect("writing does not panic"), output)
-        });
-        let (took, output) = (clock::now().since(begun), output?);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "tandem import: {}: {stderr}", output.status);
-        written.context("writing to tandem import")?;
+        let write = |input| data.write_tsv(shuffle, BufWriter::with_capacity(1 << 16, input));
+        let took = timed(|| command::run_with_input(import.args(["import", "-"]), write))?;
         self.record_seconds("import", "`import`", took);
         let rate = (self.data.keys as f64 * 1e3 / ms(took)).round();
         self.record("import_keys_per_s", "`import` (keys per second)", rate);
@@ -111,12 +100,10 @@ impl LoadedCluster {
     /// Runs `tandem count`, checks that it is exact, and returns its duration.
     pub fn count(&self) -> Result<Span> {
         let begun = clock::now();
-        let output = self.testbed.cluster.client(CLIENT).arg("count").output()?;
+        let printed = command::run(self.testbed.cluster.client(CLIENT).arg("count"))?;
         let took = clock::now().since(begun);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "tandem count: {}: {stderr}", output.status);
-        let counted = String::from_utf8_lossy(&output.stdout);
-        let (counted, keys) = (counted.trim(), self.data.keys);
+        let counted = printed.trim();
+        let keys = self.data.keys;
         ensure!(counted == keys.to_string(), "tandem count printed {counted} for {keys} keys");
         Ok(took)
     }

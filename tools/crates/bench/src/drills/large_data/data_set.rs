@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use tandem_local::throughput;
+use tandem_local::throughput::{self, SplitMix};
 
 pub const KEYS_MAX: u64 = 1_000_000_000;
 
@@ -24,12 +24,9 @@ pub struct DataSet {
 
 impl DataSet {
     pub fn new(keys: u64, value_bytes: usize) -> DataSet {
-        let mut random = 0_u64;
-        let letters = std::iter::repeat_with(|| {
-            // Knuth's linear congruential generator.
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            ALPHABET[(random >> 32) as usize % ALPHABET.len()]
-        });
+        let mut random = SplitMix(0);
+        let letters =
+            std::iter::repeat_with(|| ALPHABET[random.below(ALPHABET.len() as u64) as usize]);
         DataSet { keys, value_bytes, text: letters.take(VALUES as usize + value_bytes).collect() }
     }
 

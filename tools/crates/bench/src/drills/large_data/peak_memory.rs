@@ -5,19 +5,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tandem_local::{Cluster, Process, Role};
+use tandem_local::{Cluster, Process, Role, anonymous_rss};
+
+use crate::harness::background::Background;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A sampling thread, which ends when this is dropped.
 pub struct PeakMemory {
-    _stop: Sender<()>,
-    thread: JoinHandle<Result<()>>,
+    thread: Background<()>,
     peak: Arc<AtomicU64>,
 }
 
@@ -25,10 +24,9 @@ impl PeakMemory {
     pub fn start(cluster: &Cluster) -> PeakMemory {
         let config: PathBuf = cluster.config().path().to_owned();
         let servers = cluster.config().servers().len();
-        let (stop, stopped) = mpsc::channel();
         let peak = Arc::new(AtomicU64::new(0));
         let shared = peak.clone();
-        let thread = std::thread::spawn(move || {
+        let thread = Background::start(move |stop| {
             let mut processes = Vec::new();
             loop {
                 // Listing all processes is too slow for every sample.
@@ -36,12 +34,12 @@ impl PeakMemory {
                     processes = Process::all(&config)?;
                 }
                 processes.retain(|it| sample(it, &shared));
-                if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                if stop.is_set_within(INTERVAL) {
                     return Ok(());
                 }
             }
         });
-        PeakMemory { _stop: stop, thread, peak }
+        PeakMemory { thread, peak }
     }
 
     /// The highest anonymous RSS of any server since the last call, in bytes.
@@ -57,16 +55,7 @@ impl PeakMemory {
 /// Returns whether `process` is a running server.
 fn sample(process: &Process, peak: &AtomicU64) -> bool {
     let Role::Server(_) = process.role else { return false };
-    let Some(bytes) = anonymous_rss(process.pid) else { return false };
+    let Ok(bytes) = anonymous_rss(process.pid.unsigned_abs()) else { return false };
     peak.fetch_max(bytes, Ordering::Relaxed);
     true
-}
-
-/// The resident bytes of a process that no file backs, which excludes the page cache. `None` if the
-/// process has exited.
-fn anonymous_rss(pid: i32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|it| it.strip_prefix("RssAnon:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib << 10)
 }

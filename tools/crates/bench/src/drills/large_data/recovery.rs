@@ -17,8 +17,8 @@ use tandem_protocol::types::ServerId;
 use super::cluster::{KEY_SETS, LoadedCluster, REQUEST_TIMEOUT};
 use super::step_timeout;
 use crate::drills::failures::shrink::has_replica_on;
-use crate::harness::fixture::busiest_server;
-use crate::harness::fixture::run_admin;
+use crate::harness::fixture::{busiest_server, run_admin};
+use crate::harness::timing::timed;
 
 const DRAINED_SERVER: ServerId = ServerId(3);
 
@@ -51,14 +51,13 @@ pub fn restart(cluster: &mut LoadedCluster) -> Result<()> {
 /// Measures `tandem admin drain`.
 pub fn drain(cluster: &mut LoadedCluster) -> Result<()> {
     cluster.until_quiet()?;
-    let begun = clock::now();
-    admin(cluster, "drain")?;
-    cluster.record_seconds("drain", "Drain of a server", clock::now().since(begun));
+    let took = timed(|| admin(cluster, "drain"))?;
+    cluster.record_seconds("drain", "Drain of a server", took);
     Ok(())
 }
 
 /// Undoes the drain, and waits until the server has about its share of the replicas again.
-pub fn undrain(cluster: &mut LoadedCluster) -> Result<()> {
+pub fn undrain(cluster: &LoadedCluster) -> Result<()> {
     admin(cluster, "undrain")?;
     let is_balanced = |status: &Status| {
         let replicas = || status.servers.iter().map(|it| it.primary_of + it.secondary_of);
@@ -68,9 +67,9 @@ pub fn undrain(cluster: &mut LoadedCluster) -> Result<()> {
     until_healthy(cluster, is_balanced).map(drop)
 }
 
-fn admin(cluster: &mut LoadedCluster, command: &str) -> Result<()> {
+fn admin(cluster: &LoadedCluster, command: &str) -> Result<()> {
     let timeout = format!("--timeout={}s", step_timeout(cluster.data.keys).as_secs());
-    run_admin(&mut cluster.testbed, &[command, &DRAINED_SERVER.0.to_string(), &timeout], None)?;
+    run_admin(&cluster.testbed, &[command, &DRAINED_SERVER.0.to_string(), &timeout])?;
     until_healthy(cluster, |_| true).map(drop)
 }
 

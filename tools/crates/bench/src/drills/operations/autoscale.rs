@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem_client::{Operation, Session, block_on};
+use tandem_client::{Operation, Session};
 use tandem_config::KEY_SETS;
 use tandem_local::svg::{Font, Page};
 use tandem_local::{ClusterSpec, bar};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
+use crate::harness::load::run_batch;
+use crate::harness::timing::seconds_since;
 use crate::harness::{BenchContext, Report};
 
 /// The request rate of each phase, and the number of servers that must be in use at its end.
@@ -91,13 +93,11 @@ fn one_second(session: &Session, rate: u64, sent: &mut u64) -> Result<f64> {
         let numbers = *sent..*sent + rate / BATCHES_PER_SECOND;
         *sent = numbers.end;
         let put = |it| Operation::Put { key: format!("{}", it % KEYS).into(), value: "v".into() };
-        for outcome in block_on(session.batch(numbers.map(put).collect::<Vec<_>>())) {
-            outcome?;
-        }
+        run_batch(session, numbers.map(put))?;
         let next = begun + Span::from_millis(1_000 * batch / BATCHES_PER_SECOND);
         std::thread::sleep(next.since(clock::now()).into());
     }
-    Ok(rate as f64 / Duration::from(clock::now().since(begun)).as_secs_f64())
+    Ok(rate as f64 / seconds_since(begun))
 }
 
 /// Plots load and servers over time. One server on the right axis equals 2,000 requests on the

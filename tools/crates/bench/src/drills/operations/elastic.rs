@@ -1,13 +1,15 @@
 //! Drains and refills servers under load, and changes the replication factor: no request may fail.
 
+use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Args;
 use tandem_local::testbed::HEALTH_TIMEOUT;
+use tandem_local::{ADMIN, command};
 use tandem_protocol::types::ServerId;
 
-use crate::harness::fixture::{Fixture, Impact, Scale, median_and_worst, run_admin};
+use crate::harness::fixture::{Fixture, Impact, Scale, median_and_worst, server};
 use crate::harness::{BenchContext, Report, metrics};
 
 /// Drain and refill each server under load, and change the number of replicas: no request
@@ -42,14 +44,22 @@ impl Options {
 pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let plan = options.scale.plan(options.servers);
     let mut fixture = Fixture::start(bench, &plan, options.scale.clients)?;
-    let impacts = fixture.rounds(options.steps(), |fixture, (command, server)| {
+    let impacts = fixture.rounds(options.steps(), |fixture, (words, id)| {
         fixture.settle()?;
-        let victim = options.kill.then_some(ServerId(server % options.servers + 1));
+        let victim = options.kill.then_some(ServerId(id % options.servers + 1));
         let impact = fixture.measure(|testbed| {
-            run_admin(testbed, &Vec::from_iter(command.split(' ')), victim)?;
+            let mut admin = testbed.cluster.client(ADMIN);
+            admin.arg("admin").args(words.split(' ')).stdout(Stdio::null()).stderr(Stdio::piped());
+            let running = admin.spawn().context("starting an admin command")?;
+            if let Some(victim) = victim {
+                let status = testbed.status().map_err(anyhow::Error::msg)?;
+                testbed.kill(server(&status, victim)?)?;
+                testbed.cluster.start_server(victim)?;
+            }
+            command::check(&admin, &running.wait_with_output()?)?;
             testbed.until_healthy().map(drop)
         })?;
-        Ok(impact.described(&format!("admin {command}")))
+        Ok(impact.described(&format!("admin {words}")))
     })?;
     Ok(fixture.finish()?.with(metrics! {
         "steps": impacts.len(),

@@ -11,6 +11,7 @@ use tandem_local::{ClusterSpec, Testbed, bar, resident};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
+use crate::harness::load::run_batch;
 use crate::harness::{BenchContext, Report};
 
 const KEYS: u64 = 10_000;
@@ -93,9 +94,7 @@ fn run_client(testbed: &Testbed, number: u64) -> Result<()> {
                 _ => Operation::Get { key },
             }
         });
-        for outcome in block_on(session.batch(operations.collect::<Vec<_>>())) {
-            outcome.with_context(|| format!("client {number}"))?;
-        }
+        run_batch(&session, operations).with_context(|| format!("client {number}"))?;
     }
     block_on(client.close());
     Ok(())

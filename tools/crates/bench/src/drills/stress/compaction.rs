@@ -3,20 +3,23 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use tandem_client::{Client, Session, block_on};
+use futures_util::future::{join, join_all};
+use tandem_client::{Session, block_on};
 use tandem_disk::durable::runs_on_disk;
+use tandem_local::ledger::Ledger;
 use tandem_local::stats::ms;
 use tandem_local::{ClusterSpec, Testbed, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
 use crate::harness::fixture::epochs_changed;
+use crate::harness::options::seconds;
+use crate::harness::timing::seconds_since;
 use crate::harness::{BenchContext, Report};
 
 /// The highest accepted number of runs.
@@ -35,8 +38,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[command(alias = "merges")]
 pub struct Options {
     /// Duration of the write load.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
-    seconds: u16,
+    #[arg(long, default_value = "60", value_parser = seconds())]
+    seconds: Duration,
     /// `checkpoint_log` of the cluster, such as 16KiB; its default if not given.
     #[arg(long, value_name = "SIZE")]
     checkpoint_log: Option<String>,
@@ -58,26 +61,14 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(240) + self.length()
+        Duration::from_secs(240) + self.seconds
     }
-
-    fn length(&self) -> Duration {
-        Duration::from_secs(self.seconds.into())
-    }
-}
-
-/// The state of a key: the last acknowledged number, and the last one that was sent.
-#[derive(Clone, Copy, Debug, Default)]
-struct KeyState {
-    acknowledged: u64,
-    sent: u64,
 }
 
 /// The shared state of all writers.
 #[derive(Default)]
 struct WriterStats {
-    /// Indexed by writer, then by key.
-    keys: RefCell<Vec<Vec<KeyState>>>,
+    ledger: Ledger,
     count: Cell<u64>,
     longest: Cell<Span>,
     failure: RefCell<Option<String>>,
@@ -100,10 +91,10 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let folder = options.on.as_ref().map_or(bench.paths.folder.clone(), |on| on.join(&bench.name));
     let mut testbed = bench.at(&bench.paths.binary, &folder).start(&plan)?;
     let before = testbed.until_healthy()?;
-    let written = Rc::new(WriterStats::default());
+    let written = WriterStats::default();
     let begun = clock::now();
     let runs_max = write(&testbed, options, &written)?;
-    let seconds = clock::now().since(begun).0 as f64 / 1e9;
+    let seconds = seconds_since(begun);
     let status = testbed.status().map_err(anyhow::Error::msg)?;
     let changed = epochs_changed(&before, &status);
 
@@ -113,7 +104,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     testbed.cluster.start_all()?;
     testbed.until_healthy()?;
     let back = clock::now().since(cut);
-    let keys = check(&testbed.client.session().with_timeout(TIMEOUT), &written.keys.borrow())?;
+    let keys = check(&testbed.client.session().with_timeout(TIMEOUT), &written.ledger)?;
 
     let mut report = Report::default();
     report.metric("seconds", seconds.round());
@@ -136,60 +127,45 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
 }
 
 /// Writes as fast as the cluster accepts it; returns the highest number of runs of any store.
-fn write(testbed: &Testbed, options: &Options, written: &Rc<WriterStats>) -> Result<usize> {
-    let client: Client = testbed.connect()?;
-    let end = clock::now() + Span::from(options.length());
-    let fresh = vec![KeyState::default(); options.keys as usize];
-    *written.keys.borrow_mut() = vec![fresh; usize::from(options.writers)];
-    on_this_thread(async {
-        let mut writers = Vec::new();
-        for writer in 0..usize::from(options.writers) {
-            let session = client.session().with_timeout(TIMEOUT);
-            let (value, written) = (options.value as usize, written.clone());
-            writers
-                .push(tokio::task::spawn_local(run_writer(session, writer, value, written, end)));
-        }
-        let runs_max = monitor_runs(testbed, written, end).await?;
-        for writer in writers {
-            writer.await.context("a writer panicked")?;
-        }
-        Ok(runs_max)
-    })
+fn write(testbed: &Testbed, options: &Options, written: &WriterStats) -> Result<usize> {
+    let client = testbed.connect()?;
+    let end = clock::now() + Span::from(options.seconds);
+    let writers = (0..options.writers).map(|writer| {
+        run_writer(client.session().with_timeout(TIMEOUT), writer, options, written, end)
+    });
+    on_this_thread(async { join(monitor_runs(testbed, written, end), join_all(writers)).await.0 })
 }
 
 /// One writer: writes the next number to each of its keys in turn.
 async fn run_writer(
     session: Session,
-    writer: usize,
-    value: usize,
-    written: Rc<WriterStats>,
+    writer: u16,
+    options: &Options,
+    written: &WriterStats,
     end: Time,
 ) {
-    let count = written.keys.borrow()[writer].len();
-    for turn in 0.. {
+    let keys = u64::from(options.keys);
+    for turn in 0_u64.. {
         let sent = clock::now();
         if sent >= end {
             return;
         }
-        let (key, number) = (turn % count, (turn / count + 1) as u64);
-        written.keys.borrow_mut()[writer][key].sent = number;
-        let stored = session.put(name(writer, key), filled(number, value)).await;
+        let key = format!("{}-{writer}", turn % keys);
+        let number = turn / keys + 1;
+        written.ledger.on_attempt(&key, number);
+        let stored = session.put(key.clone(), filled(number, options.value as usize)).await;
         written.longest.set(written.longest.get().max(clock::now().since(sent)));
         match stored {
             Ok(_) => {
-                written.keys.borrow_mut()[writer][key].acknowledged = number;
-                written.count.set(written.count.get() + 1);
+                written.ledger.on_acknowledged(&key, number);
+                written.count.update(|count| count + 1);
             }
             Err(error) => {
-                written.failed.set(written.failed.get() + 1);
+                written.failed.update(|count| count + 1);
                 written.failure.borrow_mut().get_or_insert(error.to_string());
             }
         }
     }
-}
-
-fn name(writer: usize, key: usize) -> String {
-    format!("{key}-{writer}")
 }
 
 /// A value that consists of its repeated number.
@@ -217,7 +193,7 @@ async fn monitor_runs(testbed: &Testbed, written: &WriterStats, end: Time) -> Re
             let count = written.count.get();
             println!(
                 "  {:>5.0} s: {recent_max:>3} runs, {:>7} writes",
-                clock::now().since(begun).0 as f64 / 1e9,
+                seconds_since(begun),
                 count - printed
             );
             (runs_max, recent_max, printed) = (runs_max.max(recent_max), 0, count);
@@ -231,22 +207,13 @@ async fn monitor_runs(testbed: &Testbed, written: &WriterStats, end: Time) -> Re
 }
 
 /// Reads every key that was written; returns their number.
-fn check(session: &Session, keys: &[Vec<KeyState>]) -> Result<u64> {
-    let mut compared = 0;
-    for (writer, keys) in keys.iter().enumerate() {
-        for (key, known) in keys.iter().enumerate().filter(|(_, known)| known.sent > 0) {
-            let name = name(writer, key);
-            let read = block_on(session.get(name.clone())).with_context(|| name.clone())?;
-            let found = read.item.map_or(0, |it| number_of(&it.value));
-            let KeyState { acknowledged, sent } = *known;
-            ensure!(
-                (acknowledged..=sent).contains(&found),
-                "'{name}' has write {found}; {acknowledged} was acknowledged, {sent} sent"
-            );
-            compared += 1;
-        }
+fn check(session: &Session, ledger: &Ledger) -> Result<usize> {
+    let keys = ledger.keys();
+    for key in &keys {
+        let read = block_on(session.get(key.clone())).with_context(|| key.clone())?;
+        ledger.on_read(key, ledger.bounds(key), read.item.map_or(0, |it| number_of(&it.value)))?;
     }
-    Ok(compared)
+    Ok(keys.len())
 }
 
 fn number_of(value: &[u8]) -> u64 {

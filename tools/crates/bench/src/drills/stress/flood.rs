@@ -17,11 +17,13 @@ use tandem_local::{CLIENT, ClusterSpec, bar, on_this_thread};
 use tandem_net::{
     CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
 };
+use tandem_protocol::identity::Identity;
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::wire::{self, Frame};
-use tokio::task::spawn_local;
+use tokio::task::JoinSet;
 
 use crate::harness::fixture::{Fixture, epochs_changed};
+use crate::harness::options::seconds;
 use crate::harness::{BenchContext, Report};
 use crate::systems::certificates::endpoint;
 
@@ -39,19 +41,15 @@ const TICK: Duration = Duration::from_millis(200);
 pub struct Options {
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(2..))]
     clients: u16,
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
-    seconds: u16,
+    #[arg(long, default_value = "60", value_parser = seconds())]
+    seconds: Duration,
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
 }
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        Duration::from_secs(60) + self.length()
-    }
-
-    fn length(&self) -> Duration {
-        Duration::from_secs(self.seconds.into())
+        Duration::from_secs(60) + self.seconds
     }
 }
 
@@ -62,7 +60,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let Fixture { testbed, load, .. } = Fixture::start(bench, &plan, 2)?;
     let before = testbed.until_healthy()?;
     let _ = load.take_slowest();
-    let bar = bar("flood", options.length().as_millis() as u64)?;
+    let bar = bar("flood", options.seconds.as_millis() as u64)?;
     let counts = on_this_thread(flood(testbed.cluster.config(), options, &bar));
     bar.finish_and_clear();
     let counts = counts?;
@@ -71,7 +69,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let tally = load.finish(&testbed.client)?;
     let mut report = Report::default();
     report.metric("clients", options.clients);
-    report.metric("seconds", options.seconds);
+    report.metric("seconds", options.seconds.as_secs());
     report.metric("views_answered", counts.views.get());
     report.metric("handshakes_done", counts.handshakes.get());
     report.metric("handshakes_turned_away", counts.rejected.get());
@@ -102,11 +100,6 @@ struct FloodCounts {
     views: Cell<u64>,
     handshakes: Cell<u64>,
     rejected: Cell<u64>,
-    over: Cell<bool>,
-}
-
-fn count(cell: &Cell<u64>) {
-    cell.set(cell.get() + 1);
 }
 
 async fn flood(
@@ -120,76 +113,52 @@ async fn flood(
         .map(|_| endpoint(config, &identity, options_of_port()).map(Rc::new))
         .collect::<Result<Vec<_>>>()?;
     let counts = Rc::new(FloodCounts::default());
-    let target =
-        FloodTarget { address: config.meta().client_advertise, expected: config.meta_identity() };
-    let target = Rc::new(target);
-    let mut clients = Vec::new();
+    // Dropping the set ends the clients.
+    let mut clients = JoinSet::new();
     for number in 0..usize::from(options.clients) {
         let client = FloodClient {
             endpoint: endpoints[number % PORTS].clone(),
-            target: target.clone(),
+            address: config.meta().client_advertise,
+            expected: config.meta_identity(),
             counts: counts.clone(),
         };
-        clients.push(if number % 2 == 0 {
-            spawn_local(client.poll_views())
-        } else {
-            spawn_local(client.dial())
-        });
+        clients.spawn_local(client.run(number.is_multiple_of(2)));
     }
-    for _ in 0..options.length().as_millis() / TICK.as_millis() {
+    for _ in 0..options.seconds.as_millis() / TICK.as_millis() {
         tokio::time::sleep(TICK).await;
         bar.inc(TICK.as_millis() as u64);
     }
-    counts.over.set(true);
-    clients.iter().for_each(tokio::task::JoinHandle::abort);
     Ok(counts)
-}
-
-struct FloodTarget {
-    address: SocketAddr,
-    expected: tandem_protocol::identity::Identity,
 }
 
 /// One client of the flood.
 struct FloodClient {
     endpoint: Rc<QuicEndpoint>,
-    target: Rc<FloodTarget>,
+    address: SocketAddr,
+    expected: Identity,
     counts: Rc<FloodCounts>,
 }
 
 impl FloodClient {
-    /// Keeps a connection, and requests the view in a closed loop.
-    async fn poll_views(self) {
-        while !self.counts.over.get() {
-            let Some(connection) = self.connect().await else { continue };
+    /// Connects repeatedly. With `polls`, requests the view in a closed loop on each connection.
+    async fn run(self, polls: bool) {
+        let FloodClient { endpoint, address, expected, counts } = self;
+        loop {
+            let Ok(connection) = endpoint.dial(address, &expected, wire::client_hello(None)).await
+            else {
+                counts.rejected.update(|count| count + 1);
+                continue;
+            };
+            counts.handshakes.update(|count| count + 1);
+            if !polls {
+                connection.close(CloseReason::Done);
+                continue;
+            }
             for number in 0..REQUESTS_IN_FLIGHT {
                 request_view(&connection, number);
             }
-            let poller = ViewPoller { connection: connection.clone(), counts: self.counts.clone() };
+            let poller = ViewPoller { connection: connection.clone(), counts: counts.clone() };
             connection.run(poller).await;
-        }
-    }
-
-    /// Connects and disconnects repeatedly.
-    async fn dial(self) {
-        while !self.counts.over.get() {
-            if let Some(connection) = self.connect().await {
-                connection.close(CloseReason::Done);
-            }
-        }
-    }
-
-    async fn connect(&self) -> Option<QuicConnection> {
-        let FloodTarget { address, expected } = &*self.target;
-        match self.endpoint.dial(*address, expected, wire::client_hello(None)).await {
-            Ok(connection) => {
-                count(&self.counts.handshakes);
-                Some(connection)
-            }
-            Err(_) => {
-                count(&self.counts.rejected);
-                None
-            }
         }
     }
 }
@@ -209,7 +178,7 @@ struct ViewPoller {
 
 impl FrameHandler for ViewPoller {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        count(&self.counts.views);
+        self.counts.views.update(|count| count + 1);
         request_view(&self.connection, frame.request);
         Ok(())
     }

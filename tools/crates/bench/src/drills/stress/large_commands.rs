@@ -3,10 +3,9 @@
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use bytes::BytesMut;
 use clap::Args;
 use serde_json::json;
@@ -18,6 +17,8 @@ use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
+use crate::harness::background::{StopSignal, alongside_each};
+use crate::harness::fixture::logs;
 use crate::harness::{BenchContext, Report};
 
 const KEY_SETS: u16 = 64;
@@ -128,10 +129,11 @@ fn measure(
     request: &[u8],
     others: &mut [Connection; 3],
 ) -> Result<(String, Span, [Latencies; 3])> {
-    let is_done = AtomicBool::new(false);
-    let repeat = |connection: &mut Connection, request: Vec<u8>| -> Result<Latencies> {
+    let repeat = |(connection, request): (&mut Connection, Vec<u8>),
+                  stop: &StopSignal|
+     -> Result<Latencies> {
         let mut spans = Vec::new();
-        while spans.is_empty() || !is_done.load(Ordering::Relaxed) {
+        while spans.is_empty() || !stop.is_set() {
             let begun = clock::now();
             let reply = call(connection, &request)?;
             spans.push(clock::now().since(begun));
@@ -145,21 +147,15 @@ fn measure(
         })
     };
     let get = || encode(["GET", &key("other")]);
-    let mut requests = [get(), get(), encode(["SET", &key("written"), "value"])].into_iter();
-    std::thread::scope(|scope| {
-        let threads = others.each_mut().map(|connection| {
-            let request = requests.next().unwrap_or_default();
-            scope.spawn(move || repeat(connection, request))
-        });
+    let requests = [get(), get(), encode(["SET", &key("written"), "value"])];
+    let (found, (reply, took)) = alongside_each(others.iter_mut().zip(requests), repeat, || {
         let begun = clock::now();
-        let reply = call(client, request);
+        let reply = call(client, request)?;
         let took = clock::now().since(begun);
         std::thread::sleep(AFTERMATH);
-        is_done.store(true, Ordering::Relaxed);
-        let [same, other, set] =
-            threads.map(|it| it.join().map_err(|_| anyhow!("a reader panicked")));
-        Ok((reply?, took, [same??, other??, set??]))
-    })
+        Ok((reply, took))
+    })?;
+    Ok((reply, took, [found[0], found[1], found[2]]))
 }
 
 /// Returns the first line of the reply. Decoding a large reply would compete with the readers.
@@ -189,12 +185,7 @@ fn encode<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
 }
 
 fn alarms(testbed: &Testbed) -> Result<usize> {
-    let mut count = 0;
-    for file in std::fs::read_dir(testbed.cluster.directory().join("logs"))? {
-        let log = std::fs::read_to_string(file?.path())?;
-        count += log.lines().filter(|line| ALARMS.iter().any(|it| line.contains(it))).count();
-    }
-    Ok(count)
+    Ok(logs(testbed)?.lines().filter(|line| ALARMS.iter().any(|it| line.contains(it))).count())
 }
 
 /// All keys are in one key set.

@@ -10,6 +10,7 @@ use tandem_local::testbed::{HEALTH_TIMEOUT, epochs};
 use tandem_local::{ClusterSpec, Process, Role, Testbed, on_this_thread};
 
 use crate::harness::cpu::percent_during;
+use crate::harness::options::seconds;
 use crate::harness::{BenchContext, Report};
 
 /// The delay before a measurement, in addition to `idle_after`.
@@ -28,8 +29,8 @@ pub struct Options {
         value_parser = clap::value_parser!(u16).range(1..=4096))]
     key_sets: Vec<u16>,
     /// Duration of each measurement.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
-    seconds: u16,
+    #[arg(long, default_value = "10", value_parser = seconds())]
+    seconds: Duration,
     /// Use the memory engine instead of the durable engine.
     #[arg(long)]
     in_memory: bool,
@@ -37,11 +38,7 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        (HEALTH_TIMEOUT * 3 + self.length() * 3) * self.key_sets.len() as u32
-    }
-
-    fn length(&self) -> Duration {
-        Duration::from_secs(self.seconds.into())
+        (HEALTH_TIMEOUT * 3 + self.seconds * 3) * self.key_sets.len() as u32
     }
 }
 
@@ -89,7 +86,7 @@ async fn measure(
 ) -> Result<Vec<(Process, f64)>> {
     let measurement = async {
         tokio::time::sleep(SETTLE + Duration::from(testbed.cluster.config().idle_after())).await;
-        percent_during(testbed, options.length()).await
+        percent_during(testbed, options.seconds).await
     };
     tokio::select! {
         usage = measurement => usage,

@@ -10,14 +10,14 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tandem_client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
 use tandem_local::stats::{median, ms, tenth};
-use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, wait};
+use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, on_this_thread, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::process::open_files;
-use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::{JoinSet, spawn_local};
 
 use crate::drills::stress::partition::IsolatedNetwork;
+use crate::harness::background::{StopSignal, alongside, alongside_each};
 use crate::harness::{BenchContext, Report};
 
 /// The timeout for all clients to connect, initially and after the interruption.
@@ -135,13 +135,12 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     let back = (0..options.clients).map(|_| AtomicU64::default()).collect();
     let population = Arc::new(ClientPopulation { back, ..ClientPopulation::default() });
     let mut report = Report::default();
-    std::thread::scope(|scope| {
-        for thread in 0..options.threads {
-            let (population, settings) = (&population, &settings);
-            scope.spawn(move || clients(population, settings, options, thread));
-        }
+    let run_clients =
+        |thread: u16, _: &StopSignal| clients(&population, &settings, options, thread);
+    alongside_each(0..options.threads, run_clients, || {
         let outcome =
             interrupt(&mut testbed, network.as_ref(), &settings, options, &population, &mut report);
+        // The clients are tasks that share their threads, so they need a flag of their own.
         population.is_over.store(true, Ordering::Relaxed);
         outcome
     })?;
@@ -185,14 +184,7 @@ fn interrupt(
     for server in config.servers().iter().filter(|_| network.is_none()) {
         testbed.cluster.start_server(server.id)?;
     }
-    let is_over = AtomicBool::new(false);
-    let (back, latencies) = std::thread::scope(|scope| {
-        let newcomers = scope.spawn(|| newcomers(settings, &is_over));
-        let back = population.all_back();
-        is_over.store(true, Ordering::Relaxed);
-        let latencies = newcomers.join().expect("it does not panic");
-        anyhow::Ok((back?, latencies?))
-    })?;
+    let (latencies, back) = alongside(|stop| newcomers(settings, stop), || population.all_back())?;
     report.metric("all_back_after_ms", ms(back.since(restarted)));
     report.metric("slowest_new_client_ms", latencies.iter().copied().fold(0.0, f64::max));
     report.metric("median_new_client_ms", tenth(median(latencies)));
@@ -211,9 +203,9 @@ fn interrupt(
 }
 
 /// Starts new clients one at a time, each for one read; returns their latencies in milliseconds.
-fn newcomers(settings: &ClientOptions, is_over: &AtomicBool) -> Result<Vec<f64>> {
+fn newcomers(settings: &ClientOptions, stop: &StopSignal) -> Result<Vec<f64>> {
     let mut latencies = Vec::new();
-    while !is_over.load(Ordering::Relaxed) {
+    while !stop.is_set() {
         let begun = clock::now();
         let client = Client::connect(settings.clone())?;
         block_on(client.session().get("newcomer")).context("a new client's read")?;
@@ -229,9 +221,8 @@ fn clients(
     settings: &ClientOptions,
     options: &Options,
     thread: u16,
-) {
-    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
-    runtime.expect("this machine gives a runtime").block_on(async {
+) -> Result<()> {
+    on_this_thread(async {
         let mut all = JoinSet::new();
         let settings = ClientOptions { connections: options.sessions, ..settings.clone() };
         let numbers = usize::from(thread)..usize::from(options.clients);
@@ -249,9 +240,10 @@ fn clients(
             }
         }
         while let Some(ended) = all.join_next().await {
-            ended.expect("a client does not panic");
+            ended.context("a client panicked")?;
         }
-    });
+        Ok(())
+    })
 }
 
 /// Writes and reads alternately.

@@ -8,24 +8,24 @@ mod latency;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{JoinHandle, spawn};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use tandem_client::{Client, ClientOptions, Operation, WatchEvent, WatchFrom, block_on};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{CLIENT, ClusterSpec, Testbed, bar, on_this_thread};
+use tandem_local::{CLIENT, Testbed, bar, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::fixture::Scale;
-use crate::harness::fixture::run_admin;
-use crate::harness::{BenchContext, Report};
+use crate::harness::background::Background;
+use crate::harness::fixture::{Scale, run_admin};
+use crate::harness::timing::seconds_since;
+use crate::harness::{BenchContext, Report, in_memory};
 
 /// The number of counters. Each has at most one write in flight.
 const KEYS: usize = 20_000;
@@ -70,9 +70,6 @@ impl Options {
 /// The state that the writer and the watch share.
 #[derive(Default)]
 struct WatchProgress {
-    stop: AtomicBool,
-    /// The writer has finished.
-    is_over: AtomicBool,
     written: AtomicU64,
     delivered: AtomicU64,
     watches: AtomicU64,
@@ -84,9 +81,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     if options.latency {
         return latency::run(bench, options.scale.key_sets, options.rounds);
     }
-    let plan =
-        ClusterSpec { key_sets: options.scale.key_sets, durable: false, ..ClusterSpec::default() };
-    let mut testbed = bench.start(&plan)?;
+    let mut testbed = bench.start(&in_memory(options.scale.key_sets, true))?;
     let shared = Arc::new(WatchProgress::default());
     let watching = watch(&testbed, &shared)?;
     let writing = write(testbed.connect()?, u64::from(options.rate), &shared);
@@ -97,7 +92,10 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     for round in 1..=options.rounds {
         let status = testbed.until_healthy()?;
         if watching.is_finished() || writing.is_finished() {
-            bail!(ended(watching, writing));
+            // Neither ends by itself unless it has failed.
+            let failed = if writing.is_finished() { writing } else { watching };
+            failed.finish()?;
+            bail!("the writer or the watch has ended early");
         }
         let leading = status.servers.iter().filter(|it| it.primary_of > 0);
         let since = |it: &&ServerStatus| started.get(&it.id).copied();
@@ -110,17 +108,17 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
         testbed.until_rejoined(victim, HEALTH_TIMEOUT)?;
         if round % 5 == 0 {
             let command = if round % 10 == 5 { "drain" } else { "undrain" };
-            run_admin(&mut testbed, &[command, "1"], None)?;
+            run_admin(&testbed, &[command, "1"])?;
             drains += 1;
         }
         bar.inc(1);
     }
     testbed.until_healthy()?;
     bar.finish_and_clear();
-    shared.stop.store(true, Ordering::Relaxed);
-    let seconds = clock::now().since(begun).0 as f64 / 1e9;
-    let written = writing.join().map_err(|_| anyhow!("the writer panicked"))??;
-    let delivered = watching.join().map_err(|_| anyhow!("the watch panicked"))??;
+    let seconds = seconds_since(begun);
+    // The writer finishes first, so that the watch knows how many changes to wait for.
+    let written = writing.finish()?;
+    let delivered = watching.finish()?;
     let missing =
         written.iter().zip(&delivered).filter(|(written, delivered)| written != delivered).count();
     let changes = written.iter().sum::<u64>();
@@ -138,28 +136,17 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     Ok(report)
 }
 
-type Counting = JoinHandle<Result<Vec<u64>>>;
-
-/// Describes why the writer or the watch stopped early.
-fn ended(watching: Counting, writing: Counting) -> String {
-    let ended = [("the watch", watching), ("the writer", writing)];
-    let reasons = ended.into_iter().filter(|(_, it)| it.is_finished()).map(|(name, it)| {
-        format!("{name} ended: {:?}", it.join().map(|it| it.map(|_| "without a reason")))
-    });
-    reasons.collect::<Vec<_>>().join("; ")
-}
-
 /// Increments all counters at `rate`; returns the final value of each.
-fn write(client: Client, rate: u64, shared: &Arc<WatchProgress>) -> Counting {
+fn write(client: Client, rate: u64, shared: &Arc<WatchProgress>) -> Background<Vec<u64>> {
     let shared = shared.clone();
-    spawn(move || {
+    Background::start(move |stop| {
         on_this_thread(async {
             let mut pipeline = client.session().with_timeout(WRITE_TIMEOUT).pipeline();
             let mut counts = vec![0_u64; KEYS];
             let mut idle: VecDeque<usize> = (0..KEYS).collect();
             let (begun, mut ended) = (clock::now(), Vec::new());
             loop {
-                let is_over = shared.stop.load(Ordering::Relaxed);
+                let is_over = stop.is_set();
                 let due = clock::now().since(begun).0 * rate / 1_000_000_000;
                 let done = shared.written.load(Ordering::Relaxed);
                 let more = due.saturating_sub(done + pipeline.in_flight() as u64) as usize;
@@ -173,7 +160,6 @@ fn write(client: Client, rate: u64, shared: &Arc<WatchProgress>) -> Counting {
                 }
                 if pipeline.in_flight() == 0 {
                     if is_over {
-                        shared.is_over.store(true, Ordering::Relaxed);
                         client.close().await;
                         return Ok(counts);
                     }
@@ -197,12 +183,12 @@ fn name(key: usize) -> String {
 }
 
 /// Watches all counters until every write is delivered; returns the final value of each.
-fn watch(testbed: &Testbed, shared: &Arc<WatchProgress>) -> Result<Counting> {
+fn watch(testbed: &Testbed, shared: &Arc<WatchProgress>) -> Result<Background<Vec<u64>>> {
     let mut client = testbed.connect()?;
     let mut watch = client.session().watch("count/", WatchFrom::Now);
     block_on(watch.ready())?;
     let (shared, config) = (shared.clone(), testbed.cluster.config().clone());
-    Ok(spawn(move || {
+    Ok(Background::start(move |stop| {
         on_this_thread(async {
             let mut counts = vec![0_u64; KEYS];
             loop {
@@ -215,8 +201,7 @@ fn watch(testbed: &Testbed, shared: &Arc<WatchProgress>) -> Result<Counting> {
                     watch = client.session().watch("count/", from);
                 }
                 let Ok(event) = timeout(Duration::from_millis(100), watch.next()).await else {
-                    let is_over = shared.is_over.load(Ordering::Relaxed);
-                    if is_over && delivered >= shared.written.load(Ordering::Relaxed) {
+                    if stop.is_set() && delivered >= shared.written.load(Ordering::Relaxed) {
                         client.close().await;
                         return Ok(counts);
                     }

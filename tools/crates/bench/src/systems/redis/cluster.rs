@@ -126,9 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pipeline for ClusterPipeline<S> {
     fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         // A shard reads until its stream is pending, so it wakes this task even if it was ready.
         for shard in self.shards.iter_mut().filter(|it| !it.is_idle()) {
-            if let Poll::Ready(Err(error)) = shard.poll(context, &mut self.completed) {
-                return Poll::Ready(Err(error));
-            }
+            let _ = shard.poll(context, &mut self.completed)?;
         }
         if self.completed.is_empty() || !self.shards.iter().all(RedisPipeline::is_idle) {
             return Poll::Pending;

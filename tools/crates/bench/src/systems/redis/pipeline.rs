@@ -67,19 +67,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pipeline for RedisPipeline<S> {
             resp::encode(&mut self.out, &["WAIT", "1", WAIT_MS]);
             self.pending.push_back(PendingCommand::Replica);
         }
-        if let Poll::Ready(Err(error)) = self.write(context) {
-            return Poll::Ready(Err(error));
-        }
+        // Replies are read even while a write is pending.
+        let _ = self.write(context)?;
         let before = done.len();
-        loop {
-            match self.read(context) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => break,
-            }
-            if let Err(error) = self.take_replies(done) {
-                return Poll::Ready(Err(error));
-            }
+        while self.read(context)?.is_ready() {
+            self.take_replies(done)?;
         }
         if done.len() > before { Poll::Ready(Ok(())) } else { Poll::Pending }
     }

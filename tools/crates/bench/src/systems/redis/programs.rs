@@ -3,11 +3,11 @@
 use std::env;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::BytesMut;
-use tandem_local::resp;
+use tandem_local::{command, resp};
 
 use crate::harness::load::LoadShape;
 
@@ -121,23 +121,9 @@ fn rate_in(csv: &str) -> Option<f64> {
 
 /// Returns the standard output of a program.
 fn run(program: &Path, arguments: &str, input: &[u8]) -> Result<String> {
-    let name = program.display();
-    let mut command = Command::new(program);
-    command.args(arguments.split(' '));
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("starting {name}"))?;
-    let mut stdin = child.stdin.take().context("the process has no stdin")?;
-    // A program whose output is not being read would stop reading its input.
-    let (output, written) = std::thread::scope(|scope| {
-        let writer = scope.spawn(move || stdin.write_all(input));
-        (child.wait_with_output(), writer.join().expect("a write does not panic"))
-    });
-    let output = output.with_context(|| format!("waiting for {name}"))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{name} failed: {}", errors.lines().last().unwrap_or(&text));
-    written.with_context(|| format!("writing to {name}"))?;
-    Ok(text)
+    command::run_with_input(Command::new(program).args(arguments.split(' ')), |mut stdin| {
+        stdin.write_all(input)
+    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
@@ -93,12 +92,12 @@ async fn store(data: &DemoClient, files: &Arc<[SourceFile]>) -> Result<u64> {
     let style = ProgressStyle::with_template("  store {wide_bar} {pos}/{len} {msg}")
         .context("the progress bar's own template")?;
     let bar = ProgressBar::new(files.len() as u64).with_style(style);
-    let bytes = Arc::new(AtomicU64::new(0));
-    let (data, shown, count) = (data.clone(), bar.clone(), bytes.clone());
+    let data = data.clone();
+    let shown = bar.clone();
     let put = move |file: SourceFile| {
-        let (data, shown, count) = (data.clone(), shown.clone(), count.clone());
+        let data = data.clone();
+        let shown = shown.clone();
         async move {
-            count.fetch_add(file.value.len() as u64, Ordering::Relaxed);
             data.write(file.key, file.value).await?;
             shown.inc(1);
             Ok(())
@@ -107,7 +106,7 @@ async fn store(data: &DemoClient, files: &Arc<[SourceFile]>) -> Result<u64> {
     let stored = concurrent::for_each(files.clone(), put).await;
     bar.finish_and_clear();
     stored?;
-    Ok(bytes.load(Ordering::Relaxed))
+    Ok(files.iter().map(|file| file.value.len() as u64).sum())
 }
 
 /// The server that is primary for most of the files, and their number.

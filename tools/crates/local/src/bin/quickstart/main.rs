@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use tandem_local::{Cluster, ClusterSpec};
+use tandem_local::{Cluster, ClusterSpec, on_this_thread};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The time limit of the demonstration, excluding the build.
@@ -65,12 +65,7 @@ fn stop(arguments: &Arguments) -> Result<()> {
 fn show(arguments: &Arguments) -> Result<()> {
     let mut cluster = create(&arguments.binary, &arguments.folder)?;
     println!("Running a cluster in {}", cluster.directory().display());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting a runtime")?;
-    let result = runtime.block_on(until_interrupted(&mut cluster));
-    drop(runtime);
+    let result = on_this_thread(until_interrupted(&mut cluster));
     if result.is_ok() && arguments.keep {
         cluster.keep();
         explain(arguments, &cluster);

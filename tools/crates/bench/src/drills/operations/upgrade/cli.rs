@@ -1,12 +1,22 @@
 //! Runs the client commands of a given binary, of any version, against the drill's cluster.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::wait;
+use tandem_local::{command, wait};
+
+/// A child process that is killed on drop.
+pub struct ChildGuard(pub Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// The command line of one binary.
 #[derive(Clone, Debug)]
@@ -27,13 +37,11 @@ impl Cli {
 
     /// Runs a command that must succeed. Returns its JSON document, or null if it prints nothing.
     pub fn run(&self, arguments: &[&str]) -> Result<Value> {
-        let output = self.command(arguments).output()?;
-        let message = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{arguments:?}: {}: {message}", output.status);
-        if output.stdout.is_empty() {
+        let output = command::run(&mut self.command(arguments))?;
+        if output.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&output.stdout).with_context(|| format!("output of {arguments:?}"))
+        serde_json::from_str(&output).with_context(|| format!("output of {arguments:?}"))
     }
 
     /// Runs `admin finalize-format`. A late heartbeat makes it refuse, so that refusal is retried.

@@ -3,17 +3,16 @@
 //! Their TTL is short, so they keep both only if their renewals keep working.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{JoinHandle, spawn};
+use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use tandem_client::{Session, block_on};
 use tandem_local::testbed::HEALTH_TIMEOUT;
 use tandem_local::wait;
 
-use super::cli::Cli;
+use super::cli::{ChildGuard, Cli};
+use crate::harness::background::Background;
 
 pub const TTL: Duration = Duration::from_secs(8);
 
@@ -32,21 +31,11 @@ impl HeldNames {
     }
 }
 
-/// A child process that is killed on drop.
-struct ChildGuard(Child);
-
-impl Drop for ChildGuard {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 enum Renewer {
     /// `tandem lock`, whose command runs until its input ends, and `tandem lease keep-alive`.
     Commands { cli: Cli, lock: ChildGuard, keep_alive: ChildGuard },
-    /// A thread that renews both until `stop` is dropped, and then releases them.
-    Library { stop: mpsc::Sender<()>, thread: JoinHandle<Result<()>> },
+    /// A thread that renews both until it is stopped, and then releases them.
+    Library(Background<()>),
 }
 
 /// A running holder.
@@ -85,16 +74,16 @@ impl Holder {
         for key in names.keys.clone() {
             ensure!(block_on(lease.put(key, "value"))?, "the new lease has expired");
         }
-        let (token, (stop, stopped)) = (lock.token(), mpsc::channel());
-        let thread = spawn(move || {
-            while stopped.recv_timeout(TTL / 8) == Err(RecvTimeoutError::Timeout) {
+        let token = lock.token();
+        let thread = Background::start(move |stop| {
+            while !stop.is_set_within(TTL / 8) {
                 ensure!(block_on(lock.renew())?, "the lock was lost");
                 ensure!(block_on(lease.keep_alive())?, "the lease has expired");
             }
             block_on(lock.release())?;
             Ok(block_on(lease.revoke())?)
         });
-        Ok(Holder { names, token, renewer: Renewer::Library { stop, thread } })
+        Ok(Holder { names, token, renewer: Renewer::Library(thread) })
     }
 
     /// Checks that the holder still renews, that it excludes a contender, and that its keys exist.
@@ -104,7 +93,7 @@ impl Holder {
             Renewer::Commands { lock, keep_alive, .. } => {
                 lock.0.try_wait()?.is_some() || keep_alive.0.try_wait()?.is_some()
             }
-            Renewer::Library { thread, .. } => thread.is_finished(),
+            Renewer::Library(thread) => thread.is_finished(),
         };
         ensure!(!has_ended, "{lease} has stopped renewing its lock or its lease");
         let contender = block_on(session.try_lock(name.clone(), "contender", TTL))?;
@@ -126,10 +115,7 @@ impl Holder {
                 drop(keep_alive);
                 cli.run(&["lease", "revoke", &names.lease])?;
             }
-            Renewer::Library { stop, thread } => {
-                drop(stop);
-                thread.join().map_err(|_| anyhow!("a thread panicked"))?.context(names.lease)?;
-            }
+            Renewer::Library(thread) => thread.finish().context(names.lease)?,
         }
         for key in names.keys {
             ensure!(block_on(session.get(key.clone()))?.item.is_none(), "{key} outlives its lease");

@@ -28,7 +28,6 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 
 use self::cli::{Cli, has_command};
-use self::cross_shard::CrossShardLoad;
 use self::holders::Holder;
 use self::stored::StoredKeys;
 use self::transactional_load::{TransactionalLoad, Writer};
@@ -96,7 +95,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     }
     drill.add_clients("new-commands", &new, Writer::Commands)?;
     drill.add_clients("new-library", &new, Writer::Library)?;
-    let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
+    let cross_shard = cross_shard::start(drill.testbed.connect()?.session());
     drill.rolling_restart("upgrade", &new)?;
     if old != new {
         drill.rolling_restart("rollback", &old)?;

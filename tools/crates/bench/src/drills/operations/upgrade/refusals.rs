@@ -15,7 +15,8 @@ const SERVER: ServerId = ServerId(1);
 pub fn check(testbed: &mut Testbed, old: &Path, new: &Path) -> Result<()> {
     for (role, name) in [(Role::Server(SERVER), "server-1"), (Role::Meta, "meta")] {
         testbed.stop(role)?;
-        start(testbed, role, new)?;
+        testbed.cluster.set_binary(new);
+        testbed.cluster.start_role(role)?;
         wait::until("the exit of the new process", HEALTH_TIMEOUT, || {
             testbed.cluster.has_exited(role).then_some(()).ok_or_else(|| "it runs".to_owned())
         })?;
@@ -25,16 +26,9 @@ pub fn check(testbed: &mut Testbed, old: &Path, new: &Path) -> Result<()> {
         let refusal = log.lines().rfind(|line| line.contains("tandem admin finalize-format"));
         ensure!(!status.success() && refusal.is_some(), "{name} ended with {status}:\n{log}");
         println!("  too early  {name}: {}", refusal.unwrap_or_default());
-        start(testbed, role, old)?;
+        testbed.cluster.set_binary(old);
+        testbed.cluster.start_role(role)?;
         testbed.until_healthy()?;
     }
     Ok(())
-}
-
-fn start(testbed: &mut Testbed, role: Role, binary: &Path) -> Result<()> {
-    testbed.cluster.set_binary(binary);
-    match role {
-        Role::Server(id) => testbed.cluster.start_server(id),
-        Role::Meta | Role::Standby(_) | Role::Client => testbed.cluster.start_meta(),
-    }
 }

@@ -7,6 +7,8 @@ use tandem_client::{Operation, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
+use crate::harness::load::run_batch;
+
 pub const KEYS: u32 = 10_000;
 const VALUE_BYTES: usize = 1_000;
 
@@ -35,8 +37,7 @@ impl StoredKeys {
             }
         };
         for part in 0..KEYS / 500 {
-            let stored = block_on(session.batch((part * 500..(part + 1) * 500).map(put).collect()));
-            stored.into_iter().collect::<Result<Vec<_>, _>>().context("storing data")?;
+            run_batch(session, (part * 500..(part + 1) * 500).map(put)).context("storing data")?;
         }
         Ok(StoredKeys { started, finished: clock::now() })
     }

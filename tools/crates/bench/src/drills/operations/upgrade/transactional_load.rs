@@ -5,10 +5,9 @@
 //! workload, so it also tests a client of one version against servers of another.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{JoinHandle, spawn};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -16,7 +15,8 @@ use serde_json::{Value, json};
 use tandem_client::{Client, Commit, Key, Session, Ttl, block_on};
 use tandem_local::wait;
 
-use super::cli::Cli;
+use super::cli::{ChildGuard, Cli};
+use crate::harness::background::Background;
 
 /// How long to wait for the workload or its watch to make progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +32,6 @@ pub enum Writer {
 
 #[derive(Default)]
 struct Progress {
-    stop: AtomicBool,
     committed: AtomicU64,
     watch_events: AtomicU64,
 }
@@ -41,9 +40,9 @@ struct Progress {
 pub struct TransactionalLoad {
     name: &'static str,
     progress: Arc<Progress>,
-    watch: Child,
+    _watch: ChildGuard,
     /// The watch's reader and the writer. Neither exits by itself unless it fails.
-    threads: Vec<JoinHandle<Result<()>>>,
+    threads: Vec<Background<()>>,
 }
 
 impl TransactionalLoad {
@@ -53,21 +52,25 @@ impl TransactionalLoad {
         let counters = block_on(create_counters(&session, name))?;
         let prefix = format!("{name}/counter");
         let mut watch = cli.command(&["watch", "--state", "--prefix", &prefix]);
-        let mut watch = watch.stdout(Stdio::piped()).spawn()?;
-        let events = BufReader::new(watch.stdout.take().context("the watch has no output")?);
+        let mut watch = ChildGuard(watch.stdout(Stdio::piped()).spawn()?);
+        let events = BufReader::new(watch.0.stdout.take().context("the watch has no output")?);
         let progress = Arc::new(Progress::default());
         let reader = {
             let (counters, progress) = (counters.clone(), progress.clone());
-            spawn(move || check_events(events, &counters, &progress))
+            Background::start(move |_| check_events(events, &counters, &progress))
         };
-        let mut load = Self { name, progress: progress.clone(), watch, threads: vec![reader] };
+        let mut load =
+            Self { name, progress: progress.clone(), _watch: watch, threads: vec![reader] };
         load.wait_for("the initial watch events", |it| it.watch_events() == 2)?;
-        load.threads.push(spawn(move || {
-            while !progress.stop.load(Ordering::Relaxed) {
+        load.threads.push(Background::start(move |stop| {
+            while !stop.is_set() {
                 let round = progress.committed.load(Ordering::Relaxed) + 1;
                 match writer {
                     Writer::Commands => run_commands(&cli, name, &counters, round)?,
-                    Writer::Library => block_on(run_transaction(&session, &counters, round))?,
+                    Writer::Library => {
+                        let keys = counters.clone().map(Key::from);
+                        block_on(increment(&session, keys, Some(round - 1)))?;
+                    }
                 }
                 progress.committed.store(round, Ordering::Relaxed);
             }
@@ -84,7 +87,6 @@ impl TransactionalLoad {
 
     /// Stops the workload, and returns the number of transactions. The watch has delivered all.
     pub fn finish(mut self) -> Result<u64> {
-        self.progress.stop.store(true, Ordering::Relaxed);
         self.join_last()?;
         self.wait_for("the last watch events", |it| it.watch_events() == 2 * it.committed() + 2)?;
         Ok(self.committed())
@@ -100,12 +102,12 @@ impl TransactionalLoad {
 
     fn join_last(&mut self) -> Result<()> {
         let thread = self.threads.pop().context("the workload has stopped")?;
-        thread.join().map_err(|_| anyhow!("a thread panicked"))?.context(self.name)
+        thread.finish().context(self.name)
     }
 
     fn wait_for(&mut self, what: &str, is_reached: impl Fn(&Self) -> bool) -> Result<()> {
         let failed = wait::until(&format!("{}: {what}", self.name), PROGRESS_TIMEOUT, || {
-            let failed = self.threads.iter().position(JoinHandle::is_finished);
+            let failed = self.threads.iter().position(Background::is_finished);
             if failed.is_some() || is_reached(self) {
                 return Ok(failed);
             }
@@ -115,14 +117,6 @@ impl TransactionalLoad {
         self.threads.truncate(failed + 1);
         self.join_last()?;
         Err(anyhow!("{}: the watch exited", self.name))
-    }
-}
-
-impl Drop for TransactionalLoad {
-    fn drop(&mut self) {
-        self.progress.stop.store(true, Ordering::Relaxed);
-        let _ = self.watch.kill();
-        let _ = self.watch.wait();
     }
 }
 
@@ -154,11 +148,18 @@ fn run_commands(cli: &Cli, name: &str, counters: &[String; 2], round: u64) -> Re
     Ok(())
 }
 
-async fn run_transaction(session: &Session, counters: &[String; 2], round: u64) -> Result<()> {
+/// Increments `counters` in one transaction. All must be at `previous`, or absent if that is none.
+pub async fn increment(
+    session: &Session,
+    counters: impl IntoIterator<Item = Key>,
+    previous: Option<u64>,
+) -> Result<()> {
+    let round = previous.unwrap_or(0) + 1;
+    let expected = previous.map(|number| number.to_string().into());
     let mut transaction = session.transaction();
-    for key in counters.clone().map(Key::from) {
+    for key in counters {
         let found = transaction.get(key.clone()).await?;
-        ensure!(found == Some((round - 1).to_string().into()), "round {round} read {found:?}");
+        ensure!(found == expected, "round {round} read {found:?}");
         transaction.put(key, round.to_string(), Ttl::Endless).await?;
     }
     // The keys have no other writer, so a conflict means that a retry was not deduplicated.
