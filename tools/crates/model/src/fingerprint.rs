@@ -8,7 +8,7 @@
 //! Readings and deadlines differ in their phase: clocks advance in whole units, and no span of a
 //! world's timing is a multiple of any unit (see `spec`).
 
-use std::hash::Hasher;
+use std::hash::{Hash, Hasher};
 
 /// Clocks start here; all other numbers of a state machine are smaller.
 pub const CLOCK_START: u64 = 1 << 50;
@@ -49,8 +49,15 @@ impl Fingerprint {
         Fingerprint { sum: ADDEND, clock: Some(clock) }
     }
 
-    fn mix(&mut self, resignation: u64) {
-        let product = u128::from(self.sum ^ resignation) * u128::from(MULTIPLIER);
+    /// The fingerprint of a single value.
+    #[must_use]
+    pub fn of(mut self, value: &impl Hash) -> u64 {
+        value.hash(&mut self);
+        self.finish()
+    }
+
+    fn mix(&mut self, word: u64) {
+        let product = u128::from(self.sum ^ word) * u128::from(MULTIPLIER);
         let folded = (product as u64) ^ ((product >> 64) as u64);
         self.sum = folded.rotate_left(29).wrapping_add(ADDEND);
     }
@@ -78,9 +85,9 @@ impl Hasher for Fingerprint {
 
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
-            let mut resignation = [0; 8];
-            resignation[..chunk.len()].copy_from_slice(chunk);
-            self.mix(u64::from_le_bytes(resignation));
+            let mut word = [0; 8];
+            word[..chunk.len()].copy_from_slice(chunk);
+            self.mix(u64::from_le_bytes(word));
         }
     }
 

@@ -15,7 +15,6 @@ mod parallel;
 mod report;
 mod search;
 mod spec;
-mod stopwatch;
 mod transactions;
 mod world;
 mod worlds;

@@ -1,7 +1,6 @@
 //! The worlds of metaservers that commit by majority, as states of the search.
 
 use std::cell::Cell;
-use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use tandem_sim::majority::steps::{MajoritySpec, RegisterWorld, VoterStep};
@@ -41,9 +40,7 @@ impl State for SearchedWorld {
     }
 
     fn fingerprint(&self) -> u64 {
-        let mut fingerprint = Fingerprint::timeless();
-        self.world.hash(&mut fingerprint);
-        fingerprint.finish()
+        Fingerprint::timeless().of(&self.world)
     }
 
     fn violation(&self) -> Option<ModelViolation> {

@@ -9,7 +9,8 @@ use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
-use crate::stopwatch::Stopwatch;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
 
 /// A state of a world, as the search sees it.
 pub trait State: Clone {
@@ -109,7 +110,7 @@ struct Search<S> {
 /// Explores the states that are reachable from `first`.
 #[must_use]
 pub fn explore(first: &impl State, bounds: Bounds) -> SearchResult {
-    let watch = Stopwatch::start();
+    let began = clock::now();
     let mut search = Search {
         first: first.clone(),
         seen: HashSet::default(),
@@ -117,19 +118,24 @@ pub fn explore(first: &impl State, bounds: Bounds) -> SearchResult {
         steps: 0,
         depth: 0,
     };
-    let (end, counterexample) = search.run(bounds, &watch);
+    let (end, counterexample) = search.run(bounds, began);
     SearchResult {
         steps: search.steps,
         states: search.origins.len(),
         depth: search.depth,
-        took: watch.elapsed(),
+        took: elapsed(began),
         end,
         counterexample,
     }
 }
 
+/// Real time only bounds a search. The state machines get their time from their world.
+fn elapsed(since: Time) -> Duration {
+    clock::now().since(since).into()
+}
+
 impl<S: State> Search<S> {
-    fn run(&mut self, bounds: Bounds, watch: &Stopwatch) -> (SearchEnd, Option<Counterexample>) {
+    fn run(&mut self, bounds: Bounds, began: Time) -> (SearchEnd, Option<Counterexample>) {
         let first = self.first.clone();
         self.seen.insert(first.fingerprint());
         self.origins.push((0, 0));
@@ -143,7 +149,7 @@ impl<S: State> Search<S> {
                 if self.origins.len() >= bounds.states_max {
                     return (SearchEnd::StatesBound, None);
                 }
-                if self.steps.is_multiple_of(64) && watch.elapsed() >= bounds.time_max {
+                if self.steps.is_multiple_of(64) && elapsed(began) >= bounds.time_max {
                     return (SearchEnd::TimeBound, None);
                 }
                 if let Some(broken) = self.expand(origin, &world, &mut next) {

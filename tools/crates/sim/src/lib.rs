@@ -29,6 +29,7 @@ pub mod clients;
 pub mod faults;
 pub mod invariants;
 pub mod majority;
+mod named_enum;
 pub mod network;
 pub mod oracle;
 pub mod random;

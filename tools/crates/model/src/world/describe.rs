@@ -1,7 +1,7 @@
 //! Actions as text, for a counterexample.
 
 use tandem_protocol::message::{PeerMessage, ToServer};
-use tandem_protocol::types::{Configuration, Member};
+use tandem_protocol::types::{Configuration, LinkId, Member};
 use tandem_sim::network::Side;
 
 use super::ModelWorld;
@@ -65,12 +65,7 @@ fn message(it: &PeerMessage) -> String {
             format!("the history of {epoch}, with {} epochs", starts.len())
         }
         PeerMessage::Watched { .. } => "keep changes for watches".to_owned(),
-        PeerMessage::LegacyCopyChunk { .. } | PeerMessage::LegacyCopyChanges { .. } => {
-            "a chunk of format 1".to_owned()
-        }
-        PeerMessage::LegacyBackfill { .. } | PeerMessage::Backfill { .. } => {
-            "what watches were told".to_owned()
-        }
+        PeerMessage::Backfill { .. } => "what watches were told".to_owned(),
         PeerMessage::Clock { now, of } => format!("it is {} by the clock of {of}", now.0),
         PeerMessage::ReadIndexRequest { sets, .. } => {
             format!("how far are {} sets committed?", sets.len())
@@ -86,6 +81,7 @@ fn message(it: &PeerMessage) -> String {
         PeerMessage::Grant { sets, .. } => {
             format!("grant for {}", epochs(sets.iter().map(|it| it.1)))
         }
+        other => format!("{other:?}"),
     }
 }
 
@@ -126,14 +122,16 @@ impl ModelWorld {
     #[must_use]
     pub fn describe(&self, action: &Action) -> String {
         let s = |server: usize| format!("s{}", server + 1);
+        let ends = |id: LinkId, side: Side| {
+            let link = self.links.iter().find(|it| it.id == id);
+            link.map(|it| (s(it.server(side)), s(it.server(side.other())))).unwrap_or_default()
+        };
         match action {
             Action::Tick => "a tick passes".to_owned(),
             Action::Wake(server) => format!("{} looks at its clock", s(*server)),
             Action::Arrive { link, to, lane } => self.describe_arrival(*link, *to, *lane),
             Action::Notice { link, side } => {
-                let link = self.links.iter().find(|it| it.id == *link);
-                let names = link.map(|it| (s(it.server(*side)), s(it.server(side.other()))));
-                let (one, other) = names.unwrap_or_default();
+                let (one, other) = ends(*link, *side);
                 format!("{one} notices that its link with {other} is gone")
             }
             Action::Connect { server, peer } => format!("{} reaches {peer}", s(*server)),
@@ -174,9 +172,7 @@ impl ModelWorld {
             Action::Beat(server) => format!("a heartbeat of {} arrives", s(*server)),
             Action::Reach(server) => format!("{} reaches the metaserver", s(*server)),
             Action::Break { link, side } => {
-                let link = self.links.iter().find(|it| it.id == *link);
-                let names = link.map(|it| (s(it.server(*side)), s(it.server(side.other()))));
-                let (one, other) = names.unwrap_or_default();
+                let (one, other) = ends(*link, *side);
                 format!("the link between {one} and {other} breaks, {one} notices")
             }
             Action::BreakControl(server) => format!("the control link of {} breaks", s(*server)),
@@ -187,12 +183,7 @@ impl ModelWorld {
         }
     }
 
-    fn describe_arrival(
-        &self,
-        link: tandem_protocol::types::LinkId,
-        to: Side,
-        lane: LaneKind,
-    ) -> String {
+    fn describe_arrival(&self, link: LinkId, to: Side, lane: LaneKind) -> String {
         let Some(link) = self.links.iter().find(|it| it.id == link) else { return String::new() };
         let inbound = link.to(to);
         let next = match lane {

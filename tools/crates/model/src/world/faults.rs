@@ -143,38 +143,7 @@ impl ModelWorld {
             PeerMessage::Ack { epoch, .. } => answers_nothing(*epoch),
             PeerMessage::Grant { sets, .. } => sets.iter().all(|it| answers_nothing(it.1)),
             PeerMessage::Fenced { configuration, .. } => configuration.epoch <= known,
-            PeerMessage::NewEpoch { .. }
-            | PeerMessage::Prepare { .. }
-            | PeerMessage::Resigned { .. }
-            | PeerMessage::RunStart { .. }
-            | PeerMessage::CopyChunk { .. }
-            | PeerMessage::ChunkStored { .. }
-            | PeerMessage::ResyncFlow { .. }
-            | PeerMessage::ResyncCancelled { .. }
-            | PeerMessage::CopyOutcomes { .. }
-            | PeerMessage::OutcomesCopied { .. }
-            | PeerMessage::ReleaseOutcomes(_)
-            | PeerMessage::CopyChanges { .. }
-            | PeerMessage::LegacyCopyChunk { .. }
-            | PeerMessage::LegacyCopyChanges { .. }
-            | PeerMessage::RunBase { .. }
-            | PeerMessage::RunExpiries { .. }
-            | PeerMessage::RunLost { .. }
-            | PeerMessage::Beacon { .. }
-            | PeerMessage::Space { .. }
-            | PeerMessage::Evict { .. }
-            | PeerMessage::Exhausted { .. }
-            | PeerMessage::Repair { .. }
-            | PeerMessage::FreeSpace { .. }
-            | PeerMessage::Behind { .. }
-            | PeerMessage::RunHolds { .. }
-            | PeerMessage::Clock { .. }
-            | PeerMessage::History { .. }
-            | PeerMessage::Watched { .. }
-            | PeerMessage::LegacyBackfill { .. }
-            | PeerMessage::Backfill { .. }
-            | PeerMessage::ReadIndexRequest { .. }
-            | PeerMessage::ReadIndex { .. } => false,
+            _ => false,
         }
     }
 

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
-use std::hash::{Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
@@ -25,7 +24,7 @@ use tandem_sim::Process;
 use tandem_sim::oracle::Fact;
 
 use super::ModelWorld;
-use crate::fingerprint::{CLOCK_START, Fingerprint, ReferenceClock};
+use crate::fingerprint::{CLOCK_START, ReferenceClock};
 use crate::search::ModelViolation;
 use crate::spec::{TICK, WorldSpec};
 use crate::world::abstract_metaserver::server_id;
@@ -91,14 +90,6 @@ impl ProductionMetaserver {
             beats: vec![None; spec.servers],
             links_made: 0,
         }
-    }
-
-    /// All times are on the metaserver's own clock; messages in flight have none.
-    #[must_use]
-    pub fn fingerprint(&self, clock: ReferenceClock) -> u64 {
-        let mut fingerprint = Fingerprint::at(clock);
-        self.hash(&mut fingerprint);
-        fingerprint.finish()
     }
 
     /// Sends a message to the metaserver.

@@ -245,7 +245,7 @@ impl ModelWorld {
             let (clock, now) = (self.clock(server), self.now(server));
             let slot = &mut self.slots[server];
             slot.fingerprint = match (&slot.node, &slot.server_disk) {
-                (Some(node), _) => node.fingerprint(clock),
+                (Some(node), _) => Fingerprint::at(clock).of(node),
                 (None, Some(server_disk)) => disk_fingerprint(server_disk),
                 (None, None) => 0,
             };
@@ -262,9 +262,7 @@ impl ModelWorld {
         self.check_logs();
         self.check_readers();
         if self.checker_fingerprint == 0 {
-            let mut fingerprint = Fingerprint::timeless();
-            self.checker.hash(&mut fingerprint);
-            self.checker_fingerprint = fingerprint.finish();
+            self.checker_fingerprint = Fingerprint::timeless().of(&self.checker);
         }
     }
 
@@ -306,7 +304,9 @@ impl ModelWorld {
             fingerprint.finish().hash(&mut sum);
         }
         self.abstract_meta.hash(&mut sum);
-        let metaserver = self.metaserver.as_ref().map(|it| it.fingerprint(self.meta_clock()));
+        // All its times are on the metaserver's own clock; messages in flight have none.
+        let metaserver =
+            self.metaserver.as_ref().map(|it| Fingerprint::at(self.meta_clock()).of(it));
         metaserver.hash(&mut sum);
         self.clients.hash(&mut sum);
         self.slow_reads.hash(&mut sum);

@@ -31,7 +31,6 @@ use tandem_store::MemoryEngine;
 
 use super::ModelWorld;
 use super::client::{READER, read};
-use crate::fingerprint::{Fingerprint, ReferenceClock};
 use crate::search::ModelViolation;
 use crate::world::abstract_metaserver::PendingChange;
 use crate::world::checker::SET;
@@ -64,14 +63,6 @@ impl Hash for ModelServer {
 }
 
 impl ModelServer {
-    /// The fingerprint of the node; all times are on this server's clock.
-    #[must_use]
-    pub fn fingerprint(&self, clock: ReferenceClock) -> u64 {
-        let mut fingerprint = Fingerprint::at(clock);
-        self.hash(&mut fingerprint);
-        fingerprint.finish()
-    }
-
     #[must_use]
     pub fn is_primary(&self) -> bool {
         self.worker.replica(SET).is_some_and(|it| it.is_primary())
@@ -283,29 +274,7 @@ impl ModelWorld {
             WorkerEffect::Log { note: WorkerEvent::Opened { set, epoch } } => {
                 self.record(&Fact::Opened { process, set, epoch });
             }
-            WorkerEffect::Log {
-                note: WorkerEvent::ProtocolViolation { .. } | WorkerEvent::Paused { .. },
-            }
-            | WorkerEffect::Log {
-                note: WorkerEvent::Resigned { .. } | WorkerEvent::Adopted { .. },
-            }
-            | WorkerEffect::Log {
-                note: WorkerEvent::ResyncStarted { .. } | WorkerEvent::ResyncEnded { .. },
-            }
-            | WorkerEffect::Log {
-                note:
-                    WorkerEvent::MetaserverIgnored { .. }
-                    | WorkerEvent::Delayed { .. }
-                    | WorkerEvent::DataInvalidated { .. }
-                    | WorkerEvent::StaleReplicaDiscarded { .. }
-                    | WorkerEvent::RangeRepaired { .. }
-                    | WorkerEvent::RepairImpossible { .. }
-                    | WorkerEvent::DamageDiscarded { .. }
-                    | WorkerEvent::ReservedKeyRenamed { .. }
-                    | WorkerEvent::ReplicaDiverged { .. }
-                    | WorkerEvent::IntentOutlivedLossEpoch { .. }
-                    | WorkerEvent::Kept { .. },
-            }
+            WorkerEffect::Log { .. }
             | WorkerEffect::AdvanceDiskGeneration { .. }
             | WorkerEffect::MayExit
             | WorkerEffect::StopDelayed { .. } => {}
@@ -336,43 +305,7 @@ impl ModelWorld {
                     Rc::make_mut(&mut self.abstract_meta).pending_resignations.insert(resignation);
                 }
             }
-            ToMeta::Register(_)
-            | ToMeta::RegisterWithDisk { .. }
-            | ToMeta::RegisterWithSets { .. }
-            | ToMeta::RegisterAfterLoss { .. }
-            | ToMeta::DiskGeneration { .. }
-            | ToMeta::StaleReplicas { .. }
-            | ToMeta::StaleReplicaKept { .. }
-            | ToMeta::Heartbeat { .. }
-            | ToMeta::ProbeAnswer { .. }
-            | ToMeta::RemovalConfirmed { .. }
-            | ToMeta::FollowerUnresponsive { .. }
-            | ToMeta::Leaving
-            | ToMeta::Left
-            | ToMeta::Space(_)
-            | ToMeta::RequestRemoval { .. }
-            | ToMeta::CopyCancelled { .. }
-            | ToMeta::StateReport(_)
-            | ToMeta::Quiesced
-            | ToMeta::Halted
-            | ToMeta::Credentials(_)
-            | ToMeta::QuotaUsage(_)
-            | ToMeta::Load(_)
-            | ToMeta::SetSizes(_)
-            | ToMeta::Transactions(_)
-            | ToMeta::Activity(_)
-            | ToMeta::Location(_)
-            | ToMeta::Process(_)
-            | ToMeta::EvictedKeys(_)
-            | ToMeta::Integrity(_)
-            | ToMeta::RepairImpossible(_)
-            | ToMeta::LostWrite { .. }
-            | ToMeta::Clock { .. }
-            | ToMeta::Sealed { .. }
-            | ToMeta::StaleReplicaLossEpoch(_)
-            | ToMeta::Idle { .. }
-            | ToMeta::Settings(_)
-            | ToMeta::SizeLimits { .. } => {}
+            _ => {}
         }
     }
 

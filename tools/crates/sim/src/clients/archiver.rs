@@ -6,20 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Command, Request, SetRevision};
+use tandem_protocol::message::SetRevision;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet};
 use tandem_session::cut::{CommitPointReader, Cut, HoldPolicy, OrderedCutFinder, TimeBounds};
-use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_session::session::SessionCallOutcome;
 use tandem_session::watch::{WatchQueryId, WatchScope, WatchStart, Watcher, WatcherEvent};
 
+use crate::ClientId;
+use crate::invariants::Invariant;
 use crate::invariants::cuts_ordered::CutsOrdered;
-use crate::invariants::{Invariant, Violation};
 use crate::oracle::OperationId;
 use crate::stats::counts::Count;
-use crate::world::node::Input;
 use crate::world::{Event, World};
-use crate::{ClientId, Node};
 
 const TIMEOUT: Span = Span::from_millis(60_000);
 
@@ -140,7 +139,10 @@ impl World {
         self.archiver = Some(archiver);
         deadline.into_iter().for_each(|deadline| self.wake_archiver(clock.when(deadline)));
         for (call, command) in queries {
-            self.submit_for_archiver(client, call, command, now + TIMEOUT);
+            // The operation may complete while it is being submitted.
+            let id = OperationId(self.next_operation());
+            self.archiver.iter_mut().for_each(|it| _ = it.calls.insert(id, call));
+            self.submit_unrecorded(client, command, now + TIMEOUT);
         }
     }
 
@@ -178,22 +180,7 @@ impl World {
     fn check_order(&mut self, count: Count, cut: &Cut) {
         self.counts.add(count, 1);
         if let Err(message) = self.row_invariants.cuts_ordered.check_cut(cut) {
-            let violation = Violation { at: self.now(), invariant: CutsOrdered::NAME, message };
-            self.violation.get_or_insert(violation);
+            self.violate(CutsOrdered::NAME, message);
         }
-    }
-
-    fn submit_for_archiver(
-        &mut self,
-        client: ClientId,
-        purpose: ArchiverCall,
-        command: Command,
-        deadline: Time,
-    ) {
-        self.operation_last += 1;
-        let (call, request) = (CallId(self.operation_last), Request::new(command));
-        self.archiver.iter_mut().for_each(|it| _ = it.calls.insert(OperationId(call.0), purpose));
-        let input = Input::Client(SessionInput::Submit { call, request, deadline });
-        self.deliver_input(Node::Client(client), self.clients[&client].running.number, input);
     }
 }

@@ -128,6 +128,25 @@ impl Machine for ClientMachine {
     }
 }
 
+const FORGOTTEN: SessionCallOutcome = SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten);
+
+/// The outcome of a call without a reply: unknown if its request was sent, and otherwise not done.
+fn timed_out(was_sent: bool) -> SessionCallOutcome {
+    let waiting = Waiting::Answer;
+    if was_sent {
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting })
+    } else {
+        SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
+    }
+}
+
+/// Dials a server, whatever its incarnation is.
+fn connect_to(server: ServerId) -> SessionEffect {
+    let peer = Member { server, incarnation: Incarnation(0) };
+    let address = crate::world::processes::address(server);
+    SessionEffect::Connect { peer, worker: WorkerId(0), address }
+}
+
 /// One operation of a pinned client.
 #[derive(Clone, Debug)]
 struct PinnedCall {
@@ -171,10 +190,6 @@ impl Pinned {
         self.server
     }
 
-    fn peer(&self) -> Member {
-        Member { server: self.server, incarnation: Incarnation(0) }
-    }
-
     fn submit(
         &mut self,
         id: CallId,
@@ -187,13 +202,8 @@ impl Pinned {
         self.calls.push(PinnedCall { id, request, deadline, number, base, sent: None });
         match self.link {
             Some(_) => self.send(self.calls.len() - 1, effects),
-            None => effects.push(self.connect()),
+            None => effects.push(connect_to(self.server)),
         }
-    }
-
-    fn connect(&self) -> SessionEffect {
-        let address = crate::world::processes::address(self.server);
-        SessionEffect::Connect { peer: self.peer(), worker: WorkerId(0), address }
     }
 
     fn send(&mut self, index: usize, effects: &mut Vec<SessionEffect>) {
@@ -232,18 +242,11 @@ impl Pinned {
                 self.send(index, effects);
             }
             Reply::Refused(refusal) => {
-                self.finish(
-                    index,
-                    SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal)),
-                    effects,
-                );
+                let outcome = SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal));
+                self.finish(index, outcome, effects);
             }
             Reply::Forgotten { .. } | Reply::Moved { .. } => {
-                self.finish(
-                    index,
-                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
-                    effects,
-                );
+                self.finish(index, FORGOTTEN, effects);
             }
             Reply::Found { .. }
             | Reply::Absent { .. }
@@ -265,18 +268,10 @@ impl Pinned {
         }
     }
 
-    /// Fails the calls that match `over`. The outcome is unknown if the request was sent; otherwise
-    /// the call had no effect.
+    /// Fails the calls that match `over`.
     fn give_up(&mut self, over: impl Fn(&PinnedCall) -> bool, effects: &mut Vec<SessionEffect>) {
         while let Some(index) = self.calls.iter().position(&over) {
-            let call = &self.calls[index];
-            let waiting = Waiting::Answer;
-            let outcome = match call.sent {
-                Some(_) => SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting }),
-                None => {
-                    SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
-                }
-            };
+            let outcome = timed_out(self.calls[index].sent.is_some());
             self.finish(index, outcome, effects);
         }
     }
@@ -304,7 +299,7 @@ impl Machine for Pinned {
             }
             SessionInput::ConnectFailed { .. } => {
                 if !self.calls.is_empty() {
-                    effects.push(self.connect());
+                    effects.push(connect_to(self.server));
                 }
             }
             SessionInput::LinkDown { .. } => {

@@ -103,6 +103,15 @@ impl World {
         id
     }
 
+    /// Submits a request that the history of operations omits. `deadline` is on the client's clock.
+    pub(super) fn submit_unrecorded(&mut self, client: ClientId, command: Command, deadline: Time) {
+        self.operation_last += 1;
+        let call = CallId(self.operation_last);
+        let input = SessionInput::Submit { call, request: Request::new(command), deadline };
+        let process = self.clients[&client].running.number;
+        self.deliver_input(Node::Client(client), process, Input::Client(input));
+    }
+
     /// The application drops an operation or a transaction, whose requests are then not retried.
     pub fn abandon(&mut self, client: ClientId, id: OperationId) {
         let Some(running) = self.clients.get_mut(&client).map(|node| &mut node.running) else {

@@ -10,14 +10,10 @@ use std::collections::BTreeMap;
 use tandem_protocol::Machine;
 use tandem_protocol::message::{Command, Refusal, Reply, Request};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{
-    Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
-};
-use tandem_session::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
-    UnknownOutcomeReason, Waiting,
-};
+use tandem_protocol::types::{LinkId, Origin, RequestNumber, Revision, ServerId, SessionId};
+use tandem_session::session::{AttemptId, CallId, SessionCallOutcome, SessionEffect, SessionInput};
 
+use super::{FORGOTTEN, connect_to, timed_out};
 use crate::rng::Rng;
 
 /// The longest pause between two attempts.
@@ -52,27 +48,8 @@ impl RepeatedCall {
             | Command::Update(_)
             | Command::Transaction { .. } => true,
             Command::Batch(_) | Command::Lease(_) => self.operation.is_write(),
-            // The simulator cannot tell equal deletes apart.
-            Command::Delete { .. }
-            | Command::Get { .. }
-            | Command::Scan { .. }
-            | Command::GetWithTtl { .. }
-            | Command::Stat { .. }
-            | Command::Watch { .. }
-            | Command::Changes { .. }
-            | Command::GetForUpdate { .. }
-            | Command::AwaitChange { .. }
-            | Command::Resolve(_)
-            | Command::FindLease { .. }
-            | Command::LeaseKeys { .. }
-            | Command::Count { .. }
-            | Command::ScanRows { .. }
-            | Command::WatchRows { .. }
-            | Command::HoldCommits { .. }
-            | Command::KeepAlive { .. }
-            | Command::ReleaseOutcomes(_)
-            | Command::QueryTransaction { .. }
-            | Command::DeleteLeaseKeys { .. } => false,
+            // This includes `Delete`, because the simulator cannot tell equal deletes apart.
+            _ => false,
         }
     }
 }
@@ -117,12 +94,7 @@ impl Repeater {
         for index in 0..self.calls.len() {
             let call = &self.calls[index];
             if call.duplicates.is_none() && call.deadline <= now {
-                let waiting = Waiting::Answer;
-                let outcome = if call.open.is_empty() {
-                    SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
-                } else {
-                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting })
-                };
+                let outcome = timed_out(!call.open.is_empty());
                 // A write that was reported as not done is never sent again.
                 let again = !call.open.is_empty();
                 self.end(now, index, outcome, again, effects);
@@ -182,9 +154,7 @@ impl Repeater {
             Some(None) => {}
             None => {
                 self.links.insert(server, None);
-                let peer = Member { server, incarnation: Incarnation(0) };
-                let address = crate::world::processes::address(server);
-                effects.push(SessionEffect::Connect { peer, worker: WorkerId(0), address });
+                effects.push(connect_to(server));
             }
         }
     }
@@ -202,13 +172,7 @@ impl Repeater {
         match answer {
             Reply::Refused(refusal) => self.on_refused(now, index, attempt, refusal, effects),
             Reply::Forgotten { .. } | Reply::Moved { .. } => {
-                self.end(
-                    now,
-                    index,
-                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
-                    false,
-                    effects,
-                );
+                self.end(now, index, FORGOTTEN, false, effects);
             }
             Reply::Written { .. } => {
                 self.end(now, index, SessionCallOutcome::Done(answer), true, effects);
@@ -234,7 +198,7 @@ impl Repeater {
                 let outcome = if self.calls[index].open.len() == 1 {
                     SessionCallOutcome::Done(answer)
                 } else {
-                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)
+                    FORGOTTEN
                 };
                 self.end(now, index, outcome, false, effects);
             }
@@ -258,13 +222,7 @@ impl Repeater {
             }
             // An attempt may have been admitted, so the base cannot change any more.
             Refusal::BaseNeeded { .. } => {
-                self.end(
-                    now,
-                    index,
-                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
-                    false,
-                    effects,
-                );
+                self.end(now, index, FORGOTTEN, false, effects);
             }
             Refusal::NotPrimary { configuration: Some(configuration) } => {
                 self.guess = configuration.primary.server;
@@ -337,15 +295,16 @@ mod tests {
     //! done. A write that leaves no record is sent once.
     //! Method: one call each, with hand-built replies.
 
-    use tandem_protocol::types::{Epoch, Key, LossEpoch, Op, Position, Value, Written};
+    use tandem_protocol::types::{Incarnation, Member, WorkerId};
+    use tandem_session::session::{NotDoneReason, Waiting};
 
     use super::*;
+    use crate::invariants::tests::{put, stored};
 
     fn repeater() -> (Repeater, Vec<SessionEffect>) {
         let mut it = Repeater::new(vec![ServerId(1)], SessionId(7), Rng::new(1));
         let mut effects = Vec::new();
-        let value = Value::from_static(b"1");
-        let operation = Command::Put { key: Key::from_static(b"a"), value };
+        let operation = put("a", "1");
         let deadline = Time(0) + Span::from_millis(400);
         let submit =
             SessionInput::Submit { call: CallId(1), request: Request::new(operation), deadline };
@@ -378,8 +337,7 @@ mod tests {
         run(&mut it, &mut effects, 350);
         let before = sent(&effects).len();
         assert!(before > 1, "{effects:?}");
-        let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(1) };
-        let answer = Reply::committed(position, Written::Stored);
+        let answer = stored(1, 1);
         let attempt = AttemptId(1);
         let at = Time(0) + Span::from_millis(351);
         it.handle(at, SessionInput::Reply { link, attempt, answer }, &mut effects);

@@ -7,9 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{
-    Batch, Request, ScriptCall, SizeLimits, StepAction, TransactionNonce,
-};
+use tandem_protocol::message::{Batch, ScriptCall, SizeLimits, StepAction, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_session::coordinator::{
     Coordinator, CoordinatorCall, CoordinatorEffect, CoordinatorInput, TransactionLimits,
@@ -264,18 +262,14 @@ impl World {
         client: ClientId,
         effect: CoordinatorEffect,
     ) {
-        let node = &self.clients[&client];
-        let (now, process) = (node.host.clock.read(self.now()), node.running.number);
+        let now = self.clients[&client].host.clock.read(self.now());
         match effect {
             CoordinatorEffect::Submit { call, command, deadline } => {
                 let (mode, timeout) = (OperationMode::Strict, deadline.since(now));
                 self.submit_for(client, command, mode, timeout, Some((id, call)));
             }
             CoordinatorEffect::Resolve { command, deadline } => {
-                self.operation_last += 1;
-                let (call, request) = (CallId(self.operation_last), Request::new(command));
-                let input = SessionInput::Submit { call, request, deadline };
-                self.deliver_input(Node::Client(client), process, Input::Client(input));
+                self.submit_unrecorded(client, command, deadline);
             }
             CoordinatorEffect::Complete(outcome) => self.report_transaction(id, client, outcome),
         }

@@ -7,19 +7,18 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{Command, PeerMessage, Reply, Request};
+use tandem_protocol::message::{Command, PeerMessage, Reply};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::WorkerInput;
-use tandem_session::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_session::session::SessionCallOutcome;
 use tandem_session::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
 
+use crate::ClientId;
 use crate::oracle::{Fact, OperationId, WatchStep};
 use crate::stats::counts::Count;
-use crate::world::node::Input;
 use crate::world::{Event, World};
-use crate::{ClientId, Node};
 
 /// The pause before a failed request is sent again.
 const RETRY: Span = Span::from_millis(50);
@@ -273,17 +272,13 @@ impl World {
     }
 
     fn send_queries(&mut self, client: ClientId) {
-        let node = &self.clients[&client];
-        let (now, process) = (node.host.clock.read(self.now()), node.running.number);
+        let now = self.clients[&client].host.clock.read(self.now());
         while let Some(watch) = self.watchers.get_mut(&client)
             && let Some(watch::WatchQuery { id, command }) = watch.watcher.next_query(now)
         {
             let deadline = now + watch.consumer.timeout;
             self.expect_call(client, WatchCall::Query(id));
-            self.operation_last += 1;
-            let (call, request) = (CallId(self.operation_last), Request::new(command));
-            let input = SessionInput::Submit { call, request, deadline };
-            self.deliver_input(Node::Client(client), process, Input::Client(input));
+            self.submit_unrecorded(client, command, deadline);
         }
     }
 

@@ -26,6 +26,7 @@ use self::damage::DamageFault;
 use self::majority::MajorityFault;
 use super::world::{Event, World};
 use super::{Node, Process};
+use crate::named_enum::named_enum;
 use crate::stats::coverage::{Coverage, CoverageCell, VictimRole};
 use crate::world::cluster_settings::SettingsEdit;
 
@@ -108,49 +109,20 @@ pub enum Fault {
     Settings(SettingsEdit),
 }
 
-/// The kinds of faults, for choosing and for counting.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum FaultCategory {
-    Kill,
-    Wipe,
-    Crash,
-    Freeze,
-    CutOneWay,
-    CutBothWays,
-    Flap,
-    Isolate,
-    Stop,
-    Stall,
-}
-
-pub const CATEGORIES: [FaultCategory; 10] = [
-    FaultCategory::Kill,
-    FaultCategory::Wipe,
-    FaultCategory::Crash,
-    FaultCategory::Freeze,
-    FaultCategory::CutOneWay,
-    FaultCategory::CutBothWays,
-    FaultCategory::Flap,
-    FaultCategory::Isolate,
-    FaultCategory::Stop,
-    FaultCategory::Stall,
-];
-
-impl FaultCategory {
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            FaultCategory::Kill => "kill",
-            FaultCategory::Wipe => "loss of disk",
-            FaultCategory::Crash => "crash",
-            FaultCategory::Freeze => "freeze",
-            FaultCategory::CutOneWay => "cut one way",
-            FaultCategory::CutBothWays => "cut both ways",
-            FaultCategory::Flap => "flapping cut",
-            FaultCategory::Isolate => "isolation",
-            FaultCategory::Stop => "stop",
-            FaultCategory::Stall => "store stall",
-        }
+named_enum! {
+    /// The kinds of faults, for choosing and for counting.
+    #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+    pub enum FaultCategory {
+        Kill = "kill",
+        Wipe = "loss of disk",
+        Crash = "crash",
+        Freeze = "freeze",
+        CutOneWay = "cut one way",
+        CutBothWays = "cut both ways",
+        Flap = "flapping cut",
+        Isolate = "isolation",
+        Stop = "stop",
+        Stall = "store stall",
     }
 }
 
@@ -169,21 +141,11 @@ impl Fault {
             Fault::Isolate(_) => Some(FaultCategory::Isolate),
             Fault::Stop(_) => Some(FaultCategory::Stop),
             Fault::Stall(..) => Some(FaultCategory::Stall),
-            Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) | Fault::Evict { .. } => None,
-            Fault::PutBack(_)
-            | Fault::DamageLog(_)
-            | Fault::Clone(_)
-            | Fault::Majority(_)
-            | Fault::Damage(..) => None,
-            Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
-            Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
-            Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
-            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
-            Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
+            _ => None,
         }
     }
 
-    /// The nodes that the fault affects.
+    /// The nodes that the fault affects, for the coverage table.
     fn victims(self) -> [Option<Node>; 2] {
         match self {
             Fault::Kill(node)
@@ -198,19 +160,7 @@ impl Fault {
             Fault::Cut(from, to) | Fault::CutBoth(from, to) | Fault::Flap(from, to, ..) => {
                 [Some(from), Some(to)]
             }
-            Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
-            Fault::Evict { .. } | Fault::Damage(..) => [None, None],
-            Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) | Fault::Majority(_) => {
-                [None, None]
-            }
-            Fault::Replication(_) | Fault::ResyncCapacity(..) => [None, None],
-            Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
-                [None, None]
-            }
-            Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => [None, None],
-            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => {
-                [None, None]
-            }
+            _ => [None, None],
         }
     }
 }
@@ -316,10 +266,7 @@ impl World {
             Fault::TakeOver(span) => self.take_over(span),
             Fault::Majority(fault) => self.inject_majority_fault(fault),
             Fault::Cut(from, to) => self.cut(from, to),
-            Fault::CutBoth(one, other) => {
-                self.cut(one, other);
-                self.cut(other, one);
-            }
+            Fault::CutBoth(one, other) => self.cut_both(one, other),
             Fault::Flap(one, other, span, times) => self.flap(one, other, span, times),
             Fault::Isolate(node) => self.isolate(&[node]),
             Fault::Stop(server) => {
@@ -394,9 +341,9 @@ impl World {
 
     /// Ends all faults: heals partitions, frees disk space and cancels scheduled faults.
     pub fn end_faults(&mut self) {
+        // Nodes that are down must still start.
         let is_fault = |event: &Event| match event {
-            Event::Fault(Fault::Start(_)) => false,
-            Event::Fault(_) => true,
+            Event::Fault(fault) => !matches!(fault, Fault::Start(_)),
             _ => false,
         };
         let due = self.events.iter().filter(|(_, event)| is_fault(event));
@@ -424,7 +371,7 @@ impl World {
         self.end_clones();
     }
 
-    fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         let servers: Vec<_> = self.servers.keys().copied().map(Node::Server).collect();
         self.metaserver_nodes().into_iter().chain(servers).for_each(|node| self.kill(node));
     }
@@ -435,15 +382,18 @@ impl World {
         let others: Vec<_> = servers.chain(self.metaserver_nodes()).collect();
         for other in others.into_iter().filter(|it| !nodes.contains(it)) {
             for &node in nodes {
-                self.cut(node, other);
-                self.cut(other, node);
+                self.cut_both(node, other);
             }
         }
     }
 
-    fn flap(&mut self, one: Node, other: Node, span: Span, times: u32) {
+    fn cut_both(&mut self, one: Node, other: Node) {
         self.cut(one, other);
         self.cut(other, one);
+    }
+
+    fn flap(&mut self, one: Node, other: Node, span: Span, times: u32) {
+        self.cut_both(one, other);
         self.schedule_fault(span, Fault::Mend(one, other));
         if times > 1 {
             self.schedule_fault(span + span, Fault::Flap(one, other, span, times - 1));

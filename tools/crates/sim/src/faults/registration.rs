@@ -48,7 +48,7 @@ impl World {
     /// Call it before the first start.
     pub(crate) fn use_registration_faults(&mut self, seed: u64) {
         let mut rng = Rng::new(seed.rotate_left(23) ^ 0x7265_6769_7374_6572);
-        let servers = Vec::from_iter(self.servers.keys().copied());
+        let servers = self.server_ids();
         // The in-memory engine keeps no TTL across a restart of all processes.
         let has_fast_server = rng.chance(500_000) && self.settings.durable;
         self.registration_faults = Some(RegistrationFaults {

@@ -26,11 +26,7 @@ impl World {
         old.triggers.crash_after = None;
         self.counts.add(Count::Takeovers, 1);
         self.end_clones();
-        // A random prefix of the pending transactions has reached the store.
-        while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {
-            self.finish_transaction();
-        }
-        self.meta.disk.crash();
+        self.crash_meta_disk();
         let idle = self.network.settings.idle;
         for link in self.network.links_of(Node::Meta) {
             let Some(known) = self.network.links.get_mut(&link) else { continue };

@@ -45,22 +45,19 @@ mod tests {
     //! Method: a write at op 1, and conditions from before and after it.
 
     use tandem_protocol::message::{Action, Command, Only, Update};
-    use tandem_protocol::types::{Key, KeySet, Value};
+    use tandem_protocol::types::{Key, Value};
 
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
 
     #[test]
     fn an_overlooked_write_is_found() {
-        let (process, set, entry) = (Process(1), KeySet(0), &entry(1, 1, "a", "x"));
-        let applied = Fact::Applied { process, set, revision: revision(1), entry, copying: false };
+        let entry = entry(1, 1, "a", "x");
         let passes = |since| {
             let update = Update { only: Only::AbsentSince(revision(since)), action: Action::Check };
             let request = &request(Command::update(Key::from("a"), update, Value::new()), None);
             let answer = &Reply::Unchanged { position: position(1, 2) };
-            let answered = Fact::Answered { process, set, request, answer };
-            run::<AbsentSince>(&[applied, answered]).is_ok()
+            run::<AbsentSince>(&[applied(1, &entry), answered(1, request, answer)]).is_ok()
         };
         assert_eq!((passes(0), passes(1)), (false, true));
     }

@@ -66,8 +66,7 @@ mod tests {
         if with_secondary {
             facts.push(Fact::Appended { process: Process(2), set, entries: &entries });
         }
-        let (request, answer) = (&request, &answer);
-        facts.push(Fact::Answered { process: Process(1), set, request, answer });
+        facts.push(answered(1, &request, &answer));
         run::<AckEverywhere>(&facts)
     }
 

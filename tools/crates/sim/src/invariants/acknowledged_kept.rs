@@ -114,18 +114,11 @@ mod tests {
         let entry = entry(1, 1, "a", "x");
         let request = request(put("a", "x"), entry.origin);
         let answer = stored(1, 1);
-        let applied = Fact::Applied {
-            process: Process(1),
-            set: SET,
-            revision: revision(1),
-            entry: &entry,
-            copying: false,
-        };
         run::<AcknowledgedKept>(&[
             Fact::Configured { set: SET, configuration: &first },
             Fact::Configured { set: SET, configuration: &second },
-            applied,
-            Fact::Answered { process: Process(1), set: SET, request: &request, answer: &answer },
+            applied(1, &entry),
+            answered(1, &request, &answer),
             then,
         ])
     }
@@ -134,14 +127,9 @@ mod tests {
     fn another_write_at_the_position_is_found() {
         let mut other = entry(2, 1, "a", "y");
         Rc::make_mut(&mut other).origin = Some(origin(9, 9));
-        let (revision, copying) = (revision(1), false);
-        let applied =
-            Fact::Applied { process: Process(2), set: SET, revision, entry: &other, copying };
-        assert!(after_ack(applied).is_err());
+        assert!(after_ack(applied(2, &other)).is_err());
         let same = entry(2, 1, "a", "x");
-        let applied =
-            Fact::Applied { process: Process(2), set: SET, revision, entry: &same, copying };
-        assert_eq!(after_ack(applied), Ok(()));
+        assert_eq!(after_ack(applied(2, &same)), Ok(()));
     }
 
     #[test]

@@ -34,24 +34,14 @@ mod tests {
 
     use std::rc::Rc;
 
-    use tandem_protocol::types::KeySet;
-
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
 
     fn twice(op: u64) -> Result<(), String> {
         let first = entry(1, 1, "a", "x");
         let mut again = entry(2, op, "a", "x");
         Rc::make_mut(&mut again).origin = first.origin;
-        let fact = |process, entry, op| Fact::Applied {
-            process: Process(process),
-            set: KeySet(0),
-            revision: revision(op),
-            entry,
-            copying: false,
-        };
-        run::<AppliedOnce>(&[fact(1, &first, 1), fact(2, &again, op)])
+        run::<AppliedOnce>(&[applied(1, &first), applied(2, &again)])
     }
 
     #[test]

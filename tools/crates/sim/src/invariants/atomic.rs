@@ -33,12 +33,7 @@ impl Invariant for Atomic {
         }
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let Commit { set, entry, before, .. } = commit;
         if let Some((key, intent)) = entry.new_intent_row()
             && let Some(attempt) = intact(intent.id.nonce, truth)

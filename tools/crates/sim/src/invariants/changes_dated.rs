@@ -58,13 +58,8 @@ impl Invariant for ChangesDated {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        at: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
-        let Commit { set, revision, .. } = *commit;
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
+        let Commit { at, set, revision, .. } = *commit;
         if self.logged.remove(&(set, revision.op)).is_some() {
             let latest = truth.configurations.get(&set).map(|it| &it.epoch);
             if self.opened.get(&set) == latest {
@@ -111,9 +106,7 @@ mod tests {
     //! Goal: an age that is too small is found, unless a delayed message explains it.
     //! Method: one commit, and events by hand a second later.
 
-    use tandem_protocol::row::ValueKind;
-
-    use super::super::tests::revision;
+    use super::super::tests::{change, revision};
     use super::*;
 
     #[test]
@@ -121,15 +114,7 @@ mod tests {
         let (set, revision, at) = (KeySet(0), revision(1), |ms| Time(0) + Span::from_millis(ms));
         let mut dated = ChangesDated::default();
         dated.commits.insert(SetRevision { set, revision }, at(0));
-        let event = |age_ms| ChangeEvent {
-            key: "a".into(),
-            value: None,
-            revision,
-            age_ms,
-            ttl_ms: None,
-            lease: None,
-            kind: ValueKind::String,
-        };
+        let event = |age_ms| ChangeEvent { age_ms, ..change(1, "a", "x") };
         assert_eq!(dated.check_age(at(1_000), set, &event(990)), Ok(()));
         assert!(dated.check_age(at(1_000), set, &event(500)).is_err());
         dated.on_prepare(set, at(100), at(600));

@@ -63,18 +63,13 @@ impl Invariant for CommitsVisible {
         }
     }
 
-    fn check_commit(
-        &mut self,
-        at: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let attempt = commit.entry.new_record().and_then(|it| truth.commits.attempts.get(&it.0));
         let Some(attempt) = attempt else { return Ok(()) };
         for (&(set, _), intent) in &attempt.intents {
             for key in &intent.exclusive {
                 let commits = self.commits.entry(set).or_default().entry(key.clone()).or_default();
-                commits.push((at, attempt.id.nonce));
+                commits.push((commit.at, attempt.id.nonce));
             }
         }
         Ok(())

@@ -39,17 +39,8 @@ mod tests {
     //! Goal: divergence and gaps are detected.
     //! Method: a replica applies the same write, a different write, or a write after a gap.
 
-    use tandem_protocol::types::{KeySet, ReplicationLogEntry};
-
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
-
-    fn applied(process: u32, entry: &ReplicationLogEntry) -> Fact<'_> {
-        let revision = revision(entry.op.0);
-        let process = Process(process);
-        Fact::Applied { process, set: KeySet(0), revision, entry, copying: false }
-    }
 
     #[test]
     fn divergence_is_found() {

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::{SetRevision, TransactionNonce};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{ResidentKey, ResidentRow};
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Op, Revision};
 use tandem_session::cut::{Cut, DependencyGraph, ResidentState};
 
@@ -36,14 +35,9 @@ pub struct CutsConsistent {
 impl Invariant for CutsConsistent {
     const NAME: &'static str = "cuts-consistent";
 
-    fn check_commit(
-        &mut self,
-        at: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         if self.commits == WINDOW {
-            let mut rng = Rng::new(at.0);
+            let mut rng = Rng::new(commit.at.0);
             (0..CUTS_PER_WINDOW).try_for_each(|_| self.check_cut(&mut rng, truth))?;
             self.start_window(truth);
         }

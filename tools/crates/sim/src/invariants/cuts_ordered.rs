@@ -53,13 +53,8 @@ impl Invariant for CutsOrdered {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        at: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
-        let Commit { process, set, revision, ref entry, .. } = *commit;
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
+        let Commit { at, process, set, revision, ref entry, .. } = *commit;
         let logged = self.logged.remove(&(set, revision.op)).unwrap_or_default();
         if entry.changes.is_empty() && entry.resident.is_empty() {
             return Ok(());

@@ -17,7 +17,6 @@ use tandem_protocol::types::{Configuration, KeySet, Revision, ServerId};
 use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerEvent};
 use tandem_replication::replica::Replica;
 
-use super::Violation;
 use crate::stats::counts::Count;
 use crate::world::World;
 
@@ -123,11 +122,7 @@ impl World {
             _ => Ok(()),
         };
         if let (Err(message), true) = (checked, self.is_checked) {
-            self.violation.get_or_insert(Violation {
-                at: self.events.now(),
-                invariant: NAME,
-                message,
-            });
+            self.violate(NAME, message);
         }
     }
 

@@ -32,12 +32,7 @@ impl Invariant for ExpiresOnTime {
         }
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let Commit { entry, before, after, .. } = commit;
         for row in commit.own_changes().filter(|it| it.value.is_none()) {
             let is_early = before.keys.get(&row.key).is_some_and(|it| match it.expiration {

@@ -75,16 +75,8 @@ mod tests {
     #[test]
     fn reads_and_deletes_are_not_refused() {
         let answer = Reply::Refused(Refusal::Full { server: ServerId(2) });
-        let checked = |operation| {
-            let request = request(operation, None);
-            let (process, set) = (Process(1), KeySet(0));
-            run::<FullRefuses>(&[Fact::Answered {
-                process,
-                set,
-                request: &request,
-                answer: &answer,
-            }])
-        };
+        let checked =
+            |operation| run::<FullRefuses>(&[answered(1, &request(operation, None), &answer)]);
         assert_eq!(checked(put("a", "x")), Ok(()));
         assert!(checked(get("a")).is_err());
         assert!(checked(Command::Delete { key: Key::from_static(b"a") }).is_err());

@@ -45,12 +45,7 @@ impl Invariant for IntentsFit {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let (Some(space), &Commit { set, ref entry, .. }) = (self.space, commit) else {
             return Ok(());
         };

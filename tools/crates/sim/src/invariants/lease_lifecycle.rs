@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::{LeaseState, Outcome};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::system::LeaseRecord;
-use tandem_protocol::time::Time;
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
 
@@ -32,12 +31,7 @@ pub struct LeaseLifecycle {
 impl Invariant for LeaseLifecycle {
     const NAME: &'static str = "lease-lifecycle";
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         for nonce in commit.entry.changed_leases() {
             self.check_transition(LeaseId { set: commit.set, nonce }, commit, truth)?;
         }

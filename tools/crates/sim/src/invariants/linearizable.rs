@@ -432,9 +432,7 @@ mod tests {
         let mut truth = GroundTruth::default();
         let entries: [Rc<ReplicationLogEntry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
-            let revision = revision(entry.op.0);
-            let process = Process(1);
-            truth.add(&Fact::Applied { process, set: SET, revision, entry, copying: false });
+            truth.add(&applied(1, entry));
         }
         let mut events = Vec::from_iter(facts.iter().map(|&fact| (0, fact)));
         for (index, (began, ended, command, number, answer)) in history.iter().enumerate() {

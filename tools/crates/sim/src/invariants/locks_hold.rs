@@ -1,8 +1,6 @@
 //! The locks of an intent exclude conflicting intents, and only its resolution changes a key that
 //! it has locked (rules 36 and 37). This covers every writer: clients, expiry and leases.
 
-use tandem_protocol::time::Time;
-
 use super::Invariant;
 use crate::oracle::GroundTruth;
 use crate::oracle::commits::Commit;
@@ -14,7 +12,7 @@ pub struct LocksHold;
 impl Invariant for LocksHold {
     const NAME: &'static str = "locks-hold";
 
-    fn check_commit(&mut self, _: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
         let Commit { entry, before, after, .. } = commit;
         for row in &entry.changes {
             let mut holders = before.conflicts(&row.key, true);

@@ -57,12 +57,7 @@ impl Invariant for MessagesOnce {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let Commit { entry, before, after, .. } = commit;
         // The later parts of an intent have the later messages.
         let resolved = entry.deleted_intents().find_map(ResidentKey::intent_nonce);
@@ -101,11 +96,8 @@ mod tests {
         let event = ChangeEvent {
             key: row.key.clone(),
             value: row.value.clone(),
-            revision: revision(1),
-            age_ms: 0,
-            ttl_ms: None,
-            lease: None,
             kind: row.kind,
+            ..change(1, "", "")
         };
         let deliver = |count| {
             let mut history = History::<MessagesOnce>::new();

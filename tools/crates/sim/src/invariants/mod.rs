@@ -75,7 +75,7 @@ pub trait Invariant {
     ///
     /// # Errors
     /// Describes how the entry violates the invariant.
-    fn check_commit(&mut self, _: Time, _: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(&mut self, _: &Commit, _: &GroundTruth) -> Result<(), String> {
         Ok(())
     }
 }
@@ -222,7 +222,7 @@ fn check_either<I: Invariant>(
     truth: &GroundTruth,
 ) -> Result<(), Violation> {
     let Some(commit) = commit else { return check(invariant, at, fact, truth) };
-    invariant.check_commit(at, commit, truth).map_err(|message| {
+    invariant.check_commit(commit, truth).map_err(|message| {
         let Commit { set, revision, entry, .. } = commit;
         let message = format!("{revision:?} of {set} {message}: {entry:?}");
         Violation { at, invariant: I::NAME, message }

@@ -76,12 +76,7 @@ impl Invariant for NoDeadlock {
     }
 
     /// The entry that resolves an intent of a deadlock is the last chance to see that deadlock.
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let mut nonces = commit.entry.deleted_intents().filter_map(ResidentKey::intent_nonce);
         nonces.try_for_each(|nonce| self.find_cycle(nonce, truth))
     }

@@ -75,16 +75,12 @@ mod tests {
         let set = KeySet(0);
         let request = request(get("a"), None);
         let answer = absent(1, 0);
-        let answered = |process| {
-            let (request, answer) = (&request, &answer);
-            Fact::Answered { process: Process(process), set, request, answer }
-        };
         let facts = [
             Fact::Registered { process: Process(1), member: one },
             Fact::Registered { process: Process(2), member: two },
             Fact::Configured { set, configuration: &configuration },
-            answered(1),
-            answered(2),
+            answered(1, &request, &answer),
+            answered(2, &request, &answer),
         ];
         assert_eq!(run::<OnePrimary>(&facts[..4]), Ok(()));
         assert!(run::<OnePrimary>(&facts).is_err());

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::collections::{CollectionId, CollectionSummary, Subtree};
 use tandem_protocol::system::{PageKey, ResidentKey};
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch};
 
 use super::Invariant;
@@ -29,7 +28,7 @@ type PageOwners<'a> = BTreeMap<PageKey, Option<&'a Key>>;
 impl Invariant for PagesOwned {
     const NAME: &'static str = "pages-owned";
 
-    fn check_commit(&mut self, _: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
         let Some(at_once) = commit.as_if_applied_at_once() else {
             return self.check_owners(commit);
         };

@@ -4,7 +4,6 @@
 //! pages of a collection without its header. `pages-owned` checks that the parts are complete.
 
 use tandem_protocol::system::{PageKey, ResidentKey};
-use tandem_protocol::time::Time;
 
 use super::Invariant;
 use crate::oracle::GroundTruth;
@@ -16,12 +15,7 @@ pub struct PartsOrdered;
 impl Invariant for PartsOrdered {
     const NAME: &'static str = "parts-ordered";
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let Commit { entry, before, .. } = commit;
         if let Some((ResidentKey::IntentPart(nonce, number), _)) = entry.new_intent_row()
             && !before.parts(nonce).map(|(number, _)| number).eq(0..number)

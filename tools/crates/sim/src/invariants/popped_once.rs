@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use tandem_protocol::collections::OperationReply;
 use tandem_protocol::collections::list::ListReply;
 use tandem_protocol::message::{Outcome, StepResult};
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, LossEpoch, Value};
 
 use super::Invariant;
@@ -39,7 +38,7 @@ pub fn popped_elements(results: &[StepResult]) -> impl Iterator<Item = Value> {
 impl Invariant for PoppedOnce {
     const NAME: &'static str = "popped-once";
 
-    fn check_commit(&mut self, _: Time, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, _: &GroundTruth) -> Result<(), String> {
         let Commit { revision, entry, before, after, .. } = commit;
         let Some(key) = entry.changes.iter().map(|it| &it.key).find(|it| is_queue(it)) else {
             return Ok(());

@@ -82,16 +82,11 @@ mod tests {
 
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
 
     fn then(late: &Reply) -> Result<(), String> {
         let request = request(get("a"), None);
         let fresh = absent(2, 3);
-        let answered = |answer| {
-            let request = &request;
-            Fact::Answered { process: Process(1), set: KeySet(0), request, answer }
-        };
-        run::<ReadExclusion>(&[answered(&fresh), answered(late)])
+        run::<ReadExclusion>(&[answered(1, &request, &fresh), answered(1, &request, late)])
     }
 
     #[test]

@@ -58,24 +58,15 @@ mod tests {
     //! Goal: a refused write that takes effect is found, whichever comes first.
     //! Method: the refusal before the application, and after it.
 
-    use tandem_protocol::types::KeySet;
-
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
     use crate::oracle::OperationId;
 
     #[test]
     fn a_refused_write_that_is_done_is_found() {
         let entry = entry(1, 1, "a", "x");
         let write = entry.origin.map(write_id);
-        let applied = Fact::Applied {
-            process: Process(1),
-            set: KeySet(0),
-            revision: revision(1),
-            entry: &entry,
-            copying: false,
-        };
+        let applied = applied(1, &entry);
         let ended = |ending| Fact::Ended { operation: OperationId(1), write, ending };
         assert_eq!(run::<RefusalsHold>(&[ended(OperationEnd::Unknown), applied]), Ok(()));
         assert!(run::<RefusalsHold>(&[ended(OperationEnd::NotDone), applied]).is_err());

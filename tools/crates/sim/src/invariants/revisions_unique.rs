@@ -93,10 +93,8 @@ mod tests {
         let (process, set) = (Process(1), KeySet(0));
         let (lost, other) = (entry(1, 1, "a", "x"), entry(2, 1, "a", "y"));
         let early = Fact::PrimaryAcked { process, set, position: position(1, 1), entry: &lost };
-        let applied =
-            |entry| Fact::Applied { process, set, revision: revision(1), entry, copying: false };
-        assert_eq!(run::<RevisionsUnique>(&[early, applied(&lost)]), Ok(()));
-        assert!(run::<RevisionsUnique>(&[early, applied(&other)]).is_err());
-        assert!(run::<RevisionsUnique>(&[applied(&other), early]).is_err());
+        assert_eq!(run::<RevisionsUnique>(&[early, applied(1, &lost)]), Ok(()));
+        assert!(run::<RevisionsUnique>(&[early, applied(1, &other)]).is_err());
+        assert!(run::<RevisionsUnique>(&[applied(1, &other), early]).is_err());
     }
 }

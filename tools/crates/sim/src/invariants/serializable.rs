@@ -80,12 +80,7 @@ impl Invariant for Serializable {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let entry = &commit.entry;
         for (id, interval) in &mut self.intervals {
             let transaction = &self.transactions[id];

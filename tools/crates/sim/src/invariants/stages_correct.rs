@@ -45,12 +45,7 @@ impl Invariant for StagesCorrect {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        _: Time,
-        commit: &Commit,
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
+    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let Commit { set, ref entry, .. } = *commit;
         let attempt = |nonce| truth.commits.attempts.get(&nonce);
         let is_lost = |attempt: &Attempt| truth.is_affected_by_loss(attempt);

@@ -4,9 +4,9 @@ use std::rc::Rc;
 
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
-use tandem_protocol::message::{Command, Outcome, Reply, Request};
+use tandem_protocol::message::{ChangeEvent, Command, Outcome, Reply, Request};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
-use tandem_protocol::row::{Expiration, RowChange};
+use tandem_protocol::row::{Expiration, RowChange, ValueKind};
 use tandem_protocol::system::{IndexEntry, Intent, PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::types::{
     Configuration, EntryChange, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin, Position,
@@ -82,6 +82,30 @@ pub fn stored(epoch: u64, op: u64) -> Reply {
 
 pub fn absent(epoch: u64, op: u64) -> Reply {
     Reply::Absent { position: position(epoch, op) }
+}
+
+/// A process applies `entry` to key set 0, at the entry's op.
+pub fn applied(process: u32, entry: &ReplicationLogEntry) -> Fact<'_> {
+    let revision = revision(entry.op.0);
+    Fact::Applied { process: Process(process), set: KeySet(0), revision, entry, copying: false }
+}
+
+/// A process answers a request for key set 0.
+pub fn answered<'a>(process: u32, request: &'a Request, answer: &'a Reply) -> Fact<'a> {
+    Fact::Answered { process: Process(process), set: KeySet(0), request, answer }
+}
+
+/// The event of a put without a TTL, at the instant of its commit.
+pub fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
+    ChangeEvent {
+        key: Key::from(key),
+        value: Some(Value::from(value)),
+        revision: revision(op),
+        age_ms: 0,
+        ttl_ms: None,
+        lease: None,
+        kind: ValueKind::String,
+    }
 }
 
 /// Passes facts to one invariant, and adds each fact to the ground truth after its check.
@@ -191,8 +215,8 @@ impl<I: Invariant + Default> History<I> {
 
     pub fn fact(&mut self, fact: &Fact<'_>) -> Result<(), String> {
         self.now.0 += 1;
-        match self.truth.first_commit(fact) {
-            Some(commit) => self.invariant.check_commit(self.now, &commit, &self.truth)?,
+        match self.truth.first_commit(self.now, fact) {
+            Some(commit) => self.invariant.check_commit(&commit, &self.truth)?,
             None => self.invariant.check(self.now, fact, &self.truth)?,
         }
         self.truth.add(fact);

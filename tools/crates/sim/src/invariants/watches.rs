@@ -288,34 +288,15 @@ mod tests {
     //! lacks a key.
     //! Method: three committed writes, and sequences of events by hand.
 
-    use tandem_protocol::row::ValueKind;
-
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
 
     const SET: KeySet = KeySet(0);
-
-    fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
-        let (key, value) = (Key::from(key), Some(Value::from(value)));
-        ChangeEvent {
-            key,
-            value,
-            revision: revision(op),
-            age_ms: 0,
-            ttl_ms: None,
-            lease: None,
-            kind: ValueKind::String,
-        }
-    }
 
     /// The watch starts with a listing at op `start`.
     fn watched(start: u64, steps: &[WatchStep<'_>]) -> Result<(), String> {
         let entries = [entry(1, 1, "a", "x"), entry(1, 2, "b", "y"), entry(1, 3, "b", "z")];
-        let applied = entries.iter().map(|entry| {
-            let (process, revision) = (Process(1), revision(entry.op.0));
-            Fact::Applied { process, set: SET, revision, entry, copying: false }
-        });
+        let applied = entries.iter().map(|entry| applied(1, entry));
         let (scope, start) =
             (WatchScope::Prefix(Key::new()), BTreeMap::from([(SET, position(1, start))]));
         let started = WatchStep::Started { scope: &scope, start: &start, lists: true };

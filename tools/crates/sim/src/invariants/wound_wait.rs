@@ -67,7 +67,6 @@ mod tests {
 
     use super::super::tests::*;
     use super::*;
-    use crate::Process;
 
     fn command(since_us: u64, usage: ReservationUse, step: Step) -> Command {
         let reservation = Reservation {
@@ -84,7 +83,6 @@ mod tests {
     #[test]
     fn yielding_to_a_younger_transaction_is_found() {
         let yields_to = |since_us| {
-            let (process, set) = (Process(1), KeySet(0));
             let delete = Update { only: Only::Always, action: Action::Delete };
             let write =
                 command(5, ReservationUse::End, Step::update("a".into(), delete, "".into()));
@@ -92,8 +90,8 @@ mod tests {
             let answer = &Reply::Executed { position: position(1, 1), outcome };
             let read = command(since_us, ReservationUse::Extend, Step::get("a".into()));
             run::<WoundWait>(&[
-                Fact::Received { set, command: &read },
-                Fact::Answered { process, set, request: &request(write, None), answer },
+                Fact::Received { set: KeySet(0), command: &read },
+                answered(1, &request(write, None), answer),
             ])
         };
         assert_eq!(yields_to(4), Ok(()));

@@ -11,7 +11,6 @@ use tandem_protocol::time::{Span, Time};
 
 use super::MAJORITY;
 use super::hosts::MetaserverHost;
-use crate::invariants::Violation;
 use crate::stats::counts::Count;
 use crate::world::node::Input;
 use crate::world::{Event, World};
@@ -178,11 +177,6 @@ impl World {
                 self.send_to_store(id, peer, MajorityInput::PeerStopped(id));
             }
         }
-    }
-
-    pub(crate) fn violate(&mut self, invariant: &'static str, message: String) {
-        let at = self.now();
-        self.violation.get_or_insert(Violation { at, invariant, message });
     }
 }
 

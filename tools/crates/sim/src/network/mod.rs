@@ -215,11 +215,6 @@ impl Network {
         self.cuts.clear();
     }
 
-    #[must_use]
-    pub fn cuts(&self) -> usize {
-        self.cuts.len()
-    }
-
     /// Whether any cut touches `node`.
     #[must_use]
     pub fn touches(&self, node: Node) -> bool {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{TransactionId, TransactionNonce};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::ResidentKey;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Expiry, Key, KeySet, LogEntryId, LossEpoch, Op, ReplicationLogEntry, Revision,
 };
@@ -21,6 +22,8 @@ use crate::Process;
 /// An entry that commits now.
 #[derive(Clone, Debug)]
 pub struct Commit {
+    /// The true time of the commit.
+    pub at: Time,
     /// The first process that applies it.
     pub process: Process,
     pub set: KeySet,
@@ -119,7 +122,7 @@ impl GroundTruth {
     /// The commit that `fact` is, if it applies an entry that has not committed before: at another
     /// replica, or in an earlier loss epoch.
     #[must_use]
-    pub fn first_commit(&self, fact: &Fact<'_>) -> Option<Commit> {
+    pub fn first_commit(&self, at: Time, fact: &Fact<'_>) -> Option<Commit> {
         let Fact::Applied { process, set, revision, entry, .. } = *fact else { return None };
         let is_known = |loss_epoch| {
             let there = self.committed_at(set, Revision { loss_epoch, ..revision });
@@ -131,7 +134,7 @@ impl GroundTruth {
         let (entry, before) = (self.describe(set, entry), self.state_before(set, revision));
         let mut after = State::clone(&before);
         after.apply(revision, &entry);
-        Some(Commit { process, set, revision, entry, before, after })
+        Some(Commit { at, process, set, revision, entry, before, after })
     }
 
     fn loss_epochs_with_commits(&self, set: KeySet) -> impl Iterator<Item = LossEpoch> {

@@ -17,7 +17,6 @@ use tandem_replication::effect::{PageLimits, WorkerEffect};
 use tandem_replication::replica::SuspendedWrite;
 use tandem_replication::replica::log::ReplicaLog;
 
-use crate::invariants::Violation;
 use crate::oracle::Fact;
 use crate::stats::counts::Count;
 use crate::trace::stable_hash;
@@ -36,7 +35,7 @@ impl World {
     pub(crate) fn probe_rival_primaries(&mut self, set: KeySet, epoch: Epoch) {
         let latest = self.opened.entry(set).or_default();
         *latest = epoch.max(*latest);
-        let servers: Vec<_> = self.servers.keys().copied().collect();
+        let servers = self.server_ids();
         for server in servers {
             self.probe_lease(server, set);
         }
@@ -79,8 +78,7 @@ impl World {
         let work = self.running(server).map_or(0, |it| it.worker.slice_work());
         let size = self.settings.limits.slice_work_max;
         if work > 2 * size + SLICE_OVERRUN_MAX {
-            let (at, message) = (self.now(), format!("{server} did {work} in a slice of {size}"));
-            self.violation.get_or_insert(Violation { at, invariant: "bounded-slices", message });
+            self.violate("bounded-slices", format!("{server} did {work} in a slice of {size}"));
         }
     }
 

@@ -36,7 +36,8 @@ pub struct Committed {
     pub versions: Vec<RowChange>,
     /// The new resident rows; `None` for a delete.
     pub resident: Vec<(ResidentKey, Option<ResidentRow>)>,
-    pub is_format_2: bool,
+    /// Whether the entry is an `EntryChange::Rows`.
+    pub is_rows_entry: bool,
     pub written: Written,
     pub outcome: Option<Outcome>,
     /// `None` if the primary wrote the entry on its own.
@@ -86,7 +87,7 @@ impl Committed {
             messages: rows.iter().flat_map(|it| messages_of(&it.rows)).cloned().collect(),
             versions: rows.iter().flat_map(|it| versions_of(&it.rows)).cloned().collect(),
             resident,
-            is_format_2: rows.is_some(),
+            is_rows_entry: rows.is_some(),
             written: entry.written,
             outcome: rows.and_then(|it| it.outcome.clone()),
             write: entry.origin.map(write_id),
@@ -201,7 +202,6 @@ pub struct State {
     /// The subtrees of each garbage row.
     pub garbage: BTreeMap<PageKey, Vec<Subtree>>,
     pub abort_watermark: Revision,
-    pub is_format_2: bool,
 }
 
 impl State {
@@ -237,28 +237,24 @@ impl State {
     fn put_resident(&mut self, row: ResidentRow) {
         let key = row.key();
         match row {
-            ResidentRow::Format(_) => self.is_format_2 = true,
             ResidentRow::AbortWatermark(revision) => self.abort_watermark = revision,
-            ResidentRow::Dependencies(_) => {}
+            ResidentRow::Format(_) | ResidentRow::Dependencies(_) | ResidentRow::HasPages => {}
             ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _) => {
                 self.intents.insert(key, intent);
             }
             ResidentRow::Record { nonce, intents } => drop(self.records.insert(nonce, intents)),
             ResidentRow::Lease { nonce, record } => drop(self.leases.insert(nonce, record)),
-            ResidentRow::HasPages => {}
             ResidentRow::Garbage(it) => drop(self.garbage.insert(it.name, it.subtrees)),
         }
     }
 
     fn delete_resident(&mut self, key: ResidentKey) {
         match key {
-            ResidentKey::Format => self.is_format_2 = false,
             ResidentKey::AbortWatermark => self.abort_watermark = Revision::default(),
-            ResidentKey::Dependencies => {}
+            ResidentKey::Format | ResidentKey::Dependencies | ResidentKey::HasPages => {}
             ResidentKey::Intent(_) | ResidentKey::IntentPart(..) => drop(self.intents.remove(&key)),
             ResidentKey::Record(nonce) => drop(self.records.remove(&nonce)),
             ResidentKey::Lease(nonce) => drop(self.leases.remove(&nonce)),
-            ResidentKey::HasPages => {}
             ResidentKey::Garbage(name) => drop(self.garbage.remove(&name)),
         }
     }

@@ -49,7 +49,7 @@ impl RandomDriver<'_> {
                     end = self.world.now() + FINISH_MAX;
                 }
                 Err(obstacle) if self.world.now() >= end => {
-                    self.report_violation("redis-progress", obstacle);
+                    self.world.violate("redis-progress", obstacle);
                 }
                 Err(_) => self.wait_for(FINISH_POLL_INTERVAL),
             }

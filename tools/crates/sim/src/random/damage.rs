@@ -139,11 +139,11 @@ impl RandomDriver<'_> {
                 self.wait_for(Span::from_millis(10));
             } else {
                 let message = format!("{server} cannot compare {set}");
-                self.report_violation(damage_repaired::NAME, message);
+                self.world.violate(damage_repaired::NAME, message);
             }
         }
         if let Err(message) = self.world.check_rows(server, set) {
-            self.report_violation(damage_repaired::NAME, message);
+            self.world.violate(damage_repaired::NAME, message);
         }
         // The real store syncs a repair at once, and this disk only with the next write. A crash
         // before that would bring back the changed rows, which only a comparison can find.

@@ -12,13 +12,12 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
 use super::driver::RandomDriver;
-use super::{healed, missing_server};
+use super::restart_obstacle;
 use crate::clients::workload::keys_for;
+use crate::invariants::Invariant;
 use crate::invariants::states_agree::StatesAgree;
-use crate::invariants::{Invariant, Violation};
 use crate::rng::Rng;
 use crate::storage::server_disk::ServerDisk;
-use crate::world::World;
 use crate::{ClientId, Node};
 
 /// Keys of each key set: enough for some of them to be written in one of the histories only.
@@ -43,7 +42,7 @@ impl RandomDriver<'_> {
         // writes.
         self.settle();
         let mut rng = Rng::new(seed.rotate_left(29) ^ 0x666f_726b);
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let servers = self.world.server_ids();
         let Some(&alone) = rng.pick(&servers) else { return };
         self.world.is_checked = false;
         let client = self.world.add_client(None, None);
@@ -56,24 +55,21 @@ impl RandomDriver<'_> {
         self.write(client, &mut rng, 1..=9);
         let running = self.world.running(alone);
         self.diverged = running.map_or(0, |it| it.worker.bases().len() as u64);
-        let obstacle = |world: &World| missing_server(world).or_else(|| healed::obstacle(world));
-        self.wait(self.options.heal_max, obstacle);
+        self.wait(self.options.heal_max, restart_obstacle);
         self.wait_for(WRITE_TIMEOUT);
         self.compare_replicas();
     }
 
     /// Cuts the power. The other servers restart only after `alone` has continued without them.
     fn start_alone(&mut self, alone: ServerId, mut image: ServerDisk) {
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
-        self.world.metaserver_nodes().into_iter().for_each(|it| self.world.kill(it));
-        servers.iter().for_each(|&it| self.world.kill(Node::Server(it)));
+        self.world.cut_power();
         if let Some(node) = self.world.servers.get_mut(&alone) {
             image.generation =
                 node.server_disk.as_ref().map_or(image.generation, |it| it.generation);
             node.server_disk = Some(image);
         }
         let back = self.world.now() + ALONE + WRITE_TIMEOUT;
-        let others = servers.into_iter().filter(|&it| it != alone);
+        let others = self.world.server_ids().into_iter().filter(|&it| it != alone);
         self.starts = others.map(|it| (Node::Server(it), back)).collect();
         self.world.start(Node::Meta);
         self.world.start(Node::Server(alone));
@@ -93,13 +89,11 @@ impl RandomDriver<'_> {
     }
 
     fn compare_replicas(&mut self) {
-        let (at, mut states) = (self.world.now(), StatesAgree::default());
+        let at = self.world.now();
+        let mut states = StatesAgree::default();
         for fact in self.world.digests() {
-            if let Err(message) = states.check(at, &fact, &self.world.truth)
-                && self.world.violation.is_none()
-            {
-                let invariant = StatesAgree::NAME;
-                self.world.violation = Some(Violation { at, invariant, message });
+            if let Err(message) = states.check(at, &fact, &self.world.truth) {
+                self.world.violate(StatesAgree::NAME, message);
             }
         }
     }

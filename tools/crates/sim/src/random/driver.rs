@@ -13,22 +13,17 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
 use super::application::Application;
-use super::backpressure::BackpressureFaults;
 use super::damage::DamageFaults;
 use super::disasters::Disasters;
-use super::evictions::EvictionRequests;
 use super::idle::IdlePeriods;
 use super::majority::MajorityFaults;
-use super::moves::MoveFaults;
 use super::options::{SimulationOptions, Swarm};
 use super::power::PowerCuts;
 use super::raises::Raises;
-use super::replication::ReplicationEditor;
+use super::schedule::Schedule;
 use super::settings::SettingsEditor;
 use super::space::SpaceFaults;
-use super::standbys::Standbys;
-use crate::faults::{CATEGORIES, Fault, FaultCategory};
-use crate::invariants::Violation;
+use crate::faults::{Fault, FaultCategory};
 use crate::random::disk_images::Images;
 use crate::random::features::Features;
 use crate::rng::Rng;
@@ -53,15 +48,15 @@ pub(super) struct RandomDriver<'a> {
     pub(super) power: Option<PowerCuts>,
     /// For a run in which servers fill up.
     pub(super) space_faults: Option<SpaceFaults>,
-    pub(super) backpressure: Option<BackpressureFaults>,
-    pub(super) evictions: Option<EvictionRequests>,
+    pub(super) backpressure: Option<Schedule>,
+    pub(super) evictions: Option<Schedule>,
     pub(super) damage: Option<DamageFaults>,
     /// For a run with disk rollbacks.
     pub(super) images: Option<Images>,
     /// For a run in which an administrator moves key sets.
-    pub(super) moves: Option<MoveFaults>,
+    pub(super) moves: Option<Schedule>,
     /// For a run with several metaservers that share a store.
-    pub(super) standbys: Option<Standbys>,
+    pub(super) standbys: Option<Schedule>,
     /// For a run with metaservers that commit by majority.
     pub(super) majority: Option<MajorityFaults>,
     /// For a run with `rebuild`, `recover` or `revive`.
@@ -69,7 +64,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) idle: Option<IdlePeriods>,
     pub(super) raises: Option<Raises>,
     pub(super) editor: Option<SettingsEditor>,
-    pub(super) replication: Option<ReplicationEditor>,
+    pub(super) replication: Option<Schedule>,
     pub(super) application: Option<Box<dyn Application>>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
@@ -111,13 +106,6 @@ impl RandomDriver<'_> {
         more
     }
 
-    pub(super) fn report_violation(&mut self, invariant: &'static str, message: String) {
-        if self.world.violation.is_none() {
-            let at = self.world.now();
-            self.world.violation = Some(Violation { at, invariant, message });
-        }
-    }
-
     /// How often the metaserver has suspected a server.
     pub(super) fn suspicions(&self) -> u64 {
         self.world.fault_state.as_ref().map_or(0, |state| state.coverage.milestones("suspected"))
@@ -144,13 +132,13 @@ impl RandomDriver<'_> {
                 self.restore_lost_keys();
                 let Some(obstacle) = done(&self.world) else { return };
                 if self.world.now() >= end {
-                    return self.report_violation("healed", obstacle);
+                    return self.world.violate("healed", obstacle);
                 }
             }
             if !self.step() {
                 // If no process runs, no event is due, and time does not advance to the next start.
                 let Some((node, _)) = self.starts.pop() else {
-                    return self.report_violation("healed", "nothing happens any more".to_owned());
+                    return self.world.violate("healed", "nothing happens any more".to_owned());
                 };
                 self.world.inject(Fault::Start(node));
             }
@@ -231,7 +219,7 @@ impl RandomDriver<'_> {
             match milestone.name {
                 "lost" if !self.world.fault_state.as_ref().is_some_and(|it| it.may_lose_sets) => {
                     let message = "a key set is lost within the budget of faults";
-                    self.report_violation("kept", message.to_owned());
+                    self.world.violate("kept", message.to_owned());
                 }
                 "promoted" | "removed" => {
                     self.failovers += 1;
@@ -299,7 +287,7 @@ impl RandomDriver<'_> {
         if let Some(server) = self.rolling.pop() {
             return self.world.inject(Fault::Stop(server));
         }
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let servers = self.world.server_ids();
         let Some(server) = self.victim() else { return };
         let kinds =
             [FaultCategory::Kill, FaultCategory::Wipe, FaultCategory::Crash, FaultCategory::Stop];
@@ -322,7 +310,7 @@ impl RandomDriver<'_> {
 
     /// Picks a server. Each role is equally likely, so that rare roles get their share of faults.
     fn victim(&mut self) -> Option<ServerId> {
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let servers = self.world.server_ids();
         let roles = |&server: &ServerId| self.world.roles(Node::Server(server));
         let present: BTreeSet<_> = servers.iter().flat_map(roles).collect();
         let present: Vec<_> = present.into_iter().collect();
@@ -335,13 +323,13 @@ impl RandomDriver<'_> {
     }
 
     fn share(&self, kind: FaultCategory) -> u64 {
-        let index = CATEGORIES.iter().position(|it| *it == kind);
+        let index = FaultCategory::ALL.iter().position(|it| *it == kind);
         index.map_or(0, |index| self.swarm.shares[index])
     }
 
     /// Injects a random fault, at one of the milestone's nodes if there is a milestone.
     fn fault(&mut self, milestone: Option<&Milestone>) {
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let servers = self.world.server_ids();
         let Some(any) = self.victim() else { return };
         let aimed = milestone.and_then(|milestone| self.rng.pick(&milestone.nodes).copied());
         let meta = self.rng.chance(self.swarm.meta_ppm);
@@ -374,7 +362,7 @@ impl RandomDriver<'_> {
     }
 
     fn draw(&mut self, node: Node, any: ServerId, other: Node) -> Fault {
-        let kind = CATEGORIES[self.rng.weighted(&self.swarm.shares)];
+        let kind = FaultCategory::ALL[self.rng.weighted(&self.swarm.shares)];
         let server = match node {
             Node::Server(server) => server,
             Node::Meta | Node::Deposed | Node::Metaserver(_) | Node::Client(_) => any,

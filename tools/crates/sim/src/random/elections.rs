@@ -93,7 +93,7 @@ impl RandomDriver<'_> {
         self.wait_for(TAKEOVER_MAX);
         if highest_term(&self.world) != term {
             let message = format!("{standby} was cut off, and has deposed the active metaserver");
-            self.report_violation(MAJORITY, message);
+            self.world.violate(MAJORITY, message);
         }
     }
 
@@ -130,7 +130,7 @@ impl RandomDriver<'_> {
         self.check_suspicions(suspected, outage);
         self.wait_for((began + STEP_DOWN_MAX).since(self.world.now()));
         if outage == Outage::Partition && self.world.meta_process(node).is_some() {
-            self.report_violation(MAJORITY, format!("{node} is isolated, and has stayed active"));
+            self.world.violate(MAJORITY, format!("{node} is isolated, and has stayed active"));
         }
         self.wait_for((began + FAULT_DURATION).since(self.world.now()));
         self.check_suspicions(suspected, outage);
@@ -153,7 +153,7 @@ impl RandomDriver<'_> {
     fn check_suspicions(&mut self, before: u64, outage: Outage) {
         if self.suspicions() > before {
             let message = format!("a healthy server is suspected after a takeover: {outage:?}");
-            self.report_violation(TAKEOVER_GRACE, message);
+            self.world.violate(TAKEOVER_GRACE, message);
         }
     }
 }

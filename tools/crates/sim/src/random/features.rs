@@ -7,147 +7,79 @@ use std::fmt;
 use std::ops::BitOr;
 use std::str::FromStr;
 
+use crate::named_enum::named_enum;
 use crate::rng::Rng;
 
-/// Something that a random world may contain in addition to reads, writes and the basic faults.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub enum Feature {
-    /// Clients watch prefixes and keys, and resume from saved positions.
-    Watches,
-    /// Clients append, set bits, change TTLs and store conditionally.
-    Updates,
-    /// Clients change several keys atomically.
-    Transactions,
-    /// Clients ask for primary-only acknowledgement.
-    PrimaryOnly,
-    /// `[[keys]]` rules ask for primary-only acknowledgement.
-    KeyRules,
-    ConfirmedReads,
-    /// Faults and requests pause until workers become idle.
-    Idle,
-    /// An operator drains servers, scales, and changes the number of replicas.
-    Moves,
-    /// Standby metaservers that share a store take over. No metaserver spawns servers then.
-    Standbys,
-    /// Other files fill the servers' disks, and key sets differ in size.
-    Space,
-    /// Servers and clones start from old disk images, and at the end the metaserver starts from an
-    /// old state. All servers are durable then.
-    Images,
-    /// The metaserver's state is lost, and an operator rebuilds it.
-    Rebuild,
-    /// All members of a key set are lost, and an operator reopens it from an old replica.
-    Recover,
-    /// All members of a key set are lost, and an operator reopens it empty.
-    Revive,
-    /// An operator raises all revisions, as before a restore.
-    Raises,
-    /// An operator edits the files of all metaservers, applies settings and revokes certificates.
-    Settings,
-    /// Clients run batches and transactions on any keys. Their coordinators crash and pause.
-    CrossShard,
-    /// Clients acquire, renew, revoke and abandon leases, and attach keys to them.
-    Leases,
-    /// Clients contend for locks.
-    Locks,
-    /// Some store reads are slow, and complete out of order.
-    SlowReads,
-    /// Clients use lists, hashes, sorted sets and streams, block on queues, and publish messages.
-    Collections,
-    /// An operator changes `min_write_copies`, and replicates all key sets on all servers.
-    Replication,
-    /// Clients count the keys of key sets.
-    Counts,
-    /// Stores limit and pause the resyncs that they receive.
-    Backpressure,
-    /// Redis clients use several sidecars. Only a run that is given an `Application` has them.
-    Redis,
-    /// Clients and sidecars stage transactions in tiny parts, page values and move collections.
-    Staging,
-    /// Three or five metaservers commit by majority, lose their disks, and are replaced. No
-    /// metaserver spawns servers then.
-    Majority,
-    /// Some keys are in caches, and servers ask for evictions.
-    Caches,
-    /// The sidecars report to the metaserver, and have users that call functions and subscribe.
-    Users,
-    /// Redis clients move jobs on full servers, whose disks then fill up completely.
-    Draining,
-    /// Servers lose ranges of rows, and secondaries compare theirs. All servers are durable then.
-    Damage,
-}
-
-impl Feature {
-    pub const ALL: [Feature; 31] = [
-        Feature::Watches,
-        Feature::Updates,
-        Feature::Transactions,
-        Feature::PrimaryOnly,
-        Feature::KeyRules,
-        Feature::ConfirmedReads,
-        Feature::Idle,
-        Feature::Moves,
-        Feature::Standbys,
-        Feature::Space,
-        Feature::Images,
-        Feature::Rebuild,
-        Feature::Recover,
-        Feature::Revive,
-        Feature::Raises,
-        Feature::Settings,
-        Feature::CrossShard,
-        Feature::Leases,
-        Feature::Locks,
-        Feature::SlowReads,
-        Feature::Collections,
-        Feature::Replication,
-        Feature::Counts,
-        Feature::Backpressure,
-        Feature::Redis,
-        Feature::Staging,
-        Feature::Majority,
-        Feature::Caches,
-        Feature::Users,
-        Feature::Draining,
-        Feature::Damage,
-    ];
-
-    /// The name on the command line and in trace files.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Feature::Watches => "watches",
-            Feature::Updates => "updates",
-            Feature::Transactions => "transactions",
-            Feature::PrimaryOnly => "primary-only",
-            Feature::KeyRules => "key-rules",
-            Feature::ConfirmedReads => "confirmed-reads",
-            Feature::Idle => "idle",
-            Feature::Moves => "moves",
-            Feature::Standbys => "standbys",
-            Feature::Space => "space",
-            Feature::Images => "images",
-            Feature::Rebuild => "rebuild",
-            Feature::Recover => "recover",
-            Feature::Revive => "revive",
-            Feature::Raises => "raises",
-            Feature::Settings => "settings",
-            Feature::CrossShard => "cross-shard",
-            Feature::Leases => "leases",
-            Feature::Locks => "locks",
-            Feature::SlowReads => "slow-reads",
-            Feature::Collections => "collections",
-            Feature::Replication => "replication",
-            Feature::Counts => "counts",
-            Feature::Backpressure => "backpressure",
-            Feature::Redis => "redis",
-            Feature::Staging => "staging",
-            Feature::Majority => "majority",
-            Feature::Caches => "caches",
-            Feature::Users => "users",
-            Feature::Draining => "draining",
-            Feature::Damage => "damage",
-        }
+named_enum! {
+    /// Something that a random world may contain in addition to reads, writes and the basic faults.
+    #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+    pub enum Feature {
+        /// Clients watch prefixes and keys, and resume from saved positions.
+        Watches = "watches",
+        /// Clients append, set bits, change TTLs and store conditionally.
+        Updates = "updates",
+        /// Clients change several keys atomically.
+        Transactions = "transactions",
+        /// Clients ask for primary-only acknowledgement.
+        PrimaryOnly = "primary-only",
+        /// `[[keys]]` rules ask for primary-only acknowledgement.
+        KeyRules = "key-rules",
+        ConfirmedReads = "confirmed-reads",
+        /// Faults and requests pause until workers become idle.
+        Idle = "idle",
+        /// An operator drains servers, scales, and changes the number of replicas.
+        Moves = "moves",
+        /// Standby metaservers that share a store take over. No metaserver spawns servers then.
+        Standbys = "standbys",
+        /// Other files fill the servers' disks, and key sets differ in size.
+        Space = "space",
+        /// Servers and clones start from old disk images, and at the end the metaserver starts from
+        /// an old state. All servers are durable then.
+        Images = "images",
+        /// The metaserver's state is lost, and an operator rebuilds it.
+        Rebuild = "rebuild",
+        /// All members of a key set are lost, and an operator reopens it from an old replica.
+        Recover = "recover",
+        /// All members of a key set are lost, and an operator reopens it empty.
+        Revive = "revive",
+        /// An operator raises all revisions, as before a restore.
+        Raises = "raises",
+        /// An operator edits the files of all metaservers, applies settings and revokes
+        /// certificates.
+        Settings = "settings",
+        /// Clients run batches and transactions on any keys. Their coordinators crash and pause.
+        CrossShard = "cross-shard",
+        /// Clients acquire, renew, revoke and abandon leases, and attach keys to them.
+        Leases = "leases",
+        /// Clients contend for locks.
+        Locks = "locks",
+        /// Some store reads are slow, and complete out of order.
+        SlowReads = "slow-reads",
+        /// Clients use lists, hashes, sorted sets and streams, block on queues, and publish
+        /// messages.
+        Collections = "collections",
+        /// An operator changes `min_write_copies`, and replicates all key sets on all servers.
+        Replication = "replication",
+        /// Clients count the keys of key sets.
+        Counts = "counts",
+        /// Stores limit and pause the resyncs that they receive.
+        Backpressure = "backpressure",
+        /// Redis clients use several sidecars. Only a run that is given an `Application` has them.
+        Redis = "redis",
+        /// Clients and sidecars stage transactions in tiny parts, page values and move collections.
+        Staging = "staging",
+        /// Three or five metaservers commit by majority, lose their disks, and are replaced. No
+        /// metaserver spawns servers then.
+        Majority = "majority",
+        /// Some keys are in caches, and servers ask for evictions.
+        Caches = "caches",
+        /// The sidecars report to the metaserver, and have users that call functions and subscribe.
+        Users = "users",
+        /// Redis clients move jobs on full servers, whose disks then fill up completely.
+        Draining = "draining",
+        /// Servers lose ranges of rows, and secondaries compare theirs. All servers are durable
+        /// then.
+        Damage = "damage",
     }
 }
 

@@ -5,10 +5,11 @@
 
 use tandem_metaserver::majority::CHECK_TIMEOUT;
 use tandem_protocol::majority::MetaserverId;
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Span;
 
 use super::driver::RandomDriver;
 use super::options::one_of;
+use super::schedule::Schedule;
 use crate::Node;
 use crate::faults::Fault;
 use crate::faults::majority::{MajorityFault, server_on_host};
@@ -29,10 +30,7 @@ const DAMAGE_PPM: u64 = 250_000;
 /// When the next fault is due.
 #[derive(Clone, Debug)]
 pub(super) struct MajorityFaults {
-    rng: Rng,
-    /// The longest pause between two bursts.
-    gap_max: Span,
-    next: Time,
+    schedule: Schedule,
     /// Draws damaged and copied disks.
     damage: Rng,
 }
@@ -43,9 +41,9 @@ impl MajorityFaults {
         let mut rng = Rng::new(seed.rotate_left(37) ^ 0x6d61_6a6f_7269_7479);
         let witness = rng.chance(300_000).then_some(MetaserverId(3));
         world.use_majority_store(one_of(&mut rng, [3, 3, 3, 5]), witness);
-        let gap_max = Span::from_millis(one_of(&mut rng, [3_000, 6_000, 15_000]));
-        let damage = Rng::new(rng.clone().next_u64());
-        MajorityFaults { rng, gap_max, next: Time(0), damage }
+        let schedule = Schedule::new(rng, [3_000, 6_000, 15_000]);
+        let damage = Rng::new(schedule.rng.clone().next_u64());
+        MajorityFaults { schedule, damage }
     }
 }
 
@@ -53,13 +51,11 @@ impl RandomDriver<'_> {
     /// Injects a fault of the metaservers, if one is due.
     pub(super) fn fail_metaserver_if_due(&mut self) {
         let now = self.world.now();
-        let Some(faults) = self.majority.as_mut().filter(|faults| now >= faults.next) else {
-            return;
-        };
+        let Some(faults) = &mut self.majority else { return };
         let Some(metaservers) = &self.world.metaservers else { return };
-        let gap_max = if faults.rng.chance(500_000) { BURST_GAP_MAX } else { faults.gap_max };
-        faults.next = now + faults.rng.span(Span::ZERO, gap_max);
-        let mut rng = Rng::new(faults.rng.next_u64());
+        let burst_gap = |rng: &mut Rng| rng.chance(500_000).then_some(BURST_GAP_MAX);
+        let Some(seeds) = faults.schedule.poll_with(now, burst_gap) else { return };
+        let mut rng = Rng::new(seeds.next_u64());
         let listed = Vec::from_iter(metaservers.listed.iter().copied());
         let Some(&any) = rng.pick(&listed) else { return };
         let id = metaservers.active.filter(|_| rng.chance(600_000)).unwrap_or(any);

@@ -30,6 +30,7 @@ mod options;
 mod power;
 mod raises;
 mod replication;
+mod schedule;
 mod settings;
 mod space;
 mod standbys;
@@ -56,15 +57,12 @@ use disk_images::Images;
 use driver::RandomDriver;
 use idle::IdlePeriods;
 use majority::MajorityFaults;
-use moves::MoveFaults;
 pub use options::SimulationOptions;
 use options::{Swarm, draw_settings};
 use power::PowerCuts;
 use raises::Raises;
-use replication::ReplicationEditor;
 use settings::SettingsEditor;
 use space::SpaceFaults;
-use standbys::Standbys;
 
 /// How long a healed world is observed for spurious configuration changes.
 const STABILITY_PERIOD: Span = Span::from_millis(600);
@@ -171,8 +169,7 @@ pub fn simulate_with(
     }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
-    let backpressure =
-        has(Feature::Backpressure).then(|| backpressure::BackpressureFaults::new(seed, &mut world));
+    let backpressure = has(Feature::Backpressure).then(|| backpressure::schedule(seed, &mut world));
     let majority = has(Feature::Majority).then(|| MajorityFaults::new(seed, &mut world));
     let damage = has(Feature::Damage).then(|| damage::DamageFaults::new(seed, &mut world));
     let mut driver = RandomDriver {
@@ -185,16 +182,16 @@ pub fn simulate_with(
         space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
         backpressure,
         damage,
-        evictions: has(Feature::Caches).then(|| evictions::EvictionRequests::new(seed)),
+        evictions: has(Feature::Caches).then(|| evictions::schedule(seed)),
         images: has(Feature::Images).then(|| Images::new(seed)),
-        moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
-        standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),
+        moves: has(Feature::Moves).then(|| moves::schedule(seed)),
+        standbys: has(Feature::Standbys).then(|| standbys::schedule(seed)),
         majority,
         disasters: Disasters::new(seed, features),
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
-        replication: has(Feature::Replication).then(|| ReplicationEditor::new(seed)),
+        replication: has(Feature::Replication).then(|| replication::schedule(seed)),
         application: redis.filter(|_| has(Feature::Redis)).map(|create| create(seed, features)),
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),
@@ -220,6 +217,11 @@ pub fn simulate_with(
         driver.diverge_histories(seed);
     }
     driver.report(seed)
+}
+
+/// Like `healed::obstacle`, and also requires that every server runs.
+fn restart_obstacle(world: &World) -> Option<String> {
+    missing_server(world).or_else(|| healed::obstacle(world))
 }
 
 /// Finds a server that is down, or that was asked to stop and still runs.
@@ -266,29 +268,25 @@ impl RandomDriver<'_> {
         self.await_application();
         self.await_quiescence();
         self.check_wake_ups();
-        self.access_every_key();
-        self.await_watches();
-        self.world.digest_replicas();
-        if self.world.violation.is_none() {
-            self.check_history();
-        }
+        self.check_final_state();
     }
 
     /// Waits until the cluster has healed and rebalanced. If rebalancing never ends,
     /// `check_stability` reports it.
     fn settle(&mut self) {
-        let obstacle = |world: &World| missing_server(world).or_else(|| healed::obstacle(world));
         let timing = self.world.settings.timing;
         let timing = if self.majority.is_some() { timing.after_takeover() } else { timing };
         let started = timing.grace + timing.reconnect + SETTLING;
         let settling =
             if self.space_faults.is_some() { SETTLING_SPACE.max(started) } else { started };
         for _ in 0..SETTLING_MAX {
-            self.wait(self.options.heal_max, obstacle);
+            self.wait(self.options.heal_max, restart_obstacle);
             let before = calm::epochs(&self.world.truth);
             self.wait_for(settling);
             let is_same = calm::epochs(&self.world.truth) == before;
-            if self.world.violation.is_some() || (is_same && obstacle(&self.world).is_none()) {
+            if self.world.violation.is_some()
+                || (is_same && restart_obstacle(&self.world).is_none())
+            {
                 return;
             }
         }
@@ -306,17 +304,23 @@ impl RandomDriver<'_> {
         let checked =
             calm::unchanged(&before, &after).and_then(|()| calm::bounded(&configurations, faults));
         if let Err(message) = checked {
-            self.report_violation("calm", message);
+            self.world.violate("calm", message);
         }
         // A worker that has just woken needs a round trip to renew its leases (rule 27).
         let waking = self.idle.as_ref().map_or(Span::ZERO, |_| self.world.settings.timing.lease);
         self.wait(waking, healed::obstacle);
     }
 
-    fn check_history(&mut self) {
+    /// Uses every key once more, and then checks the watches, the replicas and the whole history.
+    fn check_final_state(&mut self) {
+        self.access_every_key();
+        self.await_watches();
+        self.world.digest_replicas();
         let world = &self.world;
-        if let Err(message) = world.invariants.linearizable.finish(&world.truth) {
-            self.report_violation(linearizable::Linearizable::NAME, message);
+        if world.violation.is_none()
+            && let Err(message) = world.invariants.linearizable.finish(&world.truth)
+        {
+            self.world.violate(linearizable::Linearizable::NAME, message);
         }
     }
 

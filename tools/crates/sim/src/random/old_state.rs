@@ -7,11 +7,10 @@
 use tandem_protocol::time::Span;
 
 use super::driver::RandomDriver;
-use super::{healed, missing_server};
+use super::restart_obstacle;
 use crate::Node;
 use crate::rng::Rng;
 use crate::storage::meta_disk::MetaDisk;
-use crate::world::World;
 
 /// Long enough for the metaserver to hear from all servers twice, and to copy replicas.
 const HEAL_TIMEOUT: Span = Span::from_millis(20_000);
@@ -26,7 +25,7 @@ impl RandomDriver<'_> {
         self.world.meta.disk.crash();
         self.world.has_old_state = true;
         let late = self.world.settings.timing.grace;
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let servers = self.world.server_ids();
         let share = [0, 500_000, 1_000_000][rng.below(3) as usize];
         for server in servers {
             if rng.chance(share) {
@@ -36,14 +35,8 @@ impl RandomDriver<'_> {
             }
         }
         self.world.start(Node::Meta);
-        let obstacle = |world: &World| missing_server(world).or_else(|| healed::obstacle(world));
-        self.wait(HEAL_TIMEOUT, obstacle);
+        self.wait(HEAL_TIMEOUT, restart_obstacle);
         self.await_settings();
-        self.access_every_key();
-        self.await_watches();
-        self.world.digest_replicas();
-        if self.world.violation.is_none() {
-            self.check_history();
-        }
+        self.check_final_state();
     }
 }

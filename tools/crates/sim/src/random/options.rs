@@ -10,12 +10,13 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::{DRIFT_PPM, Timing};
 use tandem_protocol::types::Key;
 
+use crate::WorldSettings;
 use crate::clients::transactions::HostFaults;
+use crate::faults::FaultCategory;
 use crate::network::NetworkSettings;
 use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
 use crate::world::clock::Rates;
-use crate::{WorldSettings, faults};
 
 /// The length of a run, and the data that is recorded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -202,8 +203,8 @@ pub(super) struct Swarm {
     pub freeze_max: Span,
     pub cut_max: Span,
     pub down_max: Span,
-    /// Shares of the kinds, in the order of `faults::CATEGORIES`.
-    pub shares: [u64; faults::CATEGORIES.len()],
+    /// Shares of the kinds, in the order of `FaultCategory::ALL`.
+    pub shares: [u64; FaultCategory::ALL.len()],
     /// The number of client operations per failover.
     pub operations: u64,
     /// Keys per key set. There are few, so that operations conflict.
@@ -218,7 +219,7 @@ pub(super) struct Swarm {
 
 impl Swarm {
     pub(super) fn draw(rng: &mut Rng) -> Swarm {
-        let mut shares = [0; faults::CATEGORIES.len()];
+        let mut shares = [0; FaultCategory::ALL.len()];
         for share in &mut shares {
             *share = [0, 1, 4][rng.below(3) as usize];
         }

@@ -2,10 +2,11 @@
 //!
 //! The operator repeats the request in bursts, so some attempts are abandoned half way.
 
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Span;
 use tandem_protocol::types::LossEpoch;
 
 use super::driver::RandomDriver;
+use super::schedule::Schedule;
 use crate::faults::Fault;
 use crate::rng::Rng;
 
@@ -18,18 +19,14 @@ const POLL_MAX: Span = Span::from_millis(60);
 /// The operator of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Raises {
-    rng: Rng,
-    /// The longest pause between two bursts.
-    gap_max: Span,
-    next: Time,
+    schedule: Schedule,
     floor: LossEpoch,
 }
 
 impl Raises {
     pub fn new(seed: u64) -> Raises {
-        let mut rng = Rng::new(seed.rotate_left(29) ^ 0x7261_6973_6520_6974);
-        let gap_max = Span::from_millis([1_000, 5_000, 15_000][rng.below(3) as usize]);
-        Raises { rng, gap_max, next: Time(0), floor: LossEpoch(STEP) }
+        let rng = Rng::new(seed.rotate_left(29) ^ 0x7261_6973_6520_6974);
+        Raises { schedule: Schedule::new(rng, [1_000, 5_000, 15_000]), floor: LossEpoch(STEP) }
     }
 }
 
@@ -37,12 +34,14 @@ impl RandomDriver<'_> {
     /// Sends a request, if one is due. The metaserver may be down.
     pub(super) fn raise_if_due(&mut self) {
         let now = self.world.now();
-        let Some(raises) = self.raises.as_mut().filter(|it| now >= it.next) else { return };
+        let Some(raises) = &mut self.raises else { return };
         let floor = raises.floor;
         let is_done = self.world.truth.configurations.values().all(|it| it.loss_epoch >= floor);
-        let ends_burst = is_done || raises.rng.chance(150_000);
-        let pause_max = if ends_burst { raises.gap_max } else { POLL_MAX };
-        raises.next = now + raises.rng.span(Span::ZERO, pause_max);
+        // A burst ends when the floor is reached, or when the operator abandons the attempt.
+        let burst_gap = |rng: &mut Rng| (!is_done && !rng.chance(150_000)).then_some(POLL_MAX);
+        if raises.schedule.poll_with(now, burst_gap).is_none() {
+            return;
+        }
         if is_done {
             raises.floor.0 += STEP;
         } else {

@@ -1,8 +1,9 @@
 //! An operator who changes the cluster settings among faults (rule 34).
 
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Span;
 
 use super::driver::RandomDriver;
+use super::schedule::Schedule;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::world::World;
@@ -14,18 +15,14 @@ const CONVERGENCE_MAX: Span = Span::from_millis(10_000);
 /// The operator of a run.
 #[derive(Clone, Debug)]
 pub(super) struct SettingsEditor {
-    rng: Rng,
-    /// The longest pause between two changes.
-    gap_max: Span,
-    next: Time,
+    schedule: Schedule,
     edits: u32,
 }
 
 impl SettingsEditor {
     pub fn new(seed: u64) -> SettingsEditor {
-        let mut rng = Rng::new(seed.rotate_left(23) ^ 0x7365_7474_696e_6773);
-        let gap_max = Span::from_millis([300, 2_000, 8_000][rng.below(3) as usize]);
-        SettingsEditor { rng, gap_max, next: Time(0), edits: 0 }
+        let rng = Rng::new(seed.rotate_left(23) ^ 0x7365_7474_696e_6773);
+        SettingsEditor { schedule: Schedule::new(rng, [300, 2_000, 8_000]), edits: 0 }
     }
 }
 
@@ -33,11 +30,12 @@ impl RandomDriver<'_> {
     /// Makes a change, if one is due. The metaserver may be down.
     pub(super) fn edit_settings_if_due(&mut self) {
         let now = self.world.now();
-        let Some(editor) = self.editor.as_mut().filter(|it| now >= it.next) else { return };
-        editor.next = now + editor.rng.span(Span::ZERO, editor.gap_max);
+        let Some(editor) = &mut self.editor else { return };
+        let Some(rng) = editor.schedule.poll(now) else { return };
         editor.edits += 1;
-        let (file, number) = (editor.rng.below(FILES.into()) as u8, editor.edits);
-        let edit = match editor.rng.below(11) {
+        let number = editor.edits;
+        let file = rng.below(FILES.into()) as u8;
+        let edit = match rng.below(11) {
             0..3 => SettingsEdit::AddToFile { file, client: number },
             3..6 => SettingsEdit::RemoveFromFile { file },
             6..8 => SettingsEdit::Add { client: number },

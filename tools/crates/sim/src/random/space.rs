@@ -1,19 +1,19 @@
 //! Disk space faults: servers reach random usage levels at random times.
 //!
 //! A server's level does not depend on its data. What matters is which servers are full, which
-//! servers know that, and what the metaserver moves meanwhile. This file has its own random
-//! generator, so that runs without measured space do not depend on it.
+//! servers know that, and what the metaserver moves meanwhile.
 //!
 //! After the run has healed, the metaserver must know the size of every key set, and must place
 //! replicas by those sizes (rule 51).
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
 use super::driver::RandomDriver;
 use super::features::Feature;
+use super::schedule::Schedule;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::storage::space::PERCENT;
@@ -25,18 +25,14 @@ const REPORTED: Span = Span::from_millis(1_500);
 /// The levels of servers over a run.
 #[derive(Clone, Debug)]
 pub(super) struct SpaceFaults {
-    rng: Rng,
-    /// Longest pause between two changes.
-    gap_max: Span,
-    next: Time,
+    schedule: Schedule,
     begun: bool,
 }
 
 impl SpaceFaults {
     pub fn new(seed: u64) -> SpaceFaults {
-        let mut rng = Rng::new(seed.rotate_left(29) ^ 0x6e6f_2072_6f6f_6d21);
-        let gap_max = Span::from_millis([60, 400, 2_000][rng.below(3) as usize]);
-        SpaceFaults { rng, gap_max, next: Time(0), begun: false }
+        let rng = Rng::new(seed.rotate_left(29) ^ 0x6e6f_2072_6f6f_6d21);
+        SpaceFaults { schedule: Schedule::new(rng, [60, 400, 2_000]), begun: false }
     }
 }
 
@@ -45,12 +41,9 @@ impl RandomDriver<'_> {
     /// their space.
     pub(super) fn change_space_if_due(&mut self) {
         let now = self.world.now();
-        let servers: Vec<_> = self.world.servers.keys().copied().collect();
         let Some(space_faults) = &mut self.space_faults else { return };
-        if now < space_faults.next {
-            return;
-        }
-        space_faults.next = now + space_faults.rng.span(Span::ZERO, space_faults.gap_max);
+        let Some(rng) = space_faults.schedule.poll(now) else { return };
+        let servers = self.world.server_ids();
         if !std::mem::replace(&mut space_faults.begun, true) {
             if let Some(fault_state) = &mut self.world.fault_state {
                 fault_state.exhausts_disks = self.features.has(Feature::Draining);
@@ -61,8 +54,8 @@ impl RandomDriver<'_> {
             return;
         }
         let levels = [SpaceLevel::Ok, SpaceLevel::Soft, SpaceLevel::High, SpaceLevel::Hard];
-        let level = levels[space_faults.rng.weighted(&[5, 1, 4, 3])];
-        if let Some(&server) = space_faults.rng.pick(&servers) {
+        let level = levels[rng.weighted(&[5, 1, 4, 3])];
+        if let Some(&server) = rng.pick(&servers) {
             self.world.inject(Fault::Space(server, level));
         }
     }
@@ -95,7 +88,7 @@ impl RandomDriver<'_> {
             (!world.meta.answers.contains_key(&asked)).then(|| "a drain is not answered".to_owned())
         });
         if !matches!(self.world.meta.answers.get(&asked), Some(ClusterAnswer::Moving { .. })) {
-            return self.report_violation("healed", format!("the drain of {drained} is refused"));
+            return self.world.violate("healed", format!("the drain of {drained} is refused"));
         }
         self.wait(self.options.heal_max, |world| {
             let mut configurations =
@@ -105,10 +98,8 @@ impl RandomDriver<'_> {
         });
         let target = self.world.meta.disk.set(large).map(|row| row.target.clone());
         if let Some(server) = target.iter().flatten().find(|it| is_unmoved && others.contains(it)) {
-            self.report_violation(
-                "fits",
-                format!("{large} is placed on {server}, which has no room for it"),
-            );
+            let message = format!("{large} is placed on {server}, which has no room for it");
+            self.world.violate("fits", message);
         }
         if let Some(fault_state) = &mut self.world.fault_state {
             fault_state.other_files.clear();

@@ -10,7 +10,8 @@ use std::fmt;
 use tandem_protocol::records::RecoveryStep;
 
 use crate::Node;
-use crate::faults::{CATEGORIES, FaultCategory};
+use crate::faults::FaultCategory;
+use crate::named_enum::named_enum;
 
 /// A step of the protocol that a fault may target, and the nodes involved.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,35 +27,16 @@ impl Milestone {
     }
 }
 
-/// The role of a fault's victim in some key set.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum VictimRole {
-    Primary,
-    Secondary,
-    Learner,
-    /// A running server without any replica.
-    Outsider,
-    Metaserver,
-}
-
-pub const ROLES: [VictimRole; 5] = [
-    VictimRole::Primary,
-    VictimRole::Secondary,
-    VictimRole::Learner,
-    VictimRole::Outsider,
-    VictimRole::Metaserver,
-];
-
-impl VictimRole {
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            VictimRole::Primary => "primary",
-            VictimRole::Secondary => "secondary",
-            VictimRole::Learner => "learner",
-            VictimRole::Outsider => "outsider",
-            VictimRole::Metaserver => "metaserver",
-        }
+named_enum! {
+    /// The role of a fault's victim in some key set.
+    #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+    pub enum VictimRole {
+        Primary = "primary",
+        Secondary = "secondary",
+        Learner = "learner",
+        /// A running server without any replica.
+        Outsider = "outsider",
+        Metaserver = "metaserver",
     }
 }
 
@@ -85,8 +67,10 @@ pub type CoverageCell = (FaultCategory, VictimRole, Option<RecoveryStep>);
 
 /// All cells, by kind, role and step.
 pub fn cells() -> impl Iterator<Item = CoverageCell> {
-    CATEGORIES.into_iter().flat_map(|kind| {
-        ROLES.into_iter().flat_map(move |role| STEPS.into_iter().map(move |it| (kind, role, it)))
+    FaultCategory::ALL.into_iter().flat_map(|kind| {
+        VictimRole::ALL
+            .into_iter()
+            .flat_map(move |role| STEPS.into_iter().map(move |it| (kind, role, it)))
     })
 }
 
@@ -234,8 +218,8 @@ impl fmt::Display for Coverage {
         for step in STEPS {
             write!(f, "{:>15}", step_name(step))?;
         }
-        for kind in CATEGORIES {
-            for role in ROLES {
+        for kind in FaultCategory::ALL {
+            for role in VictimRole::ALL {
                 write!(f, "\n{:<14}{:<12}", kind.name(), role.name())?;
                 for step in STEPS {
                     let cell = (kind, role, step);

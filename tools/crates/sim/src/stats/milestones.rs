@@ -47,36 +47,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         },
         ToMeta::Left => at("left", Node::Meta),
         ToMeta::RequestRemoval { .. } => at("departing", Node::Meta),
-        ToMeta::Heartbeat { .. }
-        | ToMeta::FollowerUnresponsive { .. }
-        | ToMeta::Resigned { .. }
-        | ToMeta::Leaving
-        | ToMeta::Space(_)
-        | ToMeta::DiskGeneration { .. }
-        | ToMeta::StaleReplicas { .. }
-        | ToMeta::StaleReplicaKept { .. }
-        | ToMeta::StateReport(_)
-        | ToMeta::Quiesced
-        | ToMeta::Halted
-        | ToMeta::Credentials(_)
-        | ToMeta::QuotaUsage(_)
-        | ToMeta::Load(_)
-        | ToMeta::SetSizes(_)
-        | ToMeta::Transactions(_)
-        | ToMeta::Activity(_)
-        | ToMeta::Location(_)
-        | ToMeta::Process(_)
-        | ToMeta::EvictedKeys(_)
-        | ToMeta::Integrity(_)
-        | ToMeta::RepairImpossible(_)
-        | ToMeta::CopyCancelled { .. }
-        | ToMeta::LostWrite { .. }
-        | ToMeta::Clock { .. }
-        | ToMeta::Sealed { .. }
-        | ToMeta::StaleReplicaLossEpoch(_)
-        | ToMeta::Settings(_)
-        | ToMeta::Idle { .. }
-        | ToMeta::SizeLimits { .. } => None,
+        _ => None,
     }
 }
 
@@ -90,31 +61,7 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         ToServer::HandOver { to, .. } => at("handover ordered", Node::Server(to.server)),
         ToServer::Resign { .. } => at("resign ordered", Node::Meta),
         ToServer::Changed { .. } => at("change answered", Node::Meta),
-        ToServer::Registered { .. }
-        | ToServer::RegistrationRefused(_)
-        | ToServer::Update(_)
-        | ToServer::HeartbeatEcho { .. }
-        | ToServer::Probe { .. }
-        | ToServer::Copy { .. }
-        | ToServer::CancelCopy { .. }
-        | ToServer::DropCopy { .. }
-        | ToServer::ReportState { .. }
-        | ToServer::Quiesce
-        | ToServer::Delayed(_)
-        | ToServer::RecoverStaleReplica { .. }
-        | ToServer::SizeLimits(_)
-        | ToServer::Access(_)
-        | ToServer::OverQuota(_)
-        | ToServer::Keys(_)
-        | ToServer::WriteFloor(_)
-        | ToServer::Replicas(_)
-        | ToServer::Voters(_)
-        | ToServer::Scrub(_)
-        | ToServer::Settings(_)
-        | ToServer::Clock { .. }
-        | ToServer::Seal { .. }
-        | ToServer::Restart
-        | ToServer::Halt => None,
+        _ => None,
     }
 }
 
@@ -127,36 +74,6 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         PeerMessage::CopyChanges { through: None, .. } => at("last change sent"),
         PeerMessage::RunLost { .. } => at("run lost"),
         PeerMessage::ReadIndex { .. } => at("point told"),
-        PeerMessage::CopyChunk { .. }
-        | PeerMessage::CopyChanges { .. }
-        | PeerMessage::LegacyCopyChunk { .. }
-        | PeerMessage::LegacyCopyChanges { .. }
-        | PeerMessage::RunBase { .. }
-        | PeerMessage::RunExpiries { .. }
-        | PeerMessage::Prepare { .. }
-        | PeerMessage::Ack { .. }
-        | PeerMessage::Resigned { .. }
-        | PeerMessage::RunStart { .. }
-        | PeerMessage::ChunkStored { .. }
-        | PeerMessage::ResyncFlow { .. }
-        | PeerMessage::ResyncCancelled { .. }
-        | PeerMessage::CopyOutcomes { .. }
-        | PeerMessage::OutcomesCopied { .. }
-        | PeerMessage::ReleaseOutcomes(_)
-        | PeerMessage::Beacon { .. }
-        | PeerMessage::Grant { .. }
-        | PeerMessage::Space { .. }
-        | PeerMessage::Evict { .. }
-        | PeerMessage::Exhausted { .. }
-        | PeerMessage::Repair { .. }
-        | PeerMessage::FreeSpace { .. }
-        | PeerMessage::Behind { .. }
-        | PeerMessage::RunHolds { .. }
-        | PeerMessage::Clock { .. }
-        | PeerMessage::History { .. }
-        | PeerMessage::Watched { .. }
-        | PeerMessage::LegacyBackfill { .. }
-        | PeerMessage::Backfill { .. }
-        | PeerMessage::ReadIndexRequest { .. } => None,
+        _ => None,
     }
 }

@@ -19,7 +19,7 @@ impl World {
     /// Call it before `fact` is added to the ground truth.
     pub(crate) fn count_situations(&mut self, fact: &Fact<'_>, commit: Option<&Commit>) {
         match (*fact, commit) {
-            (Fact::Applied { process, .. }, Some(commit)) if commit.entry.is_format_2 => {
+            (Fact::Applied { process, .. }, Some(commit)) if commit.entry.is_rows_entry => {
                 self.count_commit(commit);
                 self.count_collections(commit);
                 self.count_staging(commit);

@@ -7,7 +7,6 @@ use tandem_protocol::types::{CopyRunId, ServerId};
 use tandem_replication::effect::{ResyncCapacity, StoreEffect, WorkerEffect, WorkerInput};
 
 use crate::Node;
-use crate::invariants::Violation;
 use crate::stats::counts::Count;
 use crate::world::World;
 use crate::world::node::Input;
@@ -47,13 +46,13 @@ impl World {
             ) => run,
             _ => return,
         };
-        let (at, limit) = (self.now(), self.settings.limits.chunks_in_flight_max);
+        let limit = self.settings.limits.chunks_in_flight_max;
         let paused = self.running_mut(server).and_then(|it| it.chunks_while_paused.as_mut());
         let Some(chunks) = paused.map(|it| it.entry(run).or_default()) else { return };
         *chunks += 1;
         if *chunks > limit {
             let message = format!("{server} has stored {chunks} chunks of {run} without capacity");
-            self.violation.get_or_insert(Violation { at, invariant: "resync-paused", message });
+            self.violate("resync-paused", message);
         }
     }
 }

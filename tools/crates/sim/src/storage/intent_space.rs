@@ -42,7 +42,7 @@ impl World {
         {
             return;
         }
-        for server in Vec::from_iter(self.servers.keys().copied()) {
+        for server in self.server_ids() {
             let unlimited = FreeSpace::default().map(|_| u64::MAX);
             self.give_budget(server, space.map_or(unlimited, |it| it.free_at(server)));
         }

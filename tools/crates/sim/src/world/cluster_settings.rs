@@ -15,7 +15,6 @@ use tandem_protocol::settings::{
 use tandem_protocol::types::ServerId;
 
 use crate::Node;
-use crate::invariants::Violation;
 use crate::invariants::settings_kept::{self, SettingsKept};
 use crate::network::{Channel, Payload};
 use crate::stats::counts::Count;
@@ -182,7 +181,7 @@ impl World {
         let checked = check.on_written(written);
         self.counts.add(Count::SettingsVersions, is_new.into());
         if let Err(message) = checked {
-            self.report_settings_violation(message);
+            self.violate(settings_kept::NAME, message);
         }
     }
 
@@ -199,9 +198,8 @@ impl World {
         it.check.take_if(|_| it.caches.values().any(is_newer));
         it.check.iter_mut().for_each(|check| check.truncate(recovered));
         if let Some(member) = missed {
-            self.report_settings_violation(format!(
-                "the rebuild missed the newer settings of {member}"
-            ));
+            let message = format!("the rebuild missed the newer settings of {member}");
+            self.violate(settings_kept::NAME, message);
         }
     }
 
@@ -215,10 +213,5 @@ impl World {
         }
         let (server, _) = it.caches.iter().find(|(_, cache)| cache.get() != current)?;
         Some(format!("{server} has other settings than the metaserver"))
-    }
-
-    fn report_settings_violation(&mut self, message: String) {
-        let violation = Violation { at: self.now(), invariant: settings_kept::NAME, message };
-        self.violation.get_or_insert(violation);
     }
 }

@@ -23,7 +23,6 @@ use tandem_store::MemoryEngine;
 use super::executors::RunId;
 use super::node::{Input, Target};
 use crate::clients::ClientMachine;
-use crate::invariants::Violation;
 use crate::network::calls::{CALL_LINK, Caller};
 use crate::network::{Channel, Payload};
 use crate::oracle::{Fact, OperationId, TransactionStep, write_id};
@@ -344,13 +343,6 @@ impl World {
             WorkerEvent::RangeRepaired { source, .. } => {
                 Milestone::at("repaired", &[node, Node::Server(source.server)])
             }
-            WorkerEvent::StaleReplicaDiscarded { .. }
-            | WorkerEvent::RepairImpossible { .. }
-            | WorkerEvent::DamageDiscarded { .. }
-            | WorkerEvent::ReservedKeyRenamed { .. }
-            | WorkerEvent::ReplicaDiverged { .. }
-            | WorkerEvent::MetaserverIgnored { .. }
-            | WorkerEvent::Delayed { .. } => return,
             WorkerEvent::DataInvalidated { .. } => Milestone::at("disowned", &[node]),
             WorkerEvent::IntentOutlivedLossEpoch { .. } => {
                 Milestone::at("intent-outlived", &[node])
@@ -360,6 +352,7 @@ impl World {
                 self.record(Fact::Accused { process, reason });
                 return;
             }
+            _ => return,
         };
         self.milestones.push(milestone);
     }
@@ -436,11 +429,7 @@ impl World {
         let Some(running) = self.meta_process_mut(node) else { return };
         let mut effects = Vec::new();
         if let Err(message) = running.handle(reading, input, &mut effects) {
-            self.violation.get_or_insert(Violation {
-                at: now,
-                invariant: "ages-persisted",
-                message,
-            });
+            self.violate("ages-persisted", message);
         }
         for effect in effects {
             if self.reaches_crash_point(node, process) || self.crashes_before_reply(node, &effect) {
@@ -527,26 +516,6 @@ impl World {
                 Milestone::at("registered", &[server(member.server)])
             }
             MetaEvent::Suspected { member } => Milestone::at("suspected", &[server(member.server)]),
-            MetaEvent::SuspicionCleared { .. }
-            | MetaEvent::Decided { .. }
-            | MetaEvent::SettingsChanged { .. }
-            | MetaEvent::SettingsRejected { .. }
-            | MetaEvent::SettingsFileIgnored { .. }
-            | MetaEvent::LostWrite { .. }
-            | MetaEvent::Failed { .. }
-            | MetaEvent::Initialized { .. }
-            | MetaEvent::Unfit { .. }
-            | MetaEvent::NeverIssued { .. }
-            | MetaEvent::Delayed { .. }
-            | MetaEvent::SecondClockAwaited { .. }
-            | MetaEvent::ClockSkewed { .. }
-            | MetaEvent::RolledBack { .. }
-            | MetaEvent::TakenBack { .. }
-            | MetaEvent::Raised { .. }
-            | MetaEvent::Outdated { .. }
-            | MetaEvent::StaysOutdated { .. }
-            | MetaEvent::CaughtUp { .. }
-            | MetaEvent::StopEntered { .. } => return,
             MetaEvent::Dead { member } | MetaEvent::Stopped { member } => {
                 Milestone::at("dead", &[server(member.server)])
             }
@@ -579,6 +548,7 @@ impl World {
                 self.record(Fact::LossReported { set });
                 return;
             }
+            _ => return,
         };
         self.milestones.push(milestone);
     }

@@ -334,11 +334,15 @@ impl World {
         NodeClock::new(offset, settings.rates.draw(rng))
     }
 
+    /// All servers, whether they run or not.
+    pub(crate) fn server_ids(&self) -> Vec<ServerId> {
+        self.servers.keys().copied().collect()
+    }
+
     /// Starts the metaserver and all servers.
     pub fn start_all(&mut self) {
         self.start(Node::Meta);
-        let servers: Vec<_> = self.servers.keys().copied().collect();
-        for server in servers {
+        for server in self.server_ids() {
             self.start(Node::Server(server));
         }
     }
@@ -389,7 +393,7 @@ impl World {
             asking: false,
         };
         self.clients.insert(id, ClientNode { host, running });
-        if has_workload(&self.clients[&id]) {
+        if self.clients[&id].running.workload.is_some() {
             self.events.schedule(self.now(), Event::NextOperation { client: id });
         }
         id
@@ -421,7 +425,8 @@ impl World {
     pub(super) fn record(&mut self, fact: Fact<'_>) {
         let at = self.events.now();
         if self.violation.is_none() && self.is_checked {
-            let (truth, commit) = (&self.truth, self.truth.first_commit(&fact));
+            let truth = &self.truth;
+            let commit = truth.first_commit(at, &fact);
             let checked = self.invariants.check(at, &fact, truth);
             let check_rows = |()| self.row_invariants.check(at, &fact, commit.as_ref(), truth);
             self.violation = checked.and_then(check_rows).err();
@@ -430,13 +435,19 @@ impl World {
         self.truth.add(&fact);
     }
 
+    /// Reports a violation now. A run keeps only its first violation.
+    pub fn violate(&mut self, invariant: &'static str, message: String) {
+        let at = self.now();
+        self.violation.get_or_insert(Violation { at, invariant, message });
+    }
+
     /// Runs the next event; false if there is none.
     pub fn step(&mut self) -> bool {
         let Some(event) = self.events.pop() else { return false };
         self.dispatch(event);
         if self.trace.steps() > self.steps_max && self.violation.is_none() {
             let message = format!("{} inputs, and no end", self.trace.steps());
-            self.violation = Some(Violation { at: self.now(), invariant: "livelock", message });
+            self.violate("livelock", message);
         }
         true
     }
@@ -678,10 +689,6 @@ impl World {
             Node::Client(_) => None,
         }
     }
-}
-
-fn has_workload(client: &ClientNode) -> bool {
-    client.running.workload.is_some()
 }
 
 fn without_tags(cluster: ClusterId) -> ClusterId {

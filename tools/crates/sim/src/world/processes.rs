@@ -20,7 +20,6 @@ use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tandem_store::MemoryEngine;
 
 use super::node::{Input, MetaProcess, ProcessTriggers, ServerProcess, Target};
-use crate::network::Side;
 use crate::oracle::Fact;
 use crate::oracle::primary_only::Uncommitted;
 use crate::stats::counts::Count;
@@ -237,8 +236,7 @@ impl World {
     /// Notifies a starting metaserver of the running processes, and of the exited ones in its
     /// records.
     fn adopt(&mut self, records: &[MetaRecord]) {
-        let servers: Vec<_> = self.servers.keys().copied().collect();
-        for server in servers {
+        for server in self.server_ids() {
             if let Some(process) = self.alive_at(Node::Server(server)) {
                 self.deliver_to_meta(MetaInput::ProcessStarted { server, process: process.0 });
             }
@@ -264,10 +262,7 @@ impl World {
                     lost.running = None;
                 }
                 self.end_clones();
-                while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {
-                    self.finish_transaction();
-                }
-                self.meta.disk.crash();
+                self.crash_meta_disk();
             }
             Node::Server(server) => {
                 if let Some(it) = self.servers.get_mut(&server) {
@@ -341,6 +336,14 @@ impl World {
             host.frozen_until = None;
             host.deferred.clear();
         }
+    }
+
+    /// A random prefix of the pending transactions becomes durable, and the others are lost.
+    pub(crate) fn crash_meta_disk(&mut self) {
+        while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {
+            self.finish_transaction();
+        }
+        self.meta.disk.crash();
     }
 
     /// Makes the metaserver's oldest transaction durable; returns its number.
@@ -446,11 +449,7 @@ impl World {
     /// Heals all cuts.
     pub fn mend_all(&mut self) {
         self.network.mend_all();
-        self.resume_lanes();
-    }
-
-    /// Resumes the lanes that a cut has stalled, unless their connection has closed.
-    fn resume_lanes(&mut self) {
+        // Lanes that a cut has stalled resume, unless their connection has closed.
         let links: Vec<_> = self.network.links.keys().copied().collect();
         for link in links {
             self.resume_link(link, Span::from_millis(20));
@@ -468,9 +467,6 @@ impl World {
     /// Whether two nodes have a live connection.
     #[must_use]
     pub fn connected(&self, one: Node, other: Node) -> bool {
-        self.network.links.values().any(|link| {
-            let ends = (link.end(Side::Dialler).node, link.end(Side::Acceptor).node);
-            ends == (one, other) || ends == (other, one)
-        })
+        !self.network.links_between(one, other).is_empty()
     }
 }

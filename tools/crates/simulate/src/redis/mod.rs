@@ -29,7 +29,6 @@ use tandem_os::clock::VirtualClockGuard;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LossEpoch};
 use tandem_sim::World;
-use tandem_sim::invariants::Violation;
 use tandem_sim::random::application::Application;
 use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::rng::Rng;
@@ -253,8 +252,7 @@ impl Hosts {
             }
         }
         if let Some((invariant, message)) = broken.filter(|_| world.is_checked) {
-            let at = world.now();
-            world.violation.get_or_insert(Violation { at, invariant, message });
+            world.violate(invariant, message);
         }
     }
 }
