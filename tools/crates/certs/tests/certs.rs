@@ -75,6 +75,22 @@ impl Fixture {
         String::from_utf8(output.stdout).expect("text")
     }
 
+    #[track_caller]
+    fn assert_fails(&self, arguments: &[&str], message: &str) {
+        assert_contains(&self.failure(arguments), message);
+    }
+
+    #[track_caller]
+    fn assert_problem(&self, message: &str) {
+        assert_contains(&self.problems(), message);
+    }
+
+    fn remove(&self, files: &[&str]) {
+        for file in files {
+            fs::remove_file(self.certs(file)).expect("removed");
+        }
+    }
+
     fn certs(&self, file: &str) -> PathBuf {
         self.directory.join("certs").join(file)
     }
@@ -106,6 +122,11 @@ impl Drop for Fixture {
     }
 }
 
+#[track_caller]
+fn assert_contains(text: &str, expected: &str) {
+    assert!(text.contains(expected), "{expected:?} is not in:\n{text}");
+}
+
 fn identity(text: &str) -> Identity {
     text.parse().expect("an identity")
 }
@@ -134,11 +155,10 @@ fn init_makes_every_file_and_check_finds_no_problem() {
 fn init_creates_only_missing_files() {
     let fixture = Fixture::initialized("init_keeps");
     let before = fixture.read("server-1.pem");
-    fs::remove_file(fixture.certs("meta.pem")).expect("removed");
-    fs::remove_file(fixture.certs("meta.key")).expect("removed");
+    fixture.remove(&["meta.pem", "meta.key"]);
     let printed = fixture.success(&["init"]);
-    assert!(printed.contains("created  certs/meta.pem"), "{printed}");
-    assert!(printed.contains("kept     certs/server-1.pem"), "{printed}");
+    assert_contains(&printed, "created  certs/meta.pem");
+    assert_contains(&printed, "kept     certs/server-1.pem");
     assert_eq!(fixture.read("server-1.pem"), before);
     fixture.success(&["check"]);
 }
@@ -158,36 +178,29 @@ fn force_renews_the_leaves_and_never_the_ca() {
 #[test]
 fn init_rejects_an_incomplete_pair_and_a_missing_ca() {
     let fixture = Fixture::initialized("init_refuses");
-    fs::remove_file(fixture.certs("server-1.key")).expect("removed");
+    fixture.remove(&["server-1.key"]);
     let message = fixture.failure(&["init"]);
-    assert!(message.contains("only one of certs/server-1.pem and"), "{message}");
-    assert!(message.contains("tandem-certs issue server 1 --force"), "{message}");
+    assert_contains(&message, "only one of certs/server-1.pem and");
+    assert_contains(&message, "tandem-certs issue server 1 --force");
     fixture.success(&["issue", "server", "1", "--force"]);
 
     fs::rename(fixture.certs("ca.key"), fixture.certs("kept")).expect("moved");
     fixture.success(&["init"]);
-    let message = fixture.failure(&["issue", "client", "new"]);
-    assert!(message.contains("requires the CA key; restore certs/ca.key"), "{message}");
+    fixture.assert_fails(&["issue", "client", "new"], "requires the CA key; restore certs/ca.key");
 
-    fs::remove_file(fixture.certs("ca.pem")).expect("removed");
-    let message = fixture.failure(&["init"]);
-    assert!(message.contains("certs/meta.pem exists, but its CA is missing"), "{message}");
+    fixture.remove(&["ca.pem"]);
+    fixture.assert_fails(&["init"], "certs/meta.pem exists, but its CA is missing");
     assert!(!fixture.certs("ca.pem").exists(), "a refusal changes nothing");
 }
 
 #[test]
 fn issue_makes_one_leaf_and_replaces_none() {
     let fixture = Fixture::initialized("issue_makes_one");
-    let message = fixture.failure(&["issue", "server", "1"]);
-    assert!(message.contains("certs/server-1.pem or its key already exists"), "{message}");
+    fixture.assert_fails(&["issue", "server", "1"], "certs/server-1.pem or its key already exists");
     let printed = fixture.success(&["issue", "server", "7"]);
-    assert!(
-        printed.contains("created  certs/server-7.pem for tandem://demo/server/7"),
-        "{printed}"
-    );
-    assert!(printed.contains("cluster.toml does not list this identity yet"), "{printed}");
-    let message = fixture.failure(&["issue", "server", "x"]);
-    assert!(message.contains("invalid server ID \"x\""), "{message}");
+    assert_contains(&printed, "created  certs/server-7.pem for tandem://demo/server/7");
+    assert_contains(&printed, "cluster.toml does not list this identity yet");
+    fixture.assert_fails(&["issue", "server", "x"], "invalid server ID \"x\"");
     let before = fixture.read("meta.pem");
     fixture.success(&["issue", "meta", "--force"]);
     assert_ne!(fixture.read("meta.pem"), before);
@@ -201,19 +214,16 @@ fn usage_errors_are_reported() {
     assert_eq!(fixture.run(&["show"]).status.code(), Some(2));
     let message = fixture.failure(&["init", "--config", "other.toml"]);
     assert_eq!(message.matches("No such file").count(), 1, "{message}");
-    assert!(message.contains("cannot read the configuration file other.toml"), "{message}");
-    let message = fixture.failure(&["issue", "server", "1"]);
-    assert!(
-        message.contains("no CA certificate at certs/ca.pem; create a CA with: tandem-certs init"),
-        "{message}"
+    assert_contains(&message, "cannot read the configuration file other.toml");
+    fixture.assert_fails(
+        &["issue", "server", "1"],
+        "no CA certificate at certs/ca.pem; create a CA with: tandem-certs init",
     );
     for (validity, problem) in [("0s", "out of range"), ("3651d", "after its CA")] {
-        let message = fixture.failure(&["init", "--validity", validity]);
-        assert!(message.contains(problem), "{message}");
-        let message = fixture.failure(&["show", "--all"]);
-        assert!(
-            message.contains("has no certificates; create them with: tandem-certs init"),
-            "{message}"
+        fixture.assert_fails(&["init", "--validity", validity], problem);
+        fixture.assert_fails(
+            &["show", "--all"],
+            "has no certificates; create them with: tandem-certs init",
         );
     }
 }
@@ -221,40 +231,31 @@ fn usage_errors_are_reported() {
 #[test]
 fn check_finds_missing_files() {
     let fixture = Fixture::initialized("check_missing");
-    fs::remove_file(fixture.certs("server-1.key")).expect("removed");
-    fs::remove_file(fixture.certs("server-2.pem")).expect("removed");
-    fs::remove_file(fixture.certs("meta.pem")).expect("removed");
-    fs::remove_file(fixture.certs("meta.key")).expect("removed");
+    fixture.remove(&["server-1.key", "server-2.pem", "meta.pem", "meta.key"]);
     let message = fixture.problems();
-    assert!(message.contains("certs/server-1.key: the file is missing\n"), "{message}");
-    assert!(message.contains("certs/server-2.pem: the file is missing\n"), "{message}");
-    assert!(
-        message.contains("certs/meta.pem: the certificate and its key are missing\n"),
-        "{message}"
-    );
-    assert!(message.contains("remedy: tandem-certs issue server 1 --force"), "{message}");
+    assert_contains(&message, "certs/server-1.key: the file is missing\n");
+    assert_contains(&message, "certs/server-2.pem: the file is missing\n");
+    assert_contains(&message, "certs/meta.pem: the certificate and its key are missing\n");
+    assert_contains(&message, "remedy: tandem-certs issue server 1 --force");
     assert_eq!(message.matches("problem: ").count(), 3, "{message}");
 }
 
 #[test]
 fn check_needs_only_the_files_of_this_machine() {
     let fixture = Fixture::initialized("check_local");
-    let remove = |names: &[&str]| {
-        names.iter().for_each(|it| fs::remove_file(fixture.certs(it)).expect("removed"));
-    };
-    remove(&["ca.key", "server-1.pem", "server-1.key", "admin-ops.pem", "admin-ops.key"]);
+    fixture.remove(&["ca.key", "server-1.pem", "server-1.key", "admin-ops.pem", "admin-ops.key"]);
     assert!(fixture.problems().contains("server-1.pem"), "the metaserver spawns this server");
-    remove(&["meta.pem", "meta.key"]);
+    fixture.remove(&["meta.pem", "meta.key"]);
     let printed = fixture.success(&["check"]);
     assert!(printed.ends_with("are valid: ca, server-2, client-app.\n"), "{printed}");
     assert_eq!(fixture.run(&["check", "--all"]).status.code(), Some(1));
-    remove(&["server-2.key"]);
-    assert!(fixture.problems().contains("server-2.key: the file is missing"));
+    fixture.remove(&["server-2.key"]);
+    fixture.assert_problem("server-2.key: the file is missing");
 
     fs::write(fixture.directory.join("cluster.toml"), "endpoints = ['meta']").expect("written");
     assert!(fixture.success(&["check"]).ends_with("are valid: ca, client-app.\n"));
     fixture.put("ca", make_ca("demo", year()).expect("a CA").pem());
-    assert!(fixture.problems().contains("client-app.pem: not valid"));
+    fixture.assert_problem("client-app.pem: not valid");
 }
 
 #[test]
@@ -262,19 +263,17 @@ fn check_finds_exposed_and_mismatched_keys() {
     let fixture = Fixture::initialized("check_keys");
     fs::set_permissions(fixture.certs("meta.key"), Permissions::from_mode(0o640)).expect("set");
     let message = fixture.problems();
-    assert!(
-        message.contains("certs/meta.key: the private key is accessible to other users (mode 640)"),
-        "{message}"
+    assert_contains(
+        &message,
+        "certs/meta.key: the private key is accessible to other users (mode 640)",
     );
-    assert!(message.contains("remedy: chmod 600 certs/meta.key"), "{message}");
+    assert_contains(&message, "remedy: chmod 600 certs/meta.key");
     fs::set_permissions(fixture.certs("meta.key"), Permissions::from_mode(0o600)).expect("set");
     fixture.success(&["check"]);
     fs::write(fixture.certs("meta.key"), fixture.read("server-1.key")).expect("written");
-    let message = fixture.problems();
-    assert!(message.contains("meta.key: the key does not match its certificate"), "{message}");
+    fixture.assert_problem("meta.key: the key does not match its certificate");
     fs::write(fixture.certs("meta.key"), "nonsense").expect("written");
-    let message = fixture.problems();
-    assert!(message.contains("meta.key: no private key in PEM format"), "{message}");
+    fixture.assert_problem("meta.key: no private key in PEM format");
 }
 
 #[test]
@@ -282,49 +281,31 @@ fn check_finds_wrong_identities_and_foreign_authorities() {
     let fixture = Fixture::initialized("check_identities");
     let other = issue_leaf(&fixture.authority(), &identity("tandem://demo/server/2"), year());
     fixture.put("server-1", &other.expect("a leaf"));
-    let message = fixture.problems();
-    assert!(
-        message.contains("issued to [\"tandem://demo/server/2\"], not to tandem://demo/server/1"),
-        "{message}"
-    );
+    fixture.assert_problem("issued to [\"tandem://demo/server/2\"], not to tandem://demo/server/1");
     let foreign = make_ca("demo", year()).expect("a CA");
     let leaf = issue_leaf(&foreign, &identity("tandem://demo/server/1"), year()).expect("a leaf");
     fixture.put("server-1", &leaf);
-    let message = fixture.problems();
-    assert!(
-        message.contains("certs/server-1.pem: not valid for TLS client authentication"),
-        "{message}"
-    );
+    fixture.assert_problem("certs/server-1.pem: not valid for TLS client authentication");
     // A server's certificate under a client's name may accept connections, and names the server.
     let server = issue_leaf(&fixture.authority(), &identity("tandem://demo/server/1"), year());
     let server = server.expect("a leaf");
     fixture.put("server-1", &server);
     fixture.put("client-app", &server);
-    let message = fixture.problems();
-    assert!(
-        message.contains("server authentication, which is not allowed for the role client"),
-        "{message}"
-    );
+    fixture.assert_problem("server authentication, which is not allowed for the role client");
     // The reverse: a client's certificate cannot act as a server.
     let client = issue_leaf(&fixture.authority(), &identity("tandem://demo/client/app"), year());
     let client = client.expect("a leaf");
     fixture.put("client-app", &client);
     fixture.put("server-1", &client);
-    let message = fixture.problems();
-    assert!(
-        message.contains("certs/server-1.pem: not valid for TLS server authentication"),
-        "{message}"
-    );
+    fixture.assert_problem("certs/server-1.pem: not valid for TLS server authentication");
 }
 
 #[test]
 fn check_finds_the_ca_of_another_cluster() {
     let fixture = Fixture::initialized("check_other_cluster");
     fixture.put("ca", make_ca("other", year()).expect("a CA").pem());
-    let message = fixture.problems();
-    assert!(message.contains("the CA belongs to cluster \"other\", not \"demo\""), "{message}");
-    let message = fixture.failure(&["issue", "server", "3"]);
-    assert!(message.contains("is the CA of cluster \"other\", not \"demo\""), "{message}");
+    fixture.assert_problem("the CA belongs to cluster \"other\", not \"demo\"");
+    fixture.assert_fails(&["issue", "server", "3"], "is the CA of cluster \"other\", not \"demo\"");
 }
 
 #[test]
@@ -346,7 +327,7 @@ fn an_external_ca_chain_is_accepted() {
     let issuing = Pem { certificate: issuing.pem(), key: key.serialize_pem() };
     let authority = Authority::from_pem(issuing.clone()).expect("it may sign");
     let config = fixture.config();
-    fs::remove_file(fixture.certs("ca.key")).expect("removed");
+    fixture.remove(&["ca.key"]);
     fs::write(fixture.certs("ca.pem"), root.pem()).expect("written");
     for identity in config.identities() {
         let leaf = issue_leaf(&authority, &identity, year()).expect("a leaf");
@@ -387,8 +368,8 @@ fn an_expired_leaf_is_found_and_renewed() {
     let leaf = issue_leaf(&fixture.authority(), &identity("tandem://demo/admin/ops"), past);
     fixture.put("admin-ops", &leaf.expect("a leaf"));
     let message = fixture.problems();
-    assert!(message.contains("certs/admin-ops.pem: the certificate expired at "), "{message}");
-    assert!(message.contains("remedy: tandem-certs issue admin ops --force"), "{message}");
+    assert_contains(&message, "certs/admin-ops.pem: the certificate expired at ");
+    assert_contains(&message, "remedy: tandem-certs issue admin ops --force");
     fixture.success(&["issue", "admin", "ops", "--force"]);
     fixture.success(&["check"]);
 }
@@ -403,10 +384,7 @@ fn a_renewal_prints_the_ids_of_the_old_and_the_new_certificate() {
     };
     for command in [&["issue", "server", "1", "--force"][..], &["init", "--force"]] {
         let (old, printed, new) = (id(), fixture.success(command), id());
-        assert!(
-            printed.contains(&format!("  ID {new}\n         replaces ID {old}\n")),
-            "{printed}"
-        );
+        assert_contains(&printed, &format!("  ID {new}\n         replaces ID {old}\n"));
         assert!(fixture.success(&["show", "--all"]).contains(&new));
     }
 }
@@ -416,22 +394,20 @@ fn show_prints_the_content_of_certificates() {
     let fixture = Fixture::initialized("show");
     let table = fixture.success(&["show", "--all"]);
     assert_eq!(table.lines().count(), 7, "{table}");
-    assert!(table.contains("tandem://demo/client/app"), "{table}");
+    assert_contains(&table, "tandem://demo/client/app");
     let json = fixture.success(&["show", "certs/server-1.pem", "-o", "json"]);
     let shown: serde_json::Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(shown[0]["uris"][0], "tandem://demo/server/1");
     assert_eq!(shown[0]["days_left"], 364);
     assert_eq!(shown[0]["ca"], false);
-    let message = fixture.failure(&["show", "cluster.toml"]);
-    assert!(message.contains("no certificate in PEM format"), "{message}");
+    fixture.assert_fails(&["show", "cluster.toml"], "no certificate in PEM format");
 }
 
 #[test]
 fn two_processes_do_not_write_at_once() {
     let fixture = Fixture::initialized("two_processes");
     let held = LockedDirectory::lock(fixture.config().certs()).expect("the lock");
-    let message = fixture.failure(&["init"]);
-    assert!(message.contains("certs is locked by another process; retry"), "{message}");
+    fixture.assert_fails(&["init"], "certs is locked by another process; retry");
     drop(held);
     fixture.success(&["init"]);
 }
@@ -441,11 +417,8 @@ fn check_rejects_a_leaf_as_the_ca() {
     let fixture = Fixture::initialized("leaf_as_ca");
     fs::copy(fixture.certs("server-1.pem"), fixture.certs("ca.pem")).expect("a copy");
     let message = fixture.problems();
-    assert!(message.contains("certs/ca.pem: not a CA certificate"), "{message}");
-    assert!(
-        message.contains("remedy: replace the file with the certificate of the issuing CA"),
-        "{message}"
-    );
+    assert_contains(&message, "certs/ca.pem: not a CA certificate");
+    assert_contains(&message, "remedy: replace the file with the certificate of the issuing CA");
 }
 
 #[test]
@@ -460,11 +433,10 @@ fn a_ca_is_rotated_in_three_steps() {
     );
     assert_ne!(fixture.read("ca.key"), key);
     fixture.success(&["check"]);
-    let message = fixture.failure(&["add-ca"]);
-    assert!(message.contains("already contains 2 CAs"), "{message}");
+    fixture.assert_fails(&["add-ca"], "already contains 2 CAs");
     let message = fixture.failure(&["retire-ca"]);
-    assert!(message.contains("certs/meta.pem is still signed by an old CA"), "{message}");
-    assert!(message.contains("tandem-certs issue meta 1 --force"), "{message}");
+    assert_contains(&message, "certs/meta.pem is still signed by an old CA");
+    assert_contains(&message, "tandem-certs issue meta 1 --force");
     assert_eq!(fixture.read("ca.pem"), both);
     fixture.success(&["init", "--force"]);
     fixture.success(&["check"]);
@@ -490,8 +462,7 @@ fn a_ca_rotation_can_be_cancelled() {
 fn a_key_that_add_ca_did_not_save_is_kept() {
     let fixture = Fixture::initialized("foreign_key");
     fs::write(fixture.certs("ca-before.key"), "another key").expect("written");
-    let message = fixture.failure(&["add-ca"]);
-    assert!(message.contains("ca-before.key exists"), "{message}");
+    fixture.assert_fails(&["add-ca"], "ca-before.key exists");
     fixture.success(&["retire-ca"]);
     assert_eq!(fixture.read("ca-before.key"), "another key");
 }

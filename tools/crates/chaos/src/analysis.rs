@@ -342,16 +342,8 @@ mod tests {
     }
 
     fn fault(nodes: Vec<Node>, edges: Vec<Edge>, from: u64, to: u64) -> FaultRecord {
-        let (begin, end) = (at(from), Some(at(to)));
-        FaultRecord {
-            kind: FaultKind::Cut,
-            label: String::new(),
-            begin,
-            end,
-            edges,
-            nodes,
-            storm: false,
-        }
+        let fault = FaultRecord::example(FaultKind::Cut, nodes, at(from), Some(at(to)));
+        FaultRecord { edges, ..fault }
     }
 
     fn analyzed(trace: &RunTrace) -> (Analysis, Vec<String>) {
@@ -452,16 +444,13 @@ mod tests {
 
     #[test]
     fn an_outage_is_attributed_to_its_fault() {
+        let of_server = |kind, from, to| {
+            FaultRecord::example(kind, vec![Node::Server(1)], at(from), Some(at(to)))
+        };
         let faults = vec![
-            fault(vec![Node::Server(1)], vec![], 12_000, 12_100),
-            FaultRecord {
-                kind: FaultKind::Pause,
-                ..fault(vec![Node::Server(1)], vec![], 16_000, 16_100)
-            },
-            FaultRecord {
-                kind: FaultKind::Loss,
-                ..fault(vec![Node::Server(1)], vec![], 16_050, 16_300)
-            },
+            of_server(FaultKind::Cut, 12_000, 12_100),
+            of_server(FaultKind::Pause, 16_000, 16_100),
+            of_server(FaultKind::Loss, 16_050, 16_300),
         ];
         let silent = [5_000..5_500, 12_010..12_600, 12_800..13_000, 16_010..17_000];
         let mut trace = run(faults, |ms| !silent.iter().any(|it| it.contains(&ms)));

@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -23,6 +23,7 @@ use crate::commits;
 use crate::failures::FailureLog;
 use crate::nemesis::disk_damage::is_damage_report;
 use crate::nodes::Node;
+use crate::threads::{self, lock};
 use crate::topology::Topology;
 
 /// Interval between two checks of the processes.
@@ -91,12 +92,7 @@ impl ChaosCluster {
     /// Makes the processes start with `old`. All servers but the last restart with `new`.
     pub fn upgrade_from(&self, old: &Path, new: &Path) {
         let (old, new) = (old.to_owned(), new.to_owned());
-        self.lock().upgrade = Some(Upgrade { old, new, started: BTreeSet::new() });
-    }
-
-    /// Whether a server keeps the binary from before an upgrade.
-    pub fn has_old_server(&self) -> bool {
-        self.lock().upgrade.is_some()
+        lock(&self.shared).upgrade = Some(Upgrade { old, new, started: BTreeSet::new() });
     }
 
     /// Whether metaserver N runs on the host of server N.
@@ -131,7 +127,7 @@ impl ChaosCluster {
     /// # Errors
     /// A process cannot be started.
     pub fn start_all(&self) -> Result<()> {
-        let expected = self.lock().expected.clone();
+        let expected = lock(&self.shared).expected.clone();
         self.roles().filter(|it| !expected.contains(it)).try_for_each(|role| self.start(role))
     }
 
@@ -140,7 +136,7 @@ impl ChaosCluster {
     /// # Errors
     /// It cannot be started.
     pub fn start(&self, role: Role) -> Result<()> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         let mut environment = Vec::from_iter(shared.environment.clone());
         // The data fits in the caches, so otherwise hardly any read would be overtaken by writes,
         // and hardly any resync would be paused.
@@ -178,7 +174,7 @@ impl ChaosCluster {
     /// # Errors
     /// The process is not running, or cannot be killed.
     pub fn kill(&self, role: Role) -> Result<()> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         shared.expected.remove(&role);
         shared.cluster.kill(role)
     }
@@ -226,7 +222,7 @@ impl ChaosCluster {
         for server in self.config.servers() {
             self.start(Role::Server(server.id))?;
         }
-        let mut command = self.lock().cluster.rebuild(&["--wait", "60s"]);
+        let mut command = lock(&self.shared).cluster.rebuild(&["--wait", "60s"]);
         let output = self.topology.on(Node::Meta, || command.output())?;
         let output = output.context("starting the rebuild")?;
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -239,7 +235,7 @@ impl ChaosCluster {
     /// # Errors
     /// A victim that should run does not, or cannot be killed.
     pub fn kill_all(&self, victims: &BTreeSet<Role>) -> Result<()> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         wait::until("every process", STARTUP_TIMEOUT, || {
             let running = shared.cluster.processes().map_err(|error| format!("{error:#}"))?;
             let runs = |role: Role| running.iter().any(|it| it.role == role);
@@ -253,14 +249,14 @@ impl ChaosCluster {
 
     /// Sets an environment variable for all processes that are started later.
     pub fn set_variable(&self, name: &str, value: impl AsRef<OsStr>) {
-        self.lock().environment.insert(name.to_owned(), value.as_ref().to_owned());
+        lock(&self.shared).environment.insert(name.to_owned(), value.as_ref().to_owned());
     }
 
     /// Preloads `library` in all processes that are started later. Libraries that this run preloads
     /// itself come first, and take precedence.
     pub fn preload(&self, library: &Path) {
         let inherited = || std::env::var_os("LD_PRELOAD").unwrap_or_default();
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         let libraries = shared.environment.entry("LD_PRELOAD".to_owned()).or_insert_with(inherited);
         if !libraries.is_empty() {
             libraries.push(":");
@@ -274,7 +270,7 @@ impl ChaosCluster {
     /// The process is still running after `timeout`.
     pub fn terminate(&self, role: Role, timeout: Duration) -> Result<()> {
         let process = {
-            let mut shared = self.lock();
+            let mut shared = lock(&self.shared);
             shared.expected.remove(&role);
             shared.cluster.process(role)?
         };
@@ -298,7 +294,7 @@ impl ChaosCluster {
     }
 
     fn process(&self, role: Role) -> Result<Process> {
-        self.lock().cluster.process(role)
+        lock(&self.shared).cluster.process(role)
     }
 
     /// Stops all processes.
@@ -306,24 +302,24 @@ impl ChaosCluster {
     /// # Errors
     /// A process is still running.
     pub fn stop(&self) -> Result<()> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         shared.expected.clear();
         shared.cluster.stop()
     }
 
     /// A command of the client role with the administrator's certificate.
     pub fn admin_command(&self) -> Command {
-        self.lock().cluster.client(ADMIN)
+        lock(&self.shared).cluster.client(ADMIN)
     }
 
     /// A command of the client role with an ordinary client's certificate.
     pub fn client_command(&self) -> Command {
-        self.lock().cluster.client(CLIENT)
+        lock(&self.shared).cluster.client(CLIENT)
     }
 
     /// The absolute path of the cluster's files.
     pub fn root(&self) -> PathBuf {
-        self.lock().cluster.directory().to_owned()
+        lock(&self.shared).cluster.directory().to_owned()
     }
 
     /// A client whose sockets are in the network of `node`.
@@ -357,20 +353,21 @@ impl ChaosCluster {
     /// The thread cannot start.
     pub fn start_monitor(&self, failure_log: FailureLog, stop: Arc<AtomicBool>) -> Result<()> {
         let monitor = self.clone();
-        std::thread::Builder::new().name("processes".to_owned()).spawn(move || {
+        threads::spawn("processes", move || {
             while !stop.load(Ordering::Relaxed) {
                 if let Err(text) = monitor.check_processes() {
                     failure_log.record(text);
                 }
                 std::thread::sleep(MONITOR_INTERVAL);
             }
+            Ok(())
         })?;
         Ok(())
     }
 
     /// Checks that all expected processes are running. Reports each unexpected exit once.
     fn check_processes(&self) -> Result<(), String> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         let running = shared.cluster.processes().map_err(|error| format!("{error:#}"))?;
         let exited = shared.take_exited(|role| running.iter().any(|it| it.role == role));
         let names: Vec<String> = exited.into_iter().map(name).collect();
@@ -379,10 +376,6 @@ impl ChaosCluster {
         } else {
             Err(format!("exited unexpectedly: {}", names.join(", ")))
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Processes> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

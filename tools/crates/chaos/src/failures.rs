@@ -1,7 +1,9 @@
 //! Collects the failures of a run from all threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::threads::lock;
 
 /// Further failures are not recorded.
 const RECORDED_MAX: usize = 100;
@@ -19,12 +21,17 @@ pub struct FailureLog {
 impl FailureLog {
     /// Records and prints a failure, unless it is a duplicate.
     pub fn record(&self, text: String) {
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = lock(&self.recorded);
         let closed = self.closed.load(Ordering::Relaxed);
         if !closed && recorded.len() < RECORDED_MAX && !recorded.contains(&text) {
             eprintln!("  BROKEN: {text}");
             recorded.push(text);
         }
+    }
+
+    /// Records the error of `result`, if it has one, so that the run can continue.
+    pub fn record_error<T>(&self, result: anyhow::Result<T>) -> Option<T> {
+        result.inspect_err(|error| self.record(format!("{error:#}"))).ok()
     }
 
     /// Records the first few `failures` of one check, and the number of the others.
@@ -43,11 +50,11 @@ impl FailureLog {
     }
 
     pub fn has_failures(&self) -> bool {
-        !self.recorded.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !lock(&self.recorded).is_empty()
     }
 
     pub fn all(&self) -> Vec<String> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.recorded).clone()
     }
 }
 

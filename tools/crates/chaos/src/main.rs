@@ -21,7 +21,9 @@ mod plot;
 mod recovery_time;
 mod relay;
 mod run;
+mod shuffle_bag;
 mod summary;
+mod threads;
 mod timeline;
 mod topology;
 

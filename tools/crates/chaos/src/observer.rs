@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -17,6 +17,7 @@ use tandem_protocol::view::SetState;
 
 use crate::failures::FailureLog;
 use crate::nodes::Node;
+use crate::threads::{self, lock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -82,12 +83,13 @@ impl Observer {
     ) -> Result<Observer> {
         let observer = Observer { client, state: Arc::default() };
         let poller = observer.clone();
-        std::thread::Builder::new().name("observer".to_owned()).spawn(move || {
+        threads::spawn("observer", move || {
             while !stop.load(Ordering::Relaxed) {
                 let status = poller.status();
-                poller.lock().on_status(clock::now(), status.as_ref().ok(), &failure_log);
+                lock(&poller.state).on_status(clock::now(), status.as_ref().ok(), &failure_log);
                 std::thread::sleep(POLL_INTERVAL);
             }
+            Ok(())
         })?;
         Ok(observer)
     }
@@ -121,15 +123,11 @@ impl Observer {
     }
 
     pub fn samples(&self) -> Vec<StatusSample> {
-        self.lock().samples.clone()
+        lock(&self.state).samples.clone()
     }
 
     pub fn recoveries(&self) -> Vec<RecoverySeen> {
-        self.lock().recoveries.values().copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Observations> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).recoveries.values().copied().collect()
     }
 }
 

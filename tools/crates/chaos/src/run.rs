@@ -28,8 +28,8 @@ use crate::load::{Load, OpSample};
 use crate::nemesis::disk_damage::{DamageCoverage, DiskDamager};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
-    ExtraDamage, FaultKind, FaultTargets, HEALTH_TIMEOUT, Nemesis, PowerCutStats, Schedule,
-    disk_damage, is_healthy,
+    ExtraDamage, FaultKind, FaultTargets, HEALTH_TIMEOUT, Nemesis, PowerCutStats, PowerCutter,
+    Schedule, disk_damage, is_healthy,
 };
 use crate::nodes::Node;
 use crate::observer::{self, Observer, RecoverySeen};
@@ -131,10 +131,10 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     for line in log_errors(&folder.join("logs"), has_damage)? {
         failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
-    match arguments.hosts.then(|| commits::check(&folder.join("logs"))) {
-        Some(Ok(summary)) => println!("  {summary}"),
-        Some(Err(error)) => failure_log.record(format!("{error:#}")),
-        None => {}
+    if arguments.hosts
+        && let Some(summary) = failure_log.record_error(commits::check(&folder.join("logs")))
+    {
+        println!("  {summary}");
     }
     if let Some(apps) = &trace.apps {
         apps.record_failures(failure_log);
@@ -191,14 +191,10 @@ fn execute(
         failure_log: failure_log.clone(),
         damager: damager.clone(),
         origin: begin,
-        stop: stop.clone(),
     };
     let injected =
         inject_faults(arguments, seed, &nemesis, &load, disks.as_ref(), begin + Span::from(length));
-    let cuts = injected.unwrap_or_else(|error| {
-        failure_log.record(format!("{error:#}"));
-        None
-    });
+    let cuts = failure_log.record_error(injected).flatten();
     apps.heal();
     network.heal();
     let chaos_end = clock::now();
@@ -206,25 +202,21 @@ fn execute(
     // Lost data never returns, and the failure is already recorded.
     let healthy =
         || if failure_log.has_failures() { Ok(()) } else { is_healthy(&observer.status()?) };
-    if let Err(error) = wait::until("a healthy cluster at the end", HEALTH_TIMEOUT, healthy) {
-        failure_log.record(format!("{error:#}"));
-    }
+    failure_log.record_error(wait::until("a healthy cluster at the end", HEALTH_TIMEOUT, healthy));
     // The sessions stop one by one, so gaps between writes after this time are not outages.
     let end = clock::now();
     let samples = load.stop()?;
     let (aged, old) = load.stale_reads();
     println!("  {aged} reads allowed a stale value, and {old} got one");
     read_all(&cluster, &load, failure_log)?;
-    let apps = apps.finish().inspect_err(|error| failure_log.record(format!("{error:#}"))).ok();
+    let apps = failure_log.record_error(apps.finish());
+    // The watch and the archive of a failed cluster may never catch up.
     let recording = Some(consumers).filter(|_| !failure_log.has_failures()).and_then(|consumers| {
-        let finished = consumers.finish(&cluster, load.take_other_writes());
-        finished.inspect_err(|error| failure_log.record(format!("{error:#}"))).ok()
+        failure_log.record_error(consumers.finish(&cluster, load.take_other_writes()))
     });
     if !failure_log.has_failures() {
         let client = cluster.connect(Node::Client(1))?;
-        if let Err(error) = key_count::compare_with_scan(&client.session()) {
-            failure_log.record(format!("{error:#}"));
-        }
+        failure_log.record_error(key_count::compare_with_scan(&client.session()));
     }
     stop.store(true, Ordering::Relaxed);
     cluster.stop()?;
@@ -263,7 +255,7 @@ fn inject_faults(
     if arguments.cuts_power() {
         let Arguments { rounds, disks_lie: erase_newest, never_sync, lose_state, .. } = *arguments;
         let damage = ExtraDamage { erase_newest, never_sync, lose_state };
-        return nemesis.cut_power(load, disks, damage, rounds, seed).map(Some);
+        return PowerCutter { nemesis, load, disks, damage }.run(rounds, seed).map(Some);
     }
     let (servers, clients) = (arguments.servers, arguments.clients);
     let durable = arguments.engine == Engine::Durable;
@@ -341,8 +333,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         settings: checkpoints.into_iter().chain(access).collect(),
         ..ClusterSpec::default()
     };
-    // An older version stores no value in pages.
-    let plan = if arguments.from.is_some() { plan } else { with_value_limits(plan) };
+    let plan = with_value_limits(plan);
     let cluster = ChaosCluster::create(&arguments.binary, &arguments.folder, topology, plan)?;
     if let Some(old) = &arguments.from {
         cluster.upgrade_from(old, &arguments.binary);

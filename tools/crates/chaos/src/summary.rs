@@ -34,7 +34,7 @@ impl RunSummary {
         broken: Vec<String>,
     ) -> RunSummary {
         let mut value = value(arguments, trace, analysis, &broken);
-        value["audit"] = audit.map(AuditReport::value).into();
+        value["audit"] = json!(audit);
         value["apps"] = trace.apps.as_ref().map(apps::AppsReport::value).into();
         let mut lines = lines(trace, analysis);
         lines.extend(trace.apps.iter().flat_map(apps::AppsReport::lines));
@@ -96,7 +96,7 @@ fn counts(trace: &RunTrace) -> [usize; 3] {
 /// The summary as JSON.
 fn value(arguments: &Arguments, trace: &RunTrace, analysis: &Analysis, broken: &[String]) -> Value {
     let [ok, fail, unknown] = counts(trace);
-    let (traffic, served) = (trace.traffic, analysis.served);
+    let served = analysis.served;
     let mut injected: BTreeMap<&str, u64> = BTreeMap::new();
     for fault in &trace.faults {
         *injected.entry(fault.kind.name()).or_default() += 1;
@@ -131,10 +131,7 @@ fn value(arguments: &Arguments, trace: &RunTrace, analysis: &Analysis, broken: &
         "power_cuts": trace.cuts.as_ref().map(|cuts| power(trace, cuts)),
         "grace_ms": trace.grace.as_millis(),
         "longest_without_write": outages(trace, analysis),
-        "packets": {
-            "passed": traffic.passed, "dropped": traffic.dropped, "late": traffic.late,
-            "duplicated": traffic.duplicated, "corrupted": traffic.corrupted,
-        },
+        "packets": trace.traffic,
         "timeline": timeline(trace),
     })
 }

@@ -1,11 +1,13 @@
 //! The record of the injected faults and their times.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
 use crate::nemesis::FaultKind;
 use crate::nodes::{Edge, Node};
+use crate::threads::lock;
 
 /// A fault of the run.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -24,6 +26,12 @@ pub struct FaultRecord {
 }
 
 impl FaultRecord {
+    /// A fault of `nodes` that impairs no edge and belongs to no storm.
+    pub fn begin_now(kind: FaultKind, label: String, nodes: Vec<Node>) -> FaultRecord {
+        let begin = clock::now();
+        FaultRecord { kind, label, begin, end: None, edges: Vec::new(), nodes, storm: false }
+    }
+
     /// Whether the fault is active at `at`, or was active within `before` of it.
     pub fn was_active(&self, at: Time, before: Span) -> bool {
         self.begin <= at && self.end.is_none_or(|end| end + before >= at)
@@ -44,22 +52,26 @@ pub struct Timeline {
 impl Timeline {
     /// Records the start of a fault; returns the number that `end` needs.
     pub fn begin(&self, record: FaultRecord) -> usize {
-        let mut records = self.lock();
+        let mut records = lock(&self.records);
         records.push(record);
         records.len() - 1
     }
 
     pub fn end(&self, number: usize, at: Time) {
-        if let Some(record) = self.lock().get_mut(number) {
+        if let Some(record) = lock(&self.records).get_mut(number) {
             record.end = Some(at);
         }
     }
 
     pub fn records(&self) -> Vec<FaultRecord> {
-        self.lock().clone()
+        lock(&self.records).clone()
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, Vec<FaultRecord>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+#[cfg(test)]
+impl FaultRecord {
+    /// A fault without a label, for the tests of the checks.
+    pub fn example(kind: FaultKind, nodes: Vec<Node>, begin: Time, end: Option<Time>) -> Self {
+        FaultRecord { begin, end, ..FaultRecord::begin_now(kind, String::new(), nodes) }
     }
 }

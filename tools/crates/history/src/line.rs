@@ -91,9 +91,8 @@ struct CompleteLine<'a> {
     arg: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     lifetime_ms: Option<u64>,
-    result: Value,
-    revision: Option<(u32, u64)>,
-    position: Option<(u32, u64, u64)>,
+    #[serde(flatten)]
+    answer: ResultFields,
     invoke_ns: u64,
     return_ns: Option<u64>,
     outcome: OutcomeName,
@@ -114,9 +113,8 @@ struct BeginLine<'a> {
 #[derive(Serialize)]
 struct EndLine {
     id: u64,
-    result: Value,
-    revision: Option<(u32, u64)>,
-    position: Option<(u32, u64, u64)>,
+    #[serde(flatten)]
+    answer: ResultFields,
     return_ns: Option<u64>,
     outcome: OutcomeName,
 }
@@ -284,9 +282,8 @@ pub fn write_end(id: u64, outcome: &Outcome, return_ns: u64) -> String {
         Outcome::Fail => (OutcomeName::Fail, None),
         Outcome::Unknown => (OutcomeName::Unknown, None),
     };
-    let ResultFields { result, revision, position } = encode_answer(answer);
     let return_ns = (name != OutcomeName::Unknown).then_some(return_ns);
-    to_text(&EndLine { id, result, revision, position, return_ns, outcome: name })
+    to_text(&EndLine { id, answer: encode_answer(answer), return_ns, outcome: name })
 }
 
 /// Encodes a complete operation, without a line break.
@@ -298,16 +295,13 @@ pub fn write_complete(operation: &Operation) -> String {
         Completion::Fail { .. } => (OutcomeName::Fail, None),
         Completion::Unknown => (OutcomeName::Unknown, None),
     };
-    let ResultFields { result, revision, position } = encode_answer(answer);
     to_text(&CompleteLine {
         process: operation.process,
         op,
         key: &operation.key,
         arg,
         lifetime_ms: operation.lifetime_ms,
-        result,
-        revision,
-        position,
+        answer: encode_answer(answer),
         invoke_ns: operation.invoke_ns,
         return_ns: operation.return_ns(),
         outcome,
@@ -337,7 +331,7 @@ fn encode_request(request: &Request) -> (OpName, Value) {
 }
 
 /// The JSON fields that encode an `Answer`; all null if there is none.
-#[derive(Default)]
+#[derive(Default, Serialize)]
 struct ResultFields {
     result: Value,
     revision: Option<(u32, u64)>,

@@ -20,7 +20,8 @@ use std::process::{Child, Command};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tandem_os::clock;
 use tandem_protocol::database::is_functions_key;
@@ -33,6 +34,7 @@ use crate::failures::FailureLog;
 use crate::nodes::{Edge, Node};
 use crate::relay::NetworkFaults;
 use crate::summary::seconds;
+use crate::threads::{self, Thread};
 pub use redis::{access_sections, sequence_position};
 
 /// The prefix of all keys of the applications.
@@ -51,9 +53,9 @@ pub fn owns(key: &[u8]) -> bool {
     key.starts_with(PREFIX.as_bytes()) || transactions::is_leased(key) || is_functions_key(key)
 }
 
-/// An older version has no users, and the program of `--sidecar-client` does not log in.
+/// The program of `--sidecar-client` does not log in.
 pub fn has_users(arguments: &Arguments) -> bool {
-    arguments.from.is_none() && arguments.sidecar_client.is_none()
+    arguments.sidecar_client.is_none()
 }
 
 /// The TTL with which an application stores `key`.
@@ -68,8 +70,8 @@ pub fn ttl_ms(key: &str) -> Option<u64> {
 pub struct Apps {
     context: AppContext,
     redis: redis::RedisApp,
-    lock: lock::LockApp,
-    settings: settings::SettingsApp,
+    lock: Thread<lock::LockReport>,
+    settings: Thread<settings::SettingsAppReport>,
     transactions: transactions::TransactionsApp,
 }
 
@@ -89,8 +91,6 @@ struct AppContext {
     failure_log: FailureLog,
     directory: PathBuf,
     seed: u64,
-    /// Whether the cluster has format 3 throughout, so that the settings can define a cache.
-    has_cache: bool,
     /// Whether the sidecars have restricted users, so that access control is always on.
     has_users: bool,
     /// The start of the times in the logs.
@@ -117,7 +117,6 @@ impl Apps {
             failure_log: failure_log.clone(),
             directory: cluster.root(),
             seed,
-            has_cache: !cluster.has_old_server(),
             has_users: has_users(arguments),
             origin: clock::now(),
             healed: Arc::default(),
@@ -125,8 +124,8 @@ impl Apps {
         Ok(Apps {
             transactions: transactions::TransactionsApp::start(&context, arguments)?,
             redis: redis::RedisApp::start(&context, arguments)?,
-            lock: lock::LockApp::start(&context)?,
-            settings: settings::SettingsApp::start(&context, arguments.lose_state)?,
+            lock: lock::start(&context)?,
+            settings: settings::start(&context, arguments.lose_state)?,
             context,
         })
     }
@@ -144,8 +143,8 @@ impl Apps {
         self.heal();
         Ok(AppsReport {
             redis: self.redis.finish(&self.context)?,
-            lock: self.lock.finish()?,
-            settings: self.settings.finish()?,
+            lock: threads::join(self.lock)?,
+            settings: threads::join(self.settings)?,
             transactions: self.transactions.finish(&self.context)?,
         })
     }
@@ -192,6 +191,14 @@ impl AppContext {
             std::thread::sleep(POLL);
         }
         self.healed().is_none()
+    }
+
+    /// Pauses `child` for `span`, or until the cluster is healed.
+    fn pause(&self, child: &Child, span: Span) -> Result<()> {
+        let process = Pid::from_child(child);
+        kill_process(process, Signal::STOP).context("pausing a process")?;
+        self.sleep_unless_healed(span);
+        kill_process(process, Signal::CONT).context("resuming a process")
     }
 
     /// Whether a workload should stop without having succeeded again.
@@ -241,21 +248,12 @@ impl AppContext {
     }
 }
 
-/// Samples without replacement, and starts over when all items have been drawn.
-struct ShuffleBag<T: 'static> {
-    items: &'static [T],
-    remaining: Vec<T>,
-}
-
-impl<T: Copy> ShuffleBag<T> {
-    fn new(items: &'static [T]) -> ShuffleBag<T> {
-        ShuffleBag { items, remaining: Vec::new() }
+/// Kills a process that must still be running.
+fn kill_running(mut child: Child, name: &str) -> Result<()> {
+    if let Some(status) = child.try_wait()? {
+        bail!("{name} exited by itself ({status})");
     }
-
-    fn draw(&mut self, rng: &mut Rng) -> T {
-        if self.remaining.is_empty() {
-            self.remaining = self.items.to_vec();
-        }
-        self.remaining.swap_remove(rng.below(self.remaining.len() as u64) as usize)
-    }
+    child.kill()?;
+    child.wait()?;
+    Ok(())
 }

@@ -5,21 +5,19 @@
 //! never updated, so every metaserver starts with a stale file. `admin config show` must never
 //! return a generation below one that was already acknowledged or shown.
 
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::AppContext;
 use crate::failures::FailureLog;
 use crate::nodes::Node;
+use crate::threads::{self, Thread};
 
 const INTERVAL: Duration = Duration::from_millis(1_500);
 
 const PREFIX: &str = "generation-";
-
-pub struct SettingsApp(JoinHandle<Result<SettingsAppReport>>);
 
 #[derive(Default)]
 pub struct SettingsAppReport {
@@ -29,26 +27,17 @@ pub struct SettingsAppReport {
     failures: Vec<String>,
 }
 
-impl SettingsApp {
-    /// If `state_is_lost`, the latest changes may be lost with the metaserver's state, but the
-    /// settings must not fall back to the file's.
-    pub fn start(context: &AppContext, state_is_lost: bool) -> Result<SettingsApp> {
-        let context = context.clone();
-        let thread = thread::Builder::new().name("settings".to_owned());
-        Ok(SettingsApp(thread.spawn(move || administer(&context, state_is_lost))?))
-    }
-
-    pub fn finish(self) -> Result<SettingsAppReport> {
-        self.0.join().map_err(|_| anyhow!("the settings thread panicked"))?
-    }
+/// If `state_is_lost`, the latest changes may be lost with the metaserver's state, but the
+/// settings must not fall back to the file's.
+pub fn start(context: &AppContext, state_is_lost: bool) -> Result<Thread<SettingsAppReport>> {
+    let context = context.clone();
+    threads::spawn("settings", move || administer(&context, state_is_lost))
 }
 
 fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppReport> {
     let mut base =
         std::fs::read_to_string(context.cluster.config.path()).context("reading cluster.toml")?;
-    if context.has_cache {
-        base += &super::redis::cache_section();
-    }
+    base += &super::redis::cache_section();
     let file = context.directory.join("applied.toml");
     let mut report = SettingsAppReport::default();
     for generation in 1.. {
@@ -74,7 +63,7 @@ fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppRe
         if config(context, &["apply", &file.to_string_lossy()])?.is_some() {
             (report.applied, report.floor) = (report.applied + 1, generation);
         }
-        thread::sleep(INTERVAL);
+        std::thread::sleep(INTERVAL);
     }
     Ok(report)
 }

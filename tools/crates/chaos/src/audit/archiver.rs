@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -23,6 +22,7 @@ use tandem_sim::rng::Rng;
 use crate::cluster::ChaosCluster;
 use crate::failures::FailureLog;
 use crate::nodes::Node;
+use crate::threads::{self, Thread};
 
 /// The timeout for the archive to reach a point in time, and for the process to exit.
 const CATCH_UP: Duration = Duration::from_secs(90);
@@ -66,7 +66,7 @@ pub struct Archive {
 pub struct Archiver {
     commands: ArchiveCommands,
     stop: Sender<()>,
-    supervisor: JoinHandle<Result<(Child, u64)>>,
+    supervisor: Thread<(Child, u64)>,
 }
 
 #[derive(Clone)]
@@ -89,7 +89,7 @@ impl Archiver {
         let mut child = commands.spawn()?;
         commands.wait_until_restorable(&mut child, clock::now())?;
         let (stop, stopped) = mpsc::channel();
-        let supervisor = std::thread::Builder::new().name("archiver".to_owned()).spawn({
+        let supervisor = threads::spawn("archiver", {
             let commands = commands.clone();
             move || {
                 let supervised = commands.supervise(child, &stopped);
@@ -106,8 +106,7 @@ impl Archiver {
     pub fn finish(self, end: Time) -> Result<Archive> {
         let Archiver { commands, stop, supervisor } = self;
         drop(stop);
-        let (mut child, restarts) =
-            supervisor.join().map_err(|_| anyhow!("the archiver's supervisor panicked"))??;
+        let (mut child, restarts) = threads::join(supervisor)?;
         commands.wait_until_restorable(&mut child, end)?;
         commands.ensure_running(&mut child)?;
         let status = signal(&mut child, Signal::TERM)?;

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 
 use crate::cluster::ChaosCluster;
 use crate::nodes::Node;
+use crate::threads::{self, Thread};
 
 /// The delay after a backup that has failed, which a fault may cause.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub fn list(folder: &Path) -> Result<Vec<PathBuf>> {
 /// A thread that takes backups at regular intervals.
 pub struct BackupSchedule {
     healed: Sender<()>,
-    thread: JoinHandle<Result<u64>>,
+    thread: Thread<u64>,
 }
 
 impl BackupSchedule {
@@ -42,9 +42,10 @@ impl BackupSchedule {
     /// The directory cannot be created, or the thread cannot start.
     pub fn start(cluster: &ChaosCluster, count: u16, length: Duration) -> Result<BackupSchedule> {
         std::fs::create_dir(directory(&cluster.root())).context("creating a directory")?;
-        let (cluster, (healed, is_healed)) = (cluster.clone(), mpsc::channel());
+        let cluster = cluster.clone();
+        let (healed, is_healed) = mpsc::channel();
         let interval = length / (u32::from(count) + 1);
-        let thread = std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
+        let thread = threads::spawn("backups", move || {
             (1..=count).map(|number| take(&cluster, number, interval, &is_healed)).sum()
         })?;
         Ok(BackupSchedule { healed, thread })
@@ -56,7 +57,7 @@ impl BackupSchedule {
     /// A backup failed although the cluster was healed.
     pub fn finish(self) -> Result<u64> {
         drop(self.healed);
-        self.thread.join().map_err(|_| anyhow!("the thread of the backups panicked"))?
+        threads::join(self.thread)
     }
 }
 

@@ -122,23 +122,18 @@ mod tests {
 
     fn fault(kind: FaultKind, servers: &[u8], ms: u64) -> FaultRecord {
         let nodes = servers.iter().copied().map(Node::Server).collect();
-        let (begin, end) = (at(ms), Some(at(ms + 100)));
-        FaultRecord {
-            kind,
-            label: String::new(),
-            begin,
-            end,
-            edges: Vec::new(),
-            nodes,
-            storm: false,
-        }
+        FaultRecord::example(kind, nodes, at(ms), Some(at(ms + 100)))
+    }
+
+    /// The status at `ms` of one healthy key set.
+    fn sample(ms: u64, members: &[u8]) -> StatusSample {
+        let members = members.iter().copied().map(Node::Server).collect();
+        let sets = vec![SetSample { members, redundant: true, open: true }].into();
+        StatusSample { at: at(ms), servers: None, sets }
     }
 
     fn is_excused(faults: &[FaultRecord], members: &[u8], writes: &[Write]) -> bool {
-        let members = members.iter().copied().map(Node::Server).collect();
-        let sets = vec![SetSample { members, redundant: true, open: true }].into();
-        let losses =
-            HistoryLosses::new(faults, &[StatusSample { at: at(0), servers: None, sets }], writes);
+        let losses = HistoryLosses::new(faults, &[sample(0, members)], writes);
         assert!(!losses.during(&(at(20_000)..at(30_000))), "long after the faults");
         losses.during(&(at(0)..at(10_000)))
     }
@@ -161,15 +156,7 @@ mod tests {
 
     #[test]
     fn history_may_be_lost_when_a_primary_is_killed_during_its_transfer() {
-        let sample = |ms, members: [u8; 2]| {
-            let set = SetSample {
-                members: members.map(Node::Server).to_vec(),
-                redundant: true,
-                open: true,
-            };
-            StatusSample { at: at(ms), servers: None, sets: vec![set].into() }
-        };
-        let samples = [sample(0, [1, 2]), sample(5_000, [1, 3])];
+        let samples = [sample(0, &[1, 2]), sample(5_000, &[1, 3])];
         assert!(interrupts_transfer(&fault(FaultKind::Kill, &[1], 5_500), &samples));
         assert!(!interrupts_transfer(&fault(FaultKind::Kill, &[3], 5_500), &samples));
         assert!(!interrupts_transfer(&fault(FaultKind::Kill, &[1], 7_500), &samples));

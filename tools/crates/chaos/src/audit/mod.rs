@@ -31,7 +31,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 use tandem_sim::rng::Rng;
@@ -76,8 +76,8 @@ pub struct Recording {
     end: Time,
 }
 
-/// The counts of an audit.
-#[derive(Clone, Debug, Default)]
+/// The counts of an audit. The names of the fields are those of the JSON summary.
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct AuditReport {
     watch_events: usize,
     watch_restarts: usize,
@@ -310,24 +310,5 @@ impl AuditReport {
                 self.failed_backups
             ),
         ]
-    }
-
-    /// The report as JSON.
-    pub fn value(&self) -> Value {
-        json!({
-            "watch_events": self.watch_events,
-            "watch_restarts": self.watch_restarts,
-            "transactions": self.transactions,
-            "largest_value_bytes": self.largest_value_bytes,
-            "archiver_restarts": self.archiver_restarts,
-            "archive_gaps": self.archive_gaps,
-            "restores": self.restores,
-            "restores_exact": self.restores_exact,
-            "restores_earlier": self.restores_earlier,
-            "restores_atomic": self.restores_atomic,
-            "backups": self.backups,
-            "backups_atomic": self.backups_atomic,
-            "failed_backups": self.failed_backups,
-        })
     }
 }

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use tandem_client::{Client, Watch, WatchEvent, WatchFrom, block_on};
 use tandem_history::Text;
@@ -19,6 +18,7 @@ use tandem_protocol::types::{KeySet, Revision};
 use super::state::{Snapshot, StoredValue};
 use super::{Acknowledgement, Change, Effect, Write};
 use crate::load::value_name;
+use crate::threads::{self, Thread};
 
 /// How long the watch may take to deliver the last writes, and the timeout of those writes.
 const CATCH_UP: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ pub struct Observation {
 pub struct Watcher {
     key_sets: u16,
     cancelled: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Result<Vec<WatchRecord>>>>,
+    thread: Option<Thread<Vec<WatchRecord>>>,
 }
 
 impl Watcher {
@@ -64,7 +64,7 @@ impl Watcher {
         let mut watch = client.session().watch("", WatchFrom::Now);
         block_on(watch.ready()).context("starting the watch")?;
         let cancelled = Arc::new(AtomicBool::new(false));
-        let thread = std::thread::Builder::new().name("watcher".to_owned()).spawn({
+        let thread = threads::spawn("watcher", {
             let cancelled = cancelled.clone();
             move || on_this_thread(follow(watch, key_sets, &cancelled))
         })?;
@@ -91,7 +91,7 @@ impl Watcher {
         wait::until("the watch's delivery of the last writes", CATCH_UP, || {
             thread.is_finished().then_some(()).ok_or_else(|| "a marker is missing".to_owned())
         })?;
-        Ok((thread.join().map_err(|_| anyhow!("the watcher panicked"))??, markers))
+        Ok((threads::join(thread)?, markers))
     }
 }
 

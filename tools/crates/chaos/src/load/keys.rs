@@ -2,12 +2,14 @@
 //! rotated, so that each key's history stays short enough for an exhaustive search.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tandem_history::Text;
 use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 use tandem_sim::rng::Rng;
+
+use crate::threads::lock;
 
 /// The number of active keys per key set.
 pub const SLOTS: usize = 5;
@@ -132,10 +134,6 @@ impl Keys {
         let name = format!("{}-{}-{generation}", KeyUsage::of(slot).name(), set.0);
         Text::from(key_in(set, self.key_sets, &name))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -20,8 +20,7 @@ mod transactions;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, anyhow};
 use tandem_client::Client;
@@ -35,6 +34,7 @@ use crate::audit::Write;
 use crate::cluster::ChaosCluster;
 use crate::failures::FailureLog;
 use crate::nodes::Node;
+use crate::threads::{self, Thread, lock};
 use keys::Keys;
 use request::KeyRequest;
 use session::operate;
@@ -68,14 +68,14 @@ pub enum OpStatus {
 /// Running sessions.
 pub struct Load {
     shared: Arc<LoadState>,
-    workers: Vec<JoinHandle<Result<Vec<OpSample>>>>,
+    workers: Vec<Thread<Vec<OpSample>>>,
 }
 
 /// State that all sessions share.
 pub struct LoadState {
     pub recorder: Recorder,
     pub keys: Keys,
-    staleness: staleness::StalenessChecker,
+    staleness: Mutex<staleness::CounterHistory>,
     /// The writes that the history does not contain.
     other_writes: Mutex<Vec<Write>>,
     pub stop: AtomicBool,
@@ -100,7 +100,7 @@ impl LoadState {
 
     /// Records a write that the history does not contain.
     fn record(&self, write: Write) {
-        self.other_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
+        lock(&self.other_writes).push(write);
     }
 
     pub fn is_running(&self) -> bool {
@@ -144,20 +144,27 @@ impl Load {
     /// A thread cannot start.
     pub fn join(&mut self, node: Node, client: &Client, key_sets: u16) -> Result<()> {
         for set in (0..key_sets).map(KeySet) {
-            let (client, shared) = (client.clone(), self.shared.clone());
+            let client = client.clone();
             let name = format!("{}-{set}", node.tag());
-            let worker = std::thread::Builder::new()
-                .name(name)
-                .spawn(move || session::run(node, &client, set, &shared))?;
-            self.workers.push(worker);
+            self.spawn(&name, move |shared| session::run(node, &client, set, shared))?;
         }
         for run in [staleness::run, transactions::run] {
-            let (client, shared) = (client.clone(), self.shared.clone());
-            self.workers.push(std::thread::Builder::new().spawn(move || {
-                run(&client, &shared);
+            let client = client.clone();
+            self.spawn(&node.tag(), move |shared| {
+                run(&client, shared);
                 Ok(Vec::new())
-            })?);
+            })?;
         }
+        Ok(())
+    }
+
+    fn spawn(
+        &mut self,
+        name: &str,
+        work: impl FnOnce(&LoadState) -> Result<Vec<OpSample>> + Send + 'static,
+    ) -> Result<()> {
+        let shared = self.shared.clone();
+        self.workers.push(threads::spawn(name, move || work(&shared))?);
         Ok(())
     }
 
@@ -168,14 +175,10 @@ impl Load {
     pub fn join_pinned(&mut self, node: Node, cluster: &ChaosCluster, key_sets: u16) -> Result<()> {
         for server in cluster.config.servers() {
             for target in pinned::PinnedTarget::all(&cluster.config, server)? {
-                let shared = self.shared.clone();
-                let (topology, name) = (cluster.topology, format!("pinned-{}", server.id));
-                let worker = topology.on(node, || {
-                    std::thread::Builder::new()
-                        .name(name)
-                        .spawn(move || pinned::run(node, &target, key_sets, &shared))
-                })??;
-                self.workers.push(worker);
+                let name = format!("pinned-{}", server.id);
+                let read = move |shared: &LoadState| pinned::run(&target, key_sets, shared);
+                // A thread inherits the network namespace of the thread that spawns it.
+                cluster.topology.on(node, || self.spawn(&name, read))??;
             }
         }
         Ok(())
@@ -193,13 +196,13 @@ impl Load {
 
     /// The number of bounded-staleness reads, and how many of them returned a stale value.
     pub fn stale_reads(&self) -> (u64, u64) {
-        let counts = self.shared.staleness.lock();
+        let counts = lock(&self.shared.staleness);
         (counts.reads, counts.old)
     }
 
     /// Takes the writes that the history does not contain.
     pub fn take_other_writes(&self) -> Vec<Write> {
-        std::mem::take(&mut self.shared.other_writes.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut lock(&self.shared.other_writes))
     }
 
     /// Every key that was ever in use.
@@ -215,7 +218,7 @@ impl Load {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut samples = Vec::new();
         for worker in self.workers.drain(..) {
-            samples.extend(worker.join().map_err(|_| anyhow!("a session panicked"))??);
+            samples.extend(threads::join(worker)?);
         }
         samples.sort_by_key(|it| it.sent);
         Ok(samples)

@@ -30,7 +30,6 @@ use tokio::task::spawn_local;
 use super::keys::SLOTS;
 use super::{LoadState, OpSample};
 use crate::load::request::KeyRequest;
-use crate::nodes::Node;
 
 /// The read timeout. It is long, because late responses from a paused server are the interesting
 /// case.
@@ -69,12 +68,7 @@ impl PinnedTarget {
 ///
 /// # Errors
 /// A socket cannot be opened, or the history cannot be written.
-pub fn run(
-    _node: Node,
-    target: &PinnedTarget,
-    key_sets: u16,
-    shared: &LoadState,
-) -> Result<Vec<OpSample>> {
+pub fn run(target: &PinnedTarget, key_sets: u16, shared: &LoadState) -> Result<Vec<OpSample>> {
     on_this_thread(async {
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let endpoint =

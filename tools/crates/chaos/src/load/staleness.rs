@@ -3,7 +3,6 @@
 //! These reads are not linearizable, so they use a separate counter and are not in the history.
 //! Every client increments the counter in one session, and reads it in others.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem_client::{Client, ReadFrom, Session, block_on};
@@ -13,6 +12,7 @@ use tandem_protocol::time::{Span, Time};
 
 use super::LoadState;
 use crate::audit::{Acknowledgement, Change, Effect, Write};
+use crate::threads::lock;
 
 pub const COUNTER: &str = "~ages";
 
@@ -25,21 +25,12 @@ const THINK_TIME: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
-pub struct StalenessChecker(Mutex<CounterHistory>);
-
-#[derive(Default)]
 pub struct CounterHistory {
     /// The highest acknowledged count over time.
     acknowledged: Vec<(Time, i64)>,
     pub reads: u64,
     /// Reads that missed an acknowledged write, which is allowed within the bound.
     pub old: u64,
-}
-
-impl StalenessChecker {
-    pub fn lock(&self) -> MutexGuard<'_, CounterHistory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl CounterHistory {
@@ -78,7 +69,7 @@ pub fn run(client: &Client, shared: &LoadState) {
             let Ok(read) = block_on(reader.get(COUNTER)) else { continue };
             let count = read.item.and_then(|it| str::from_utf8(&it.value).ok()?.parse().ok());
             let before = std::mem::replace(seen, count.unwrap_or(0));
-            if let Err(text) = shared.staleness.lock().on_read(sent, before, *seen) {
+            if let Err(text) = lock(&shared.staleness).on_read(sent, before, *seen) {
                 shared.failure_log.record(text);
             }
         }
@@ -90,7 +81,7 @@ fn increment(session: &Session, shared: &LoadState) {
     let invoked = clock::now();
     let (effect, acknowledgement) = match block_on(session.incr(COUNTER, 1)) {
         Ok(counted) => {
-            shared.staleness.lock().on_written(clock::now(), counted.value);
+            lock(&shared.staleness).on_written(clock::now(), counted.value);
             let (received, revision) = (clock::now(), counted.position.revision());
             (Effect::put(&counted.value.to_string()), Some(Acknowledgement { received, revision }))
         }

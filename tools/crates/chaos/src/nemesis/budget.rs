@@ -156,15 +156,7 @@ mod tests {
 
     fn fault(edges: Vec<Edge>, nodes: Vec<Node>, end: Option<Time>) -> FaultRecord {
         let begin = Time(NOW.0 - 60_000_000_000);
-        FaultRecord {
-            kind: FaultKind::Cut,
-            label: String::new(),
-            begin,
-            end,
-            edges,
-            nodes,
-            storm: false,
-        }
+        FaultRecord { edges, ..FaultRecord::example(FaultKind::Cut, nodes, begin, end) }
     }
 
     #[test]

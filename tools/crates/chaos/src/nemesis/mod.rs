@@ -14,8 +14,6 @@ pub mod power;
 mod schedule;
 
 use std::num::NonZeroU16;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -27,12 +25,11 @@ use tandem_protocol::types::{KeySet, ServerId};
 
 use self::disk_damage::DiskDamager;
 use crate::cluster::ChaosCluster;
-use crate::disks::Disks;
 use crate::failures::FailureLog;
-use crate::load::Load;
 use crate::nodes::Node;
 use crate::observer::Observer;
 use crate::relay::{FaultId, NetworkFaults};
+use crate::summary::seconds;
 use crate::timeline::{FaultRecord, Timeline};
 
 pub use budget::is_healthy;
@@ -46,7 +43,7 @@ pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest sleep between two checks of the time and of `stop`.
+/// The longest sleep within a step, whose faults may wait for each other.
 const POLL: Span = Span::from_millis(20);
 
 /// Injects the faults of a schedule.
@@ -60,7 +57,6 @@ pub struct Nemesis {
     pub damager: Option<DiskDamager>,
     /// The start of the times in the output.
     pub origin: Time,
-    pub stop: Arc<AtomicBool>,
 }
 
 /// A fault of the current step.
@@ -86,47 +82,16 @@ impl Nemesis {
     /// # Errors
     /// The cluster does not regain full redundancy, or a process cannot be controlled.
     pub fn run(&self, mut schedule: Schedule, end: Time) -> Result<()> {
-        while clock::now() < end && !self.stop.load(Ordering::Relaxed) {
+        while clock::now() < end {
             let step = schedule.step();
             self.step(&step, end)?;
-            let has_damage = step.faults.iter().any(|fault| fault.damaged().is_some());
-            if has_damage && !self.stop.load(Ordering::Relaxed) {
+            if step.faults.iter().any(|fault| fault.damaged().is_some()) {
                 disk_damage::await_repair(&self.cluster, &self.observer)?;
             }
-            self.sleep_until((clock::now() + step.rest).min(end));
+            sleep_until((clock::now() + step.rest).min(end));
         }
         self.network.heal();
         Ok(())
-    }
-
-    /// Cuts the power `rounds` times. Afterwards all processes run.
-    ///
-    /// # Errors
-    /// The cluster does not recover, or a process cannot be controlled.
-    pub fn cut_power(
-        &self,
-        load: &Load,
-        disks: Option<&Disks>,
-        damage: ExtraDamage,
-        rounds: u16,
-        seed: u64,
-    ) -> Result<PowerCutStats> {
-        let (cluster, observer) = (self.cluster.clone(), self.observer.clone());
-        let (timeline, origin) = (self.timeline.clone(), self.origin);
-        let (failure_log, stop) = (self.failure_log.clone(), self.stop.clone());
-        let power = PowerCutter {
-            cluster,
-            observer,
-            timeline,
-            failure_log,
-            origin,
-            stop,
-            load,
-            disks,
-            damage,
-            damager: self.damager.clone(),
-        };
-        power.run(rounds, seed)
     }
 
     fn step(&self, step: &FaultStep, end: Time) -> Result<()> {
@@ -162,13 +127,12 @@ impl Nemesis {
             for over in active.extract_if(.., is_over) {
                 self.heal(&over)?;
             }
-            let stopped = self.stop.load(Ordering::Relaxed);
-            if stopped || (waiting.is_empty() && active.is_empty()) {
-                return active.iter().rev().try_for_each(|it| self.heal(it));
+            if waiting.is_empty() && active.is_empty() {
+                return Ok(());
             }
             let next = active.iter().flat_map(|it| [Some(it.end), it.next_flap]).flatten();
             let next = next.chain(waiting.last().map(|it| begin + it.at)).filter(|at| *at > now);
-            self.sleep_until(next.fold(now + POLL, Time::min));
+            sleep_until(next.fold(now + POLL, Time::min));
         }
     }
 
@@ -191,12 +155,14 @@ impl Nemesis {
     }
 
     fn inject<'a>(&self, planned: &'a PlannedFault, storm: bool) -> Result<ActiveFault<'a>> {
-        let (mut edges, mut nodes, mut imposed, mut next_flap) =
-            (Vec::new(), Vec::new(), None, None);
-        let (begin, mut label) = (clock::now(), planned.label.clone());
+        let mut record = FaultRecord::begin_now(planned.kind, planned.label.clone(), Vec::new());
+        record.storm = storm;
+        let begin = record.begin;
+        let mut imposed = None;
+        let mut next_flap = None;
         match &planned.action {
             &FaultAction::Damage { server, occasion, seed } => {
-                nodes.push(Node::Server(server));
+                record.nodes.push(Node::Server(server));
                 let is_target = |role: &Role| {
                     matches!(role, Role::Server(_)) == (planned.kind == FaultKind::Disk)
                 };
@@ -204,27 +170,27 @@ impl Nemesis {
                 let role = role.context("the host has no such process")?;
                 let damager = self.damager.as_ref().context("the run damages no disks")?;
                 let damage = damager.damage(role, occasion, &self.observer, seed)?;
-                label = format!("{label}, {damage}");
+                record.label = format!("{}, {damage}", planned.label);
             }
-            FaultAction::Impair { edges: all, impairment, flap } => {
-                edges.clone_from(all);
-                imposed = Some(self.network.impose(all, *impairment));
+            FaultAction::Impair { edges, impairment, flap } => {
+                record.edges.clone_from(edges);
+                imposed = Some(self.network.impose(edges, *impairment));
                 next_flap = flap.map(|half| begin + half);
             }
             FaultAction::Kill { server, .. } => {
-                nodes.push(Node::Server(*server));
+                record.nodes.push(Node::Server(*server));
                 self.for_each_role(Node::Server(*server), ChaosCluster::kill)?;
             }
             FaultAction::KillMeta => {
-                nodes.push(Node::Meta);
+                record.nodes.push(Node::Meta);
                 self.cluster.kill(Role::Meta)?;
             }
             FaultAction::Pause { node } => {
-                nodes.push(*node);
+                record.nodes.push(*node);
                 self.for_each_role(*node, ChaosCluster::pause)?;
             }
             FaultAction::Move { server } => {
-                nodes.push(Node::Server(*server));
+                record.nodes.push(Node::Server(*server));
                 // The request is refused if there are too few other servers.
                 self.cluster.administer(&self.commands(planned.kind, *server, true))?;
             }
@@ -233,12 +199,9 @@ impl Nemesis {
         // Any fault of a host may affect the active metaserver, and lost packets delay an election.
         let loses_packets = matches!(planned.kind, FaultKind::Loss | FaultKind::Corrupt);
         if self.cluster.has_shared_hosts() && (planned.kind.blocks() || loses_packets) {
-            nodes.push(Node::Meta);
+            record.nodes.push(Node::Meta);
         }
-        self.print_fault(&PlannedFault { label: label.clone(), ..planned.clone() });
-        let record =
-            FaultRecord { kind: planned.kind, label, begin, end: None, edges, nodes, storm };
-        let record = self.timeline.begin(record);
+        let record = self.announce(record);
         Ok(ActiveFault { planned, begin, end: begin + planned.lasts, record, imposed, next_flap })
     }
 
@@ -277,9 +240,11 @@ impl Nemesis {
         self.cluster.roles_on(node).into_iter().try_for_each(|role| action(&self.cluster, role))
     }
 
-    fn print_fault(&self, planned: &PlannedFault) {
-        let at = clock::now().since(self.origin).as_millis() as f64 / 1_000.0;
-        println!("  {at:7.1} s  {:<10} {}", planned.kind.name(), planned.label);
+    /// Prints a fault, and adds it to the timeline. Returns its number there.
+    fn announce(&self, record: FaultRecord) -> usize {
+        let at = seconds(clock::now().since(self.origin));
+        println!("  {at:7.1} s  {:<10} {}", record.kind.name(), record.label);
+        self.timeline.begin(record)
     }
 
     /// Toggles a flapping link when it is due.
@@ -328,37 +293,22 @@ impl Nemesis {
     fn restart(&self, planned: &PlannedFault, end: Time) -> Result<()> {
         let servers: Vec<ServerId> = self.cluster.config.servers().iter().map(|it| it.id).collect();
         for id in servers {
-            if clock::now() >= end || self.stop.load(Ordering::Relaxed) {
+            if clock::now() >= end {
                 break;
             }
             let node = Node::server(id);
             let number = u8::try_from(id.0).context("arguments allow at most 9 servers")?;
             self.wait_until_killable(&[number])?;
-            let label = node.to_string();
-            self.print_fault(&PlannedFault { label: label.clone(), ..planned.clone() });
-            let record = self.timeline.begin(FaultRecord {
-                kind: planned.kind,
-                label,
-                begin: clock::now(),
-                end: None,
-                edges: Vec::new(),
-                nodes: vec![node],
-                storm: false,
-            });
+            let record =
+                self.announce(FaultRecord::begin_now(planned.kind, node.to_string(), vec![node]));
             self.cluster.terminate(Role::Server(id), STOP_TIMEOUT)?;
             self.cluster.start(Role::Server(id))?;
             self.timeline.end(record, clock::now());
         }
         Ok(())
     }
+}
 
-    fn sleep_until(&self, until: Time) {
-        while !self.stop.load(Ordering::Relaxed) {
-            let left = until.0.saturating_sub(clock::now().0);
-            if left == 0 {
-                return;
-            }
-            std::thread::sleep(Duration::from(Span(left).min(POLL)));
-        }
-    }
+fn sleep_until(until: Time) {
+    std::thread::sleep(Span(until.0.saturating_sub(clock::now().0)).into());
 }

@@ -15,6 +15,7 @@ use super::disk_damage::DamageOccasion;
 use super::kind::FaultKind;
 use crate::nodes::{Edge, Node};
 use crate::relay::Impairment;
+use crate::shuffle_bag::ShuffleBag;
 
 /// The action of a fault.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -78,6 +79,11 @@ pub struct PlannedFault {
 }
 
 impl PlannedFault {
+    /// A fault at the start of its step.
+    fn new(kind: FaultKind, lasts: Span, label: String, action: FaultAction) -> PlannedFault {
+        PlannedFault { kind, at: Span::ZERO, lasts, label, action }
+    }
+
     /// The server whose replicas the fault destroys.
     pub fn victim(&self) -> Option<u8> {
         match self.action {
@@ -128,22 +134,20 @@ pub struct FaultTargets {
 pub struct Schedule {
     rng: Rng,
     targets: FaultTargets,
-    kinds: Vec<FaultKind>,
-    /// The kinds that remain to be drawn in this round.
-    remaining: Vec<FaultKind>,
-    /// The same for the scenarios of each kind of damage.
-    scenarios: BTreeMap<FaultKind, Vec<DamageScenario>>,
+    kinds: ShuffleBag<FaultKind>,
+    /// The scenarios of each kind of damage.
+    scenarios: BTreeMap<FaultKind, ShuffleBag<DamageScenario>>,
 }
 
 impl Schedule {
     pub fn new(seed: u64, targets: FaultTargets, kinds: Vec<FaultKind>) -> Schedule {
-        let (remaining, scenarios) = (Vec::new(), BTreeMap::new());
-        Schedule { rng: Rng::new(seed), targets, kinds, remaining, scenarios }
+        let kinds = ShuffleBag::new(&kinds);
+        Schedule { rng: Rng::new(seed), targets, kinds, scenarios: BTreeMap::new() }
     }
 
     /// The next step.
     pub fn step(&mut self) -> FaultStep {
-        let kind = draw(&mut self.rng, &mut self.remaining, &self.kinds);
+        let kind = self.kinds.draw(&mut self.rng);
         let faults = match kind {
             FaultKind::Storm => self.storm(),
             FaultKind::Kill => self.kills(),
@@ -164,8 +168,8 @@ impl Schedule {
     /// Damages a running, stopped or resynced server. The other faults of the step do not make the
     /// cluster continue without the intact replicas.
     fn damage(&mut self, kind: FaultKind) -> Vec<PlannedFault> {
-        let remaining = self.scenarios.entry(kind).or_default();
-        let scenario = draw(&mut self.rng, remaining, &DamageScenario::ALL);
+        let all = || ShuffleBag::new(&DamageScenario::ALL);
+        let scenario = self.scenarios.entry(kind).or_insert_with(all).draw(&mut self.rng);
         let (server, occasion) = (self.server(), scenario.occasion());
         let action = FaultAction::Damage { server, occasion, seed: self.rng.next_u64() };
         let mut damage = self.planned(kind, 0..=0, format!("server {server}"), action);
@@ -244,13 +248,10 @@ impl Schedule {
                 };
                 self.planned(kind, 500..=6_000, target, action)
             }
-            FaultKind::Kill | FaultKind::Restart | FaultKind::Storm => PlannedFault {
-                kind: FaultKind::Restart,
-                at: Span::ZERO,
-                lasts: Span::ZERO,
-                label: "restart every server in turn".to_owned(),
-                action: FaultAction::Restart,
-            },
+            FaultKind::Kill | FaultKind::Restart | FaultKind::Storm => {
+                let label = "restart every server in turn".to_owned();
+                PlannedFault::new(FaultKind::Restart, Span::ZERO, label, FaultAction::Restart)
+            }
             FaultKind::Disk | FaultKind::MetaDisk => unreachable!("damage is a step of its own"),
             FaultKind::Power => unreachable!("power cuts go by rounds, not by a schedule"),
         }
@@ -382,7 +383,7 @@ impl Schedule {
         };
         let label = format!("server {server}, back after {} ms{with}", down.as_millis());
         let action = FaultAction::Kill { server, wipes };
-        PlannedFault { kind: FaultKind::Kill, at: Span::ZERO, lasts: down, label, action }
+        PlannedFault::new(FaultKind::Kill, down, label, action)
     }
 
     fn pause(&mut self, kind: FaultKind, node: Node) -> PlannedFault {
@@ -391,19 +392,13 @@ impl Schedule {
             _ => self.span(450, 4_000),
         };
         let label = format!("{node} for {} ms", lasts.as_millis());
-        PlannedFault { kind, at: Span::ZERO, lasts, label, action: FaultAction::Pause { node } }
+        PlannedFault::new(kind, lasts, label, FaultAction::Pause { node })
     }
 
     fn kill_meta(&mut self) -> PlannedFault {
         let lasts = self.span(0, 4_000);
         let label = format!("back after {} ms", lasts.as_millis());
-        PlannedFault {
-            kind: FaultKind::KillMeta,
-            at: Span::ZERO,
-            lasts,
-            label,
-            action: FaultAction::KillMeta,
-        }
+        PlannedFault::new(FaultKind::KillMeta, lasts, label, FaultAction::KillMeta)
     }
 
     /// Kills, followed shortly by faults of the kinds that destroy no replica.
@@ -434,13 +429,7 @@ impl Schedule {
         label: String,
         action: FaultAction,
     ) -> PlannedFault {
-        PlannedFault {
-            kind,
-            at: Span::ZERO,
-            lasts: self.span(*ms.start(), *ms.end()),
-            label,
-            action,
-        }
+        PlannedFault::new(kind, self.span(*ms.start(), *ms.end()), label, action)
     }
 
     /// All edges to and from a node, except those of the observer.
@@ -462,14 +451,6 @@ impl Schedule {
         let all = Node::all(self.targets.servers, self.targets.clients);
         all.into_iter().filter(|&it| it != Node::Observer).collect()
     }
-}
-
-/// Removes a random item from `remaining`, which is refilled with `all` once it is empty.
-fn draw<T: Copy>(rng: &mut Rng, remaining: &mut Vec<T>, all: &[T]) -> T {
-    if remaining.is_empty() {
-        remaining.extend(all);
-    }
-    remaining.swap_remove(rng.below(remaining.len() as u64) as usize)
 }
 
 #[cfg(test)]

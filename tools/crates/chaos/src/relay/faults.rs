@@ -1,17 +1,20 @@
 //! The active network faults, and their combined effect on each edge.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use serde::Serialize;
 
 use super::edge::Impairment;
 use crate::nodes::Edge;
+use crate::threads::lock;
 
 /// Identifies an active fault, so that it can be lifted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub struct FaultId(u64);
 
 /// Counts of packets by their treatment.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
 pub struct Traffic {
     pub passed: u64,
     pub dropped: u64,
@@ -38,7 +41,7 @@ struct FaultTable {
 impl NetworkFaults {
     /// Applies `impairment` to all `edges` until the fault is lifted.
     pub fn impose(&self, edges: &[Edge], impairment: Impairment) -> FaultId {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.last += 1;
         let id = FaultId(state.last);
         state.faults.insert(id, edges.iter().map(|&edge| (edge, impairment)).collect());
@@ -48,33 +51,29 @@ impl NetworkFaults {
 
     /// Heals `fault`.
     pub fn lift(&self, fault: FaultId) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.faults.remove(&fault);
         state.merge();
     }
 
     /// Heals all faults.
     pub fn heal(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.faults.clear();
         state.merge();
     }
 
     /// The current impairment of `edge`.
     pub fn impairment(&self, edge: Edge) -> Impairment {
-        self.lock().edges.get(&edge).copied().unwrap_or_default()
+        lock(&self.state).edges.get(&edge).copied().unwrap_or_default()
     }
 
     pub fn traffic(&self) -> Traffic {
-        self.lock().traffic
+        lock(&self.state).traffic
     }
 
     pub(super) fn count(&self, count: impl FnOnce(&mut Traffic)) {
-        count(&mut self.lock().traffic);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FaultTable> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        count(&mut lock(&self.state).traffic);
     }
 }
 

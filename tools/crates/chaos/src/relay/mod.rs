@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
+use tandem_local::on_this_thread;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 use tandem_sim::rng::Rng;
@@ -32,6 +33,7 @@ pub use faults::{FaultId, NetworkFaults, Traffic};
 pub use measure::measure;
 
 use crate::nodes::{Edge, Node};
+use crate::threads;
 use edge::{LinkQueue, corrupt};
 
 /// The longest packet.
@@ -54,30 +56,18 @@ pub fn start(network: NetworkFaults, listening: Vec<SocketAddr>, seed: u64) -> R
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
         .context("raising the limit of open files")?;
     let (ready, started) = std::sync::mpsc::channel();
-    std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                // The caller waits for this message.
-                let _ = ready.send(Err(error.into()));
-                return;
-            }
-        };
-        tokio::task::LocalSet::new().block_on(&runtime, async move {
-            let relay = Rc::new(Relay {
-                network,
-                state: RefCell::new(RelayState::new(seed)),
-                earlier: Notify::new(),
-            });
-            let bound = listening.iter().try_for_each(|&it| relay.socket(it).map(drop));
-            let failed = bound.is_err();
-            let _ = ready.send(bound);
-            if !failed {
-                relay.release().await;
-            }
-        });
+    let thread = threads::spawn("relay", move || {
+        on_this_thread(async move {
+            let state = RefCell::new(RelayState::new(seed));
+            let relay = Rc::new(Relay { network, state, earlier: Notify::new() });
+            listening.iter().try_for_each(|&address| relay.socket(address).map(drop))?;
+            ready.send(()).context("reporting the relay's start")?;
+            relay.release().await;
+            Ok(())
+        })
     })?;
-    started.recv().context("the relay exited immediately")?
+    // The channel closes without a message only if the thread has failed.
+    started.recv().or_else(|_| threads::join(thread))
 }
 
 struct Relay {

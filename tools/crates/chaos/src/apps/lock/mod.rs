@@ -14,10 +14,9 @@ mod plan;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tandem_os::clock;
@@ -26,6 +25,7 @@ use tandem_protocol::time::Span;
 use super::{AppContext, PREFIX};
 use crate::failures::FailureLog;
 use crate::nodes::{CONTENDERS, Node};
+use crate::threads::{self, Thread};
 use contender::Contender;
 use journal::{CommandStart, LockJournal};
 use plan::{AttemptPlan, AttemptPlanner};
@@ -42,8 +42,6 @@ const EXIT_TIMEOUT: Span = Span::from_millis(30_000);
 pub fn key() -> String {
     format!("{PREFIX}lock")
 }
-
-pub struct LockApp(JoinHandle<Result<LockReport>>);
 
 #[derive(Default)]
 pub struct LockReport {
@@ -66,32 +64,24 @@ struct LockWorkload {
     report: LockReport,
 }
 
-impl LockApp {
-    /// # Errors
-    /// The commands' directory cannot be made, or the thread cannot start.
-    pub fn start(context: &AppContext) -> Result<LockApp> {
-        let directory = context.directory.join("lock");
-        std::fs::create_dir(&directory).context("making the directory of the lock's commands")?;
-        std::fs::write(directory.join("job.sh"), JOB).context("writing the lock's command")?;
-        let workload = LockWorkload {
-            context: context.clone(),
-            journal: LockJournal::create(&directory)?,
-            directory,
-            contenders: (1..=CONTENDERS)
-                .map(|it| Contender::new(context, Node::Contender(it)))
-                .collect(),
-            report: LockReport::default(),
-        };
-        Ok(LockApp(std::thread::Builder::new().name("lock".to_owned()).spawn(|| workload.run())?))
-    }
-
-    /// Waits until all contenders have exited.
-    ///
-    /// # Errors
-    /// A process could not be controlled.
-    pub fn finish(self) -> Result<LockReport> {
-        self.0.join().map_err(|_| anyhow!("the thread of the lock's contenders panicked"))?
-    }
+/// Starts a thread that ends once all contenders have exited.
+///
+/// # Errors
+/// The commands' directory cannot be made, or the thread cannot start.
+pub fn start(context: &AppContext) -> Result<Thread<LockReport>> {
+    let directory = context.directory.join("lock");
+    std::fs::create_dir(&directory).context("making the directory of the lock's commands")?;
+    std::fs::write(directory.join("job.sh"), JOB).context("writing the lock's command")?;
+    let workload = LockWorkload {
+        context: context.clone(),
+        journal: LockJournal::create(&directory)?,
+        directory,
+        contenders: (1..=CONTENDERS)
+            .map(|it| Contender::new(context, Node::Contender(it)))
+            .collect(),
+        report: LockReport::default(),
+    };
+    threads::spawn("lock", || workload.run())
 }
 
 impl LockWorkload {

@@ -7,7 +7,7 @@ use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
 use super::TTL;
-use crate::apps::ShuffleBag;
+use crate::shuffle_bag::ShuffleBag;
 use crate::summary::seconds;
 
 const SHORT: Span = Span::from_millis(200);

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
 use super::connection::{CommandOutcome, numbers, ok, request};
 use super::sequence::new_id;
 use super::workload::{
-    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, read_number, with_key_prefix,
 };
 use crate::load::VALUE_BYTES_MAX;
+use crate::threads::lock;
 
 const KEYS: usize = 4;
 
@@ -67,7 +68,7 @@ impl Workload for Batches {
         let mut keys = self.keys(generation);
         keys.rotate_left(client.rng.below(KEYS as u64) as usize);
         let mut pairs = keys.each_ref().map(|key| format!("{key} {id}"));
-        if client.rng.below(PAGED_ONE_IN) == 0 && client.has_paged_values {
+        if client.rng.below(PAGED_ONE_IN) == 0 {
             pairs[0] = format!("{} {}{id}", keys[0], "0".repeat(VALUE_BYTES_MAX));
         }
         let pairs = pairs.join(" ");
@@ -94,10 +95,7 @@ impl Workload for Batches {
         for (&generation, group) in lock(&self.groups).iter_mut() {
             let (keys, mut values) = (self.keys(generation), [0; KEYS]);
             for (key, value) in keys.iter().zip(&mut values) {
-                let text = read(key)?;
-                if !text.is_empty() {
-                    *value = text.parse().with_context(|| format!("'{key}' is {text:?}"))?;
-                }
+                *value = read_number(read, key)?;
             }
             group.reads.push(Mget { sent: clock::now(), follows: None, values });
             let found = group.reads.iter().filter_map(|it| group.check(it).err());

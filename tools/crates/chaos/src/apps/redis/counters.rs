@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tandem_os::clock;
 
 use super::connection::{CommandOutcome, integer, request};
 use super::sequence::{SequencedCall, check_counter, check_log, entry, new_id, position};
 use super::workload::{
-    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, read_number, with_key_prefix,
 };
 use crate::apps::PREFIX;
+use crate::threads::lock;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 enum Verb {
@@ -86,14 +87,9 @@ impl Workload for Counters {
     fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
         let mut failures = Vec::new();
         for ((key, verb), calls) in lock(&self.calls).iter() {
-            let value = read(key)?;
             let found = match verb {
-                Verb::Incr if value.is_empty() => check_counter(calls, 0),
-                Verb::Incr => {
-                    let number = value.parse().with_context(|| format!("'{key}' is {value:?}"))?;
-                    check_counter(calls, number)
-                }
-                Verb::Append => check_log(calls, &value),
+                Verb::Incr => check_counter(calls, read_number(read, key)?),
+                Verb::Append => check_log(calls, &read(key)?),
             };
             failures.extend(with_key_prefix(key, found));
         }

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use anyhow::Result;
 
 use super::connection::{CommandOutcome, integer, ok, request};
-use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient};
 use crate::apps::PREFIX;
+use crate::threads::lock;
 
 /// Each key set's share of the cache holds few such values.
 const VALUE_BYTES: usize = 24 << 10;

@@ -17,9 +17,10 @@ use tandem_protocol::types::KeySet;
 
 use super::connection::{CommandOutcome, RedisConnection, RedisRequest, ok, request};
 use super::sidecars;
-use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient};
 use crate::apps::{AppContext, PREFIX};
 use crate::nodes::SIDECARS;
+use crate::threads::lock;
 
 /// Each thread of a sidecar has its own connections to the servers, which can stall separately. So
 /// there is a neighbour and a witness for each.

@@ -23,10 +23,9 @@ pub use eviction::cache_section;
 pub use users::access_sections;
 
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
 use tandem_client::block_on;
 use tandem_os::clock;
@@ -36,6 +35,7 @@ use super::{AppContext, lists};
 use crate::Arguments;
 use crate::failures::FailureLog;
 use crate::nodes::{Node, SIDECARS};
+use crate::threads::{self, Thread};
 use programs::ClientPrograms;
 use sidecars::Sidecars;
 use workload::{CommandCounts, Workload, WorkloadClient};
@@ -47,14 +47,14 @@ const PERIOD: Span = Span::from_millis(250);
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct RedisApp {
-    stalls: JoinHandle<Result<(Sidecars, u64)>>,
+    stalls: Thread<(Sidecars, u64)>,
     workloads: Vec<RunningWorkload>,
     programs: ClientPrograms,
 }
 
 struct RunningWorkload {
     workload: Arc<dyn Workload>,
-    clients: Vec<JoinHandle<Result<ClientProgress>>>,
+    clients: Vec<Thread<ClientProgress>>,
 }
 
 /// The counts of one client.
@@ -88,12 +88,10 @@ impl RedisApp {
             Arc::new(order::PipelineOrder::new(key_sets)),
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
-            Arc::new(queues::JobQueues::new(key_sets, context.cluster.has_old_server())),
+            Arc::new(queues::JobQueues::new(key_sets)),
             Arc::new(isolation::Isolation::new(context, arguments.couple_clients)?),
+            Arc::new(eviction::Eviction::default()),
         ];
-        if context.has_cache {
-            all.push(Arc::new(eviction::Eviction::default()));
-        }
         if context.has_users {
             all.push(Arc::new(users::Users::new(context)));
         }
@@ -106,7 +104,7 @@ impl RedisApp {
         let program = arguments.sidecar_client.as_deref();
         let programs = program.map(|it| ClientPrograms::start(context, it)).transpose()?;
         let (context, may_pause) = (context.clone(), program.is_none());
-        let stalls = std::thread::Builder::new().name("stalls".to_owned()).spawn(move || {
+        let stalls = threads::spawn("stalls", move || {
             sidecars.inject_stalls(&context, may_pause).map(|stalls| (sidecars, stalls))
         })?;
         Ok(RedisApp { stalls, workloads, programs: programs.unwrap_or_default() })
@@ -117,11 +115,11 @@ impl RedisApp {
     /// # Errors
     /// A thread panicked, or a sidecar could not be stalled.
     pub fn finish(self, context: &AppContext) -> Result<RedisReport> {
-        let (sidecars, stalls) = join(self.stalls)?;
+        let (sidecars, stalls) = threads::join(self.stalls)?;
         let ended: Vec<_> = self
             .workloads
             .into_iter()
-            .map(|it| (it.workload, it.clients.into_iter().map(join).collect()))
+            .map(|it| (it.workload, it.clients.into_iter().map(threads::join).collect()))
             .collect();
         let mut exits = self.programs.finish(context)?;
         exits.extend(sidecars.stop().err().map(|error| format!("{error:#}")));
@@ -147,27 +145,22 @@ impl RedisApp {
     }
 }
 
-fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a thread of the Redis workloads panicked"))?
-}
-
 /// Starts a client whose rounds begin `phase` before each multiple of `PERIOD`.
 fn start_client(
     context: &AppContext,
     workload: &Arc<dyn Workload>,
     sidecar: u8,
     phase: Span,
-) -> Result<JoinHandle<Result<ClientProgress>>> {
+) -> Result<Thread<ClientProgress>> {
     let name = format!("{} {sidecar}", workload.name());
     let mut client = WorkloadClient {
         sidecar,
         own: sidecars::connect(context, sidecar)?,
         other: sidecars::connect(context, sidecar % SIDECARS + 1)?,
         rng: context.rng(&name),
-        has_paged_values: !context.cluster.has_old_server(),
     };
     let (context, workload) = (context.clone(), workload.clone());
-    Ok(std::thread::Builder::new().name(name).spawn(move || {
+    threads::spawn(&name, move || {
         let mut progress = ClientProgress::default();
         while !progress.has_recovered {
             std::thread::sleep(Span(PERIOD.0 - (clock::now() + phase).0 % PERIOD.0).into());
@@ -183,7 +176,7 @@ fn start_client(
         let event = format!("{} ended; recovered: {has_recovered}; {counts:?}", workload.name());
         context.record(Node::Sidecar(sidecar), &event)?;
         Ok(progress)
-    })?)
+    })
 }
 
 impl WorkloadReport {
@@ -235,14 +228,7 @@ impl RedisReport {
     }
 
     pub fn value(&self) -> Value {
-        let entry = |WorkloadReport { name, counts, .. }: &WorkloadReport| {
-            let counts = json!({
-                "applied": counts.applied, "not_applied": counts.not_applied,
-                "uncertain": counts.uncertain, "reads": counts.reads,
-                "failed_reads": counts.failed_reads,
-            });
-            ((*name).to_owned(), counts)
-        };
+        let entry = |workload: &WorkloadReport| (workload.name.to_owned(), json!(workload.counts));
         let workloads: Map<String, Value> = self.workloads.iter().map(entry).collect();
         json!({ "stalls": self.stalls, "workloads": workloads })
     }
@@ -252,6 +238,8 @@ impl RedisReport {
 mod tests {
     //! Goal: a workload fails without progress, with a failed client, and if its checker fails.
     //! Method: synthetic results of two clients and of a checker.
+
+    use anyhow::anyhow;
 
     use super::sequence::tests::fails;
     use super::*;

@@ -8,14 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tandem_local::key_in;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
 use super::connection::{CommandOutcome, RedisRequest, number, ok, request};
-use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, read_number};
 use crate::apps::PREFIX;
+use crate::threads::lock;
 
 /// The keys of a writer, and how many of them one pipeline writes.
 const KEYS: u16 = 8;
@@ -103,9 +104,7 @@ impl Workload for PipelineOrder {
         for trace in lock(&self.traces).values_mut() {
             let keys: BTreeSet<String> = trace.writes.iter().map(|it| it.key.clone()).collect();
             for key in keys {
-                let text = read(&key)?;
-                let value = if text.is_empty() { Ok(0) } else { text.parse() };
-                let value = value.with_context(|| format!("'{key}' is {text:?}"))?;
+                let value = read_number(read, &key)?;
                 trace.reads.push(Get { key, value, answered: trace.writes.len() });
             }
             failures.extend(trace.check());

@@ -2,8 +2,6 @@
 //!
 //! Every acknowledged job must be popped once, or remain in one of the lists, whatever errors the
 //! pops have returned. A job must reach the second list if and only if its move was acknowledged.
-//! A server of version 0.1.2 loses outcomes when it restarts (rule 49). In a cluster with such a
-//! server, a pop that reports exactly this may have taken as many jobs as it asked for.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +9,15 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 use redis_protocol::resp2::types::OwnedFrame;
+use tandem_local::resp::error_in;
 
 use super::connection::{CommandOutcome, integer, number, request};
 use super::sequence::new_id;
 use super::workload::{
-    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, with_key_prefix,
 };
 use crate::apps::lists::DIRECTORY;
+use crate::threads::lock;
 
 /// Jobs are padded, so that a short queue has several pages.
 const JOB_BYTES: usize = 200;
@@ -31,11 +31,7 @@ const JOBS_MAX: u64 = 12;
 /// The timeout of a blocking command, in seconds.
 const BLOCK_SECONDS: &str = "0.1";
 
-/// Part of the error for a command whose outcome the servers have lost.
-const OUTCOME_LOST: &str = "the servers no longer have the record";
-
 pub struct JobQueues {
-    has_old_server: bool,
     generations: Generations,
     queues: Mutex<BTreeMap<u64, QueueHistory>>,
 }
@@ -51,22 +47,11 @@ struct QueueHistory {
     popped_started: Vec<u64>,
     /// The errors of the pops and moves that may have been applied.
     uncertain: Vec<String>,
-    /// The most jobs that were popped, and moved, in the outcomes that an old server has lost.
-    lost_pops_max: usize,
-    lost_moves_max: usize,
 }
 
 impl JobQueues {
-    pub fn new(key_sets: u16, has_old_server: bool) -> JobQueues {
-        let generations = Generations::new(key_sets);
-        JobQueues { has_old_server, generations, queues: Mutex::default() }
-    }
-
-    /// Records an uncertain reply, and returns whether an old server may have lost its outcome.
-    fn is_lost_by_old_server(&self, history: &mut QueueHistory, reply: &OwnedFrame) -> bool {
-        let OwnedFrame::Error(error) = reply else { return false };
-        history.uncertain.extend(error.starts_with("UNCERTAIN").then(|| error.clone()));
-        self.has_old_server && error.contains(OUTCOME_LOST)
+    pub fn new(key_sets: u16) -> JobQueues {
+        JobQueues { generations: Generations::new(key_sets), queues: Mutex::default() }
     }
 
     /// The lists of waiting and of started jobs. Every second generation has them in two key sets.
@@ -82,20 +67,21 @@ impl Workload for JobQueues {
     }
 
     fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
-        let (generation, rng) = (self.generations.next(), &mut client.rng);
+        let generation = self.generations.next();
+        let rng = &mut client.rng;
         let [waiting, started] = self.keys(generation);
         let jobs = Vec::from_iter((0..rng.between(1, JOBS_MAX)).map(|_| new_id()));
         let mut push = request(&format!("LPUSH {waiting}"));
         push.extend(jobs.iter().map(|id| format!("{id:0JOB_BYTES$}")));
         if let Entry::Vacant(new) = lock(&self.queues).entry(generation) {
             new.insert(QueueHistory::default());
-            if generation.is_multiple_of(4) && client.has_paged_values {
+            if generation.is_multiple_of(4) {
                 push[2].insert_str(0, &"0".repeat(LARGE_JOB_BYTES - JOB_BYTES));
             }
         }
-        let (pop, count) = match (rng.below(3), rng.between(1, JOBS_MAX)) {
-            (0, _) => (format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"), 1),
-            (_, count) => (format!("RPOP {waiting} {count}"), count as usize),
+        let pop = match (rng.below(3), rng.between(1, JOBS_MAX)) {
+            (0, _) => format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"),
+            (_, count) => format!("RPOP {waiting} {count}"),
         };
         // The move is sent first, so that it blocks if the queue is empty.
         let start = format!("BLMOVE {waiting} {started} RIGHT LEFT {BLOCK_SECONDS}");
@@ -103,16 +89,14 @@ impl Workload for JobQueues {
         let replies = client.own.pipeline(&[push, request(&pop)])?;
         let moved = client.other.receive(1)?;
 
-        let (mut counts, mut queues) = (CommandCounts::default(), lock(&self.queues));
+        let mut counts = CommandCounts::default();
+        let mut queues = lock(&self.queues);
         let history = queues.entry(generation).or_default();
         let pushed = counts.write(CommandOutcome::of(&replies[0], |it| integer(it).map(drop))?);
         history.pushes.extend(jobs.into_iter().map(|id| (id, pushed)));
-        if self.is_lost_by_old_server(history, &moved[0]) {
-            history.lost_moves_max += 1;
-        }
-        if self.is_lost_by_old_server(history, &replies[1]) {
-            history.lost_pops_max += count;
-        }
+        // An uncertain pop excuses no lost job. Its error only helps to find the cause.
+        let errors = [&moved[0], &replies[1]].into_iter().filter_map(error_in);
+        history.uncertain.extend(errors.filter(|it| it.starts_with("UNCERTAIN")).map(String::from));
         let moved = counts.write(outcome_of(&moved[0])?);
         history.moved.extend(moved.applied().unwrap_or_default());
         let key = OwnedFrame::BulkString(started.into_bytes());
@@ -134,9 +118,6 @@ impl Workload for JobQueues {
         for (&generation, history) in lock(&self.queues).iter() {
             let [waiting, started] = self.keys(generation);
             let found = history.check(&jobs(&waiting)?, &jobs(&started)?);
-            if history.lost_pops_max + history.lost_moves_max > 0 {
-                println!("  the old server has lost the outcome of a pop from '{waiting}'");
-            }
             failures.extend(with_key_prefix(&waiting, found));
         }
         Ok(failures)
@@ -182,13 +163,13 @@ impl QueueHistory {
             failures.push(format!("duplicated: job {job} was still waiting after its move"));
         }
         let unexplained = Vec::from_iter(started.iter().filter(|it| !moved.contains(*it)));
-        if unexplained.len() > self.lost_moves_max {
+        if !unexplained.is_empty() {
             failures.push(format!("the jobs {unexplained:?} were moved without a reply"));
         }
         let acknowledged = self.pushes.iter().filter(|it| *it.1 == CommandOutcome::Applied(()));
         let known: BTreeSet<u64> = acknowledged.map(|it| *it.0).chain(moved).collect();
         let missing = Vec::from_iter(known.difference(&found));
-        if missing.len() > self.lost_pops_max {
+        if !missing.is_empty() {
             let errors = &self.uncertain;
             failures.push(format!("lost: the jobs {missing:?} are gone; uncertain: {errors:?}"));
         }
@@ -225,19 +206,6 @@ mod tests {
         assert_eq!(from_started.check(&[3], &[]).concat(), "");
         let from_waiting = QueueHistory { popped_waiting: vec![1, 2], ..history() };
         assert!(from_waiting.check(&[3], &[]).concat().contains("job 2 was still waiting"));
-    }
-
-    #[test]
-    fn only_the_lost_outcome_of_an_old_server_explains_a_missing_job() {
-        let lost = OwnedFrame::Error(format!("UNCERTAIN {OUTCOME_LOST}"));
-        let timeout = OwnedFrame::Error("UNCERTAIN timed out".to_owned());
-        let is_lost = |has_old_server, reply| {
-            JobQueues::new(1, has_old_server).is_lost_by_old_server(&mut history(), reply)
-        };
-        assert!(is_lost(true, &lost) && !is_lost(true, &timeout) && !is_lost(false, &lost));
-        let one_lost = QueueHistory { lost_pops_max: 1, ..history() };
-        assert_eq!(one_lost.check(&[], &[2]).concat(), "");
-        assert!(one_lost.check(&[], &[]).concat().contains("the jobs [2, 3] are gone"));
     }
 
     #[test]

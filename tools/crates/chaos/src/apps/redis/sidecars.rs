@@ -6,17 +6,17 @@ use std::os::unix::process::CommandExt;
 use std::process::Child;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, Result};
 use tandem_local::{CLIENT, wait};
 use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
 use super::connection::RedisConnection;
 use super::users::{log_in, users_file};
-use crate::apps::{AppContext, ShuffleBag};
+use crate::apps::{AppContext, kill_running};
 use crate::nodes::{Edge, Node, SIDECARS};
 use crate::relay::Impairment;
+use crate::shuffle_bag::ShuffleBag;
 
 /// The sidecars' `--timeout`.
 pub const TIMEOUT: Span = Span::from_millis(500);
@@ -104,12 +104,7 @@ impl Sidecars {
             Stall::ServerSlow => {
                 (vec![Edge::new(node, server)], Impairment { delay: DELAY, ..Default::default() })
             }
-            Stall::Paused => {
-                let process = Pid::from_child(&self.0[usize::from(number) - 1]);
-                kill_process(process, Signal::STOP).context("pausing a sidecar")?;
-                context.sleep_unless_healed(length);
-                return kill_process(process, Signal::CONT).context("resuming a sidecar");
-            }
+            Stall::Paused => return context.pause(&self.0[usize::from(number) - 1], length),
         };
         let fault = context.network.impose(&edges, impairment);
         context.sleep_unless_healed(length);
@@ -122,12 +117,8 @@ impl Sidecars {
     /// # Errors
     /// A sidecar has exited by itself, or cannot be killed.
     pub fn stop(self) -> Result<()> {
-        for (number, mut child) in (1..).zip(self.0) {
-            if let Some(status) = child.try_wait()? {
-                bail!("{} exited by itself ({status})", Node::Sidecar(number));
-            }
-            child.kill()?;
-            child.wait()?;
+        for (number, child) in (1..).zip(self.0) {
+            kill_running(child, &Node::Sidecar(number).to_string())?;
         }
         Ok(())
     }

@@ -13,8 +13,9 @@ use tandem_os::clock;
 use super::connection::{CommandOutcome, RedisConnection, RedisRequest, numbers, ok, request};
 use super::sequence::{SequencedCall, check_log, entries, entry, new_id, position};
 use super::workload::{
-    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, read_number, with_key_prefix,
 };
+use crate::threads::lock;
 
 /// With three accounts, any two transfers conflict.
 const ACCOUNTS: usize = 3;
@@ -187,10 +188,7 @@ impl Keys {
         loop {
             let (ledger, mut balances) = (read(&self.ledger)?, [0; ACCOUNTS]);
             for (key, balance) in self.accounts.iter().zip(&mut balances) {
-                let text = read(key)?;
-                if !text.is_empty() {
-                    *balance = text.parse().with_context(|| format!("'{key}' is {text:?}"))?;
-                }
+                *balance = read_number(read, key)?;
             }
             if read(&self.ledger)? == ledger {
                 return Ok((ledger, balances));

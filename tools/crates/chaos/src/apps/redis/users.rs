@@ -11,8 +11,9 @@ use tandem_local::CLIENT;
 
 use super::connection::{CommandOutcome, RedisConnection, integer, ok, request};
 use super::sidecars;
-use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient};
 use crate::apps::{AppContext, PREFIX};
+use crate::threads::lock;
 
 /// The client of sidecar `n` owns the user at index `n - 1`.
 const USERS: [&str; 2] = ["shop", "blog"];

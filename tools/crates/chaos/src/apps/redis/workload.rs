@@ -1,9 +1,10 @@
 //! The `Workload` trait, and the clients, keys and counters that all Redis workloads share.
 
+use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use serde::Serialize;
 use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 use tandem_sim::rng::Rng;
@@ -16,6 +17,18 @@ const ROUNDS_PER_GENERATION: u64 = 24;
 
 /// Reads a key without a sidecar; a missing key is empty. A list has a comma after each element.
 pub type ReadKey<'a> = &'a dyn Fn(&str) -> Result<String>;
+
+/// The final value of a key that holds a decimal number; zero for a missing key.
+///
+/// # Errors
+/// The key cannot be read, or holds something else.
+pub fn read_number<T: FromStr + Default>(read: ReadKey<'_>, key: &str) -> Result<T> {
+    let text = read(key)?;
+    if text.is_empty() {
+        return Ok(T::default());
+    }
+    text.parse().map_err(|_| anyhow!("'{key}' is {text:?}, not a number"))
+}
 
 /// A workload with one client at each sidecar.
 pub trait Workload: Send + Sync {
@@ -48,11 +61,10 @@ pub struct WorkloadClient {
     /// A connection to the other sidecar.
     pub other: RedisConnection,
     pub rng: Rng,
-    pub has_paged_values: bool,
 }
 
 /// Counts of commands by their outcome.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
 pub struct CommandCounts {
     pub applied: u64,
     pub not_applied: u64,
@@ -120,10 +132,6 @@ impl Generations {
         let set = KeySet((generation % u64::from(self.key_sets)) as u16);
         key_in(set, self.key_sets, &format!("{PREFIX}{name}-{generation}"))
     }
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Prefixes each failure with the key that it concerns.

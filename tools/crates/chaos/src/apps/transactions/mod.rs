@@ -16,10 +16,9 @@ mod processes;
 mod report;
 
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_local::wait;
 use tandem_protocol::time::Span;
@@ -27,6 +26,7 @@ use tandem_protocol::time::Span;
 use super::AppContext;
 use crate::Arguments;
 use crate::nodes::Node;
+use crate::threads::{self, Thread};
 use client::{Recorder, library};
 use journal::Method;
 use operation::{ACCOUNTS, OPENING_BALANCE, Operation, account_key, lease_prefix, text};
@@ -60,7 +60,7 @@ pub fn is_leased(key: &[u8]) -> bool {
     key.strip_prefix(b"lease/").unwrap_or(key).starts_with(lease_prefix().as_bytes())
 }
 
-pub struct TransactionsApp(JoinHandle<Result<FaultCounts>>);
+pub struct TransactionsApp(Thread<FaultCounts>);
 
 impl TransactionsApp {
     /// Opens the accounts, and starts the processes and their faults.
@@ -76,8 +76,7 @@ impl TransactionsApp {
             block_on(put).context("opening an account")?;
         }
         let processes = Processes::start(context, arguments)?;
-        let thread = std::thread::Builder::new().name("transactions".to_owned());
-        Ok(TransactionsApp(thread.spawn(|| processes.run())?))
+        Ok(TransactionsApp(threads::spawn("transactions", || processes.run())?))
     }
 
     /// Waits for the clients, runs the final transactions, and checks the history.
@@ -85,7 +84,7 @@ impl TransactionsApp {
     /// # Errors
     /// A process could not be controlled, or a journal cannot be read.
     pub(super) fn finish(self, context: &AppContext) -> Result<TransactionsReport> {
-        let faults = self.0.join().map_err(|_| anyhow!("the transactions' thread panicked"))??;
+        let faults = threads::join(self.0)?;
         let directory = journals(&context.directory);
         let client = context.cluster.connect(Node::Observer)?;
         let has_failed = context.failure_log.has_failures();

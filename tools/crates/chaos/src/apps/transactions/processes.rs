@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, Result, ensure};
 use tandem_protocol::time::Span;
 
 use super::SIDECAR_PORT;
 use crate::Arguments;
-use crate::apps::{AppContext, ShuffleBag};
+use crate::apps::{AppContext, kill_running};
 use crate::nodes::{APPLICATIONS, Node};
+use crate::shuffle_bag::ShuffleBag;
 
 /// The time between two faults.
 const INTERVAL: Range<Span> = Span::from_millis(500)..Span::from_millis(2_500);
@@ -85,10 +85,8 @@ impl Processes {
                     self.spawn(node, program)?;
                 }
                 Fault::Pause => {
-                    let process = Pid::from_child(&self.running[&(node, program)]);
-                    kill_process(process, Signal::STOP).context("pausing a process")?;
-                    context.sleep_unless_healed(rng.span(PAUSE.start, PAUSE.end));
-                    kill_process(process, Signal::CONT).context("resuming a process")?;
+                    let length = rng.span(PAUSE.start, PAUSE.end);
+                    context.pause(&self.running[&(node, program)], length)?;
                 }
             }
             *counts.entry(name).or_default() += 1;
@@ -133,13 +131,8 @@ impl Processes {
     }
 
     fn kill(&mut self, node: Node, program: Program) -> Result<()> {
-        let mut child = self.running.remove(&(node, program)).context("it was started")?;
-        if let Some(status) = child.try_wait()? {
-            bail!("the {program:?} of {node} exited by itself ({status})");
-        }
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+        let child = self.running.remove(&(node, program)).context("it was started")?;
+        kill_running(child, &format!("the {program:?} of {node}"))
     }
 
     fn await_client(&mut self, node: Node) -> Result<()> {

@@ -10,7 +10,7 @@ mod file_fault;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -24,6 +24,7 @@ use super::budget::is_healthy;
 use crate::cluster::ChaosCluster;
 use crate::nodes::Node;
 use crate::observer::Observer;
+use crate::threads::lock;
 
 pub use coverage::{DamageCoverage, DamageOccasion};
 
@@ -96,7 +97,9 @@ impl DiskDamager {
         let (cases, description) = self.damage_files(role, planned, &mut Rng::new(seed))?;
         let has_missed = is_resync && !(has_begun && is_learner().is_ok());
         let occasion = if has_missed { DamageOccasion::Running } else { planned };
-        cases.into_iter().for_each(|case| self.lock().add(DamageCase { occasion, ..case }));
+        cases
+            .into_iter()
+            .for_each(|case| lock(&self.coverage).add(DamageCase { occasion, ..case }));
         Ok(format!("{}: {description}", occasion.name()))
     }
 
@@ -139,11 +142,7 @@ impl DiskDamager {
 
     /// The faults so far.
     pub fn coverage(&self) -> DamageCoverage {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DamageCoverage> {
-        self.coverage.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.coverage).clone()
     }
 }
 

@@ -15,27 +15,23 @@ mod crash_point;
 mod logs;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tandem_local::{Role, bar, wait};
 use tandem_os::clock;
-use tandem_protocol::time::Time;
 use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 
+use super::Nemesis;
 use super::budget::is_healthy;
 use super::disk_damage::{self, DamageOccasion, DiskDamager};
 use super::kind::FaultKind;
-use crate::cluster::ChaosCluster;
 use crate::disks::{Disks, SyncMode};
-use crate::failures::FailureLog;
 use crate::load::Load;
 use crate::nodes::Node;
-use crate::observer::Observer;
-use crate::timeline::{FaultRecord, Timeline};
+use crate::summary::seconds;
+use crate::timeline::FaultRecord;
 use logs::LogFileRange;
 
 pub use crash_point::CrashPoint;
@@ -76,18 +72,11 @@ pub struct ExtraDamage {
 
 /// Cuts the power repeatedly.
 pub struct PowerCutter<'a> {
-    pub cluster: ChaosCluster,
-    pub observer: Observer,
-    pub timeline: Timeline,
-    pub failure_log: FailureLog,
-    /// The start of the times in the output.
-    pub origin: Time,
-    pub stop: Arc<AtomicBool>,
+    /// Its damager, if any, damages some files of one host after a third of the cuts.
+    pub nemesis: &'a Nemesis,
     pub load: &'a Load,
     pub disks: Option<&'a Disks>,
     pub damage: ExtraDamage,
-    /// Damages some files of one host after a third of the cuts.
-    pub damager: Option<DiskDamager>,
 }
 
 /// The state before the latest start of a process.
@@ -114,7 +103,7 @@ impl PowerCutter<'_> {
                 .with_context(|| format!("after power cut {}", round - 1))?;
             baseline = next;
             bar.inc(1);
-            let at = clock::now().since(self.origin).as_millis() as f64 / 1_000.0;
+            let at = seconds(clock::now().since(self.nemesis.origin));
             bar.suspend(|| println!("  {at:7.1} s  power {round}, {}", crash_point.name()));
         }
         self.wait_for(CrashPoint::Serving, 0, &baseline, &mut cuts)
@@ -140,7 +129,8 @@ impl PowerCutter<'_> {
             let early = rng.below(2) == 0;
             crash_point = if early { CrashPoint::draw_early(rng) } else { CrashPoint::draw(rng) };
         }
-        let damage_seed = (self.damager.is_some() && rng.below(3) == 0).then(|| rng.next_u64());
+        let damage_seed =
+            (self.nemesis.damager.is_some() && rng.below(3) == 0).then(|| rng.next_u64());
         if damage_seed.is_some() {
             // At the other crash points, one server may have the only copy of a write.
             crash_point = CrashPoint::Healthy;
@@ -150,7 +140,7 @@ impl PowerCutter<'_> {
         let late_ms = SYNC_DELAYS_MS[rng.below(SYNC_DELAYS_MS.len() as u64) as usize];
         baseline = self.cut(round, crash_point, late_ms, damage_seed)?;
         if damage_seed.is_some() {
-            disk_damage::await_repair(&self.cluster, &self.observer)?;
+            disk_damage::await_repair(&self.nemesis.cluster, &self.nemesis.observer)?;
         }
         Ok((crash_point, baseline))
     }
@@ -166,16 +156,16 @@ impl PowerCutter<'_> {
     }
 
     fn all_roles(&self) -> BTreeSet<Role> {
-        self.cluster.roles().collect()
+        self.nemesis.cluster.roles().collect()
     }
 
     /// Kills `victims` at once, and starts them again; their disks keep their power.
     fn kill(&self, victims: &BTreeSet<Role>, crash_point: CrashPoint) -> Result<RestartBaseline> {
         let record = self.begin(FaultKind::Kill, crash_point.name().to_owned(), victims);
-        self.cluster.kill_all(victims)?;
+        self.nemesis.cluster.kill_all(victims)?;
         let baseline = self.baseline(victims);
-        self.timeline.end(record, clock::now());
-        victims.iter().try_for_each(|&role| self.cluster.start(role))?;
+        self.nemesis.timeline.end(record, clock::now());
+        victims.iter().try_for_each(|&role| self.nemesis.cluster.start(role))?;
         Ok(baseline)
     }
 
@@ -190,42 +180,43 @@ impl PowerCutter<'_> {
         let all_roles = self.all_roles();
         let record =
             self.begin(FaultKind::Power, format!("{round}, {}", crash_point.name()), &all_roles);
-        self.cluster.kill_all(&all_roles)?;
+        self.nemesis.cluster.kill_all(&all_roles)?;
         if let Some(disks) = self.disks {
             disks.cut_power()?;
             let sync_mode =
                 if self.damage.never_sync { SyncMode::Never } else { SyncMode::Late(late_ms) };
-            sync_mode.set_for(&self.cluster);
+            sync_mode.set_for(&self.nemesis.cluster);
         }
         if self.damage.erase_newest {
-            for (_, directory) in logs::directories(&self.cluster.config) {
+            for (_, directory) in logs::directories(&self.nemesis.cluster.config) {
                 logs::erase_newest(&directory)?;
             }
         }
-        if let Some((damager, seed)) = self.damager.as_ref().zip(damage_seed) {
+        if let Some((damager, seed)) = self.nemesis.damager.as_ref().zip(damage_seed) {
             self.damage_one_host(damager, seed)?;
         }
         let baseline = self.baseline(&all_roles);
-        self.timeline.end(record, clock::now());
+        self.nemesis.timeline.end(record, clock::now());
         if self.damage.lose_state {
-            self.cluster.lose_state()?;
+            self.nemesis.cluster.lose_state()?;
         }
-        self.cluster.start_all()?;
+        self.nemesis.cluster.start_all()?;
         Ok(baseline)
     }
 
     /// Damages a server, and the metaserver on its host if there is one.
     fn damage_one_host(&self, damager: &DiskDamager, seed: u64) -> Result<()> {
-        let servers = self.cluster.config.servers();
+        let servers = self.nemesis.cluster.config.servers();
         let host = Node::server(servers[(seed % servers.len() as u64) as usize].id);
-        for role in self.cluster.roles_on(host) {
+        for role in self.nemesis.cluster.roles_on(host) {
             let is_server = matches!(role, Role::Server(_));
             let kind = if is_server { FaultKind::Disk } else { FaultKind::MetaDisk };
-            let damage = damager.damage(role, DamageOccasion::PowerCut, &self.observer, seed)?;
+            let damage =
+                damager.damage(role, DamageOccasion::PowerCut, &self.nemesis.observer, seed)?;
             let label = format!("{host}, {damage}");
             println!("             {kind} {label}");
             let record = self.begin(kind, label, &BTreeSet::from([role]));
-            self.timeline.end(record, clock::now());
+            self.nemesis.timeline.end(record, clock::now());
         }
         Ok(())
     }
@@ -235,20 +226,12 @@ impl PowerCutter<'_> {
             Role::Server(id) => Node::server(*id),
             Role::Meta | Role::Standby(_) | Role::Client => Node::Meta,
         });
-        self.timeline.begin(FaultRecord {
-            kind,
-            label,
-            begin: clock::now(),
-            end: None,
-            edges: Vec::new(),
-            nodes: nodes.collect(),
-            storm: false,
-        })
+        self.nemesis.timeline.begin(FaultRecord::begin_now(kind, label, nodes.collect()))
     }
 
     /// Records the state before `started` are started.
     fn baseline(&self, started: &BTreeSet<Role>) -> RestartBaseline {
-        let logs = logs::directories(&self.cluster.config).map(|(server, directory)| {
+        let logs = logs::directories(&self.nemesis.cluster.config).map(|(server, directory)| {
             let files = logs::files(&directory);
             let kept_running = !started.contains(&Role::Server(ServerId(server)));
             LogFileRange { newest: if kept_running { 0 } else { files.newest }, ..files }
@@ -267,10 +250,10 @@ impl PowerCutter<'_> {
         let mut known = baseline.logs.clone();
         let mut finished = 0;
         wait::until(crash_point.name(), CRASH_POINT_TIMEOUT, || {
-            if self.is_over() {
+            if self.has_failed() {
                 return Ok(());
             }
-            let directories = logs::directories(&self.cluster.config);
+            let directories = logs::directories(&self.nemesis.cluster.config);
             let logs: Vec<LogFileRange> =
                 directories.map(|(_, directory)| logs::files(&directory)).collect();
             // A completed checkpoint removes the log up to the checkpoint before it.
@@ -290,20 +273,20 @@ impl PowerCutter<'_> {
                 CrashPoint::Checkpointed => served && finished > 0,
                 CrashPoint::Healthy => {
                     served
-                        && is_healthy(&self.observer.status()?).is_ok()
-                        && (!self.cluster.has_shared_hosts()
-                            || self.observer.check_voters().is_ok())
+                        && is_healthy(&self.nemesis.observer.status()?).is_ok()
+                        && (!self.nemesis.cluster.has_shared_hosts()
+                            || self.nemesis.observer.check_voters().is_ok())
                 }
             };
             let seen = || format!("{gains:?} writes per key set, {finished} checkpoints, {logs:?}");
             if reached { Ok(()) } else { Err(seen()) }
         })?;
         cuts.checkpoints += finished;
-        if self.is_over() { bail!("no more power cuts") } else { Ok(()) }
+        if self.has_failed() { bail!("no more power cuts") } else { Ok(()) }
     }
 
-    /// Whether the run was stopped or has failed: a lost key set never recovers.
-    fn is_over(&self) -> bool {
-        self.stop.load(Ordering::Relaxed) || self.failure_log.has_failures()
+    /// Whether the run has failed: a lost key set never recovers.
+    fn has_failed(&self) -> bool {
+        self.nemesis.failure_log.has_failures()
     }
 }
