@@ -39,9 +39,7 @@ fn a_learner_with_a_successor_is_not_added() {
     let mut world = start_cluster(quiet());
     let secondary = world.configuration().secondaries[0];
     world.kill(node(secondary));
-    world.until("the removal", |world| {
-        world.stored_configuration().is_some_and(|it| it.copies() == 1)
-    });
+    world.until_copies(1);
     let recovery = world.meta.disk.recoveries().map(|it| it.id).max().unwrap_or_default();
     world.cut(node(world.configuration().primary), node(secondary));
     world.start(node(secondary));

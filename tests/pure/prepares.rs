@@ -5,8 +5,7 @@
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    Action, Batch, BatchCommand, BatchRole, Command, Only, Outcome, Reply, Request, Step,
-    TransactionId, TransactionNonce, Ttl, Update,
+    BatchRole, Command, Outcome, Reply, Request, Step, TransactionId, TransactionNonce,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
@@ -17,6 +16,7 @@ use tandem_replication::worker::harness::{WorkerHarness, configuration, settings
 use tandem_sim::WorldSettings;
 use tandem_sim::clients::workload::key_in;
 
+use crate::primary::{batch, in_role, put};
 use crate::world::{Scripted, start_healthy};
 
 /// A prepare in the first of two key sets.
@@ -24,8 +24,7 @@ fn prepare(step: Step) -> Command {
     let start = Revision::default();
     let id = TransactionId { nonce: TransactionNonce(1), record_set: KeySet(1), start };
     let role = BatchRole::Prepare { id, may_wait: true, timeout_ms: 500 };
-    let batch = Batch { conditions: Vec::new(), steps: vec![step] };
-    Command::Batch(Box::new(BatchCommand { batch, role }))
+    in_role(batch([step]), role)
 }
 
 #[test]
@@ -39,8 +38,7 @@ fn a_prepare_at_the_limit_of_intents_conflicts_without_a_lease() {
     assert!(harness.is_open());
     harness.now += Timing::default().lease;
 
-    let put = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
-    let command = prepare(Step::update(key_in(KeySet(0), 2, "a"), put, "x".into()));
+    let command = prepare(put(&key_in(KeySet(0), 2, "a"), "x"));
     let (number, base) = (RequestNumber(1), Revision::default());
     let origin = Origin { session: SessionId(1), number, answered_below: number, base };
     let request = harness.send(Request { origin: Some(origin), ..Request::new(command) });

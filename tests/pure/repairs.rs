@@ -56,6 +56,11 @@ fn await_removal(world: &mut World, server: ServerId) {
     })
 }
 
+fn start_and_await_resync(world: &mut World, server: ServerId) {
+    world.start(Node::Server(server));
+    world.until("the resync", |it| it.replica_at(server, SET).is_some_and(Replica::is_secondary));
+}
+
 fn await_repair(world: &mut World, server: ServerId) {
     world.until("the repair", |world| world.damage_of(server, SET).is_empty());
     world.assert_sound();
@@ -83,10 +88,7 @@ fn a_resync_passes_on_a_damaged_range() {
     let (mut world, primary, secondary) = pair();
     world.wipe(secondary);
     lose_user_rows(&mut world, primary);
-    world.start(Node::Server(secondary));
-    world.until("the resync", |world| {
-        world.replica_at(secondary, SET).is_some_and(Replica::is_secondary)
-    });
+    start_and_await_resync(&mut world, secondary);
     assert!(!is_read_as_absent(&mut world), "a lost key was read as absent");
     world.assert_sound();
 }
@@ -129,10 +131,7 @@ fn a_returning_replica_does_not_keep_an_outdated_row() {
     await_removal(&mut world, secondary);
     world.put("new");
     lose_user_rows(&mut world, primary);
-    world.start(Node::Server(secondary));
-    world.until("the resync", |world| {
-        world.replica_at(secondary, SET).is_some_and(Replica::is_secondary)
-    });
+    start_and_await_resync(&mut world, secondary);
     world.run(Span::from_millis(200));
     world.assert_sound();
     assert_eq!(world.check_rows(secondary, SET), Ok(()));
@@ -144,9 +143,7 @@ fn a_replaced_replica_supplies_the_last_intact_copy() {
     let (mut world, primary, secondary) = pair_among(3);
     await_removal(&mut world, secondary);
     lose_user_rows(&mut world, primary);
-    world.until("the replacement", |world| {
-        world.stored_configuration().is_some_and(|it| it.copies() == 2)
-    });
+    world.until_copies(2);
     world.start(Node::Server(secondary));
     await_repair(&mut world, primary);
 }

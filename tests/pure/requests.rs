@@ -14,7 +14,7 @@ use tandem_sim::clients::collections::standalone;
 use tandem_sim::world::executors::RunId;
 use tandem_sim::{Node, World};
 
-use crate::primary::{in_role, outcome, update};
+use crate::primary::{in_role, results, update};
 use crate::world::{Scripted, TIMEOUT, quiet, start_healthy};
 
 const KEY: Key = Key::from_static(b"key");
@@ -39,7 +39,7 @@ fn a_string_that_outgrows_its_row_keeps_its_content() {
     let client = world.add_client(None, None);
     let append = update(&KEY, Action::Append, vec![b'x'; INLINE_BYTES_MIN as usize]);
     let reply = world.call(client, standalone(vec![append.clone(), append, Step::stat(KEY)]));
-    let Outcome::Results(results) = outcome(reply) else { panic!("the batch has failed") };
+    let results = results(reply);
     assert!(matches!(results[2], StepResult::Stat(stat) if stat.length == 2 * INLINE_BYTES_MIN));
 }
 

@@ -30,6 +30,13 @@ fn run(count: u64, options: SimulationOptions) -> Vec<SimulationReport> {
     reports
 }
 
+/// Runs one seed, which must hold every invariant.
+fn run_seed(seed: u64, options: SimulationOptions) -> SimulationReport {
+    let report = simulate(seed, SimulationOptions { hash: false, ..options });
+    assert!(report.violation.is_none(), "{report}");
+    report
+}
+
 fn sum(reports: &[SimulationReport], of: impl Fn(&SimulationReport) -> u64) -> u64 {
     reports.iter().map(of).sum()
 }
@@ -66,9 +73,7 @@ fn worlds_with_all_features_exercise_each_of_them() {
             let Some(seed) = further_seeds.next() else {
                 panic!("no {} in any world", count.name())
             };
-            let report = simulate(seed, SimulationOptions { hash: false, ..options });
-            assert!(report.violation.is_none(), "{report}");
-            counts.merge(&report.counts);
+            counts.merge(&run_seed(seed, options).counts);
         }
     }
 }
@@ -76,12 +81,9 @@ fn worlds_with_all_features_exercise_each_of_them() {
 #[test]
 fn worlds_with_damaged_logs_hold_every_invariant() {
     for power_cuts in [0, 6] {
-        let options = SimulationOptions { power_cuts, hash: false, ..only([Feature::Images]) };
-        let is_damaged = (820..840).any(|seed| {
-            let report = simulate(seed, options);
-            assert!(report.violation.is_none(), "{report}");
-            report.counts.of(Count::LogsDamaged) > 0
-        });
+        let options = SimulationOptions { power_cuts, ..only([Feature::Images]) };
+        let is_damaged =
+            (820..840).any(|seed| run_seed(seed, options).counts.of(Count::LogsDamaged) > 0);
         assert!(is_damaged, "no log was damaged with {power_cuts} power cuts");
     }
 }
@@ -123,11 +125,7 @@ fn old_disk_images_violate_no_invariant() {
     assert!(clones >= reports.len() as u64, "only {clones} clones were started");
     assert!(sum(&reports, |it| it.clones) >= 1, "no clone was admitted");
     // Diverged histories are rare, and any change of the protocol moves them to other seeds.
-    let diverges = |seed| {
-        let report = simulate(seed, SimulationOptions { hash: false, ..only([Feature::Images]) });
-        assert!(report.violation.is_none(), "{report}");
-        report.diverged > 0
-    };
+    let diverges = |seed| run_seed(seed, only([Feature::Images])).diverged > 0;
     let is_found = sum(&reports, |it| it.diverged) > 0 || (13..=60).any(diverges);
     assert!(is_found, "no histories diverged");
 }
@@ -135,8 +133,7 @@ fn old_disk_images_violate_no_invariant() {
 /// Runs short worlds, which must hold every invariant.
 fn check(seeds: std::ops::Range<u64>, options: SimulationOptions) {
     for seed in seeds {
-        let report = simulate(seed, SimulationOptions { hash: false, ..options });
-        assert!(report.violation.is_none(), "{report}");
+        run_seed(seed, options);
     }
 }
 

@@ -53,6 +53,13 @@ pub trait Scripted {
         self.stored_configuration().expect("the key set exists").clone()
     }
 
+    /// Waits until `SET` has this number of replicas.
+    fn until_copies(&mut self, copies: usize) {
+        self.until("the number of replicas", |world| {
+            world.stored_configuration().is_some_and(|it| it.copies() == copies)
+        });
+    }
+
     /// The operations that `client` has completed.
     fn outcomes(&self, client: ClientId) -> &BTreeMap<OperationId, SessionCallOutcome>;
 

@@ -23,7 +23,7 @@ fn a_former_member_is_not_promoted_after_the_floor_is_lowered() {
     world.put("on both replicas");
     let pair = world.configuration();
     world.inject(Fault::CutBoth(node(pair.primary), node(pair.secondaries[0])));
-    world.until("the removal", |it| it.stored_configuration().is_some_and(|it| it.copies() == 1));
+    world.until_copies(1);
     world.inject(Fault::Replication(ReplicationChange::MinWriteCopies(NonZeroU16::MIN)));
     world.put("on one replica");
     world.inject(Fault::Fence(world.configuration().primary));

@@ -5,7 +5,6 @@
 //! Method: each test injects one fault under a load whose ledger checks every read.
 
 use tandem::client::{WatchEvent, WatchFrom};
-use tandem_local::RequestTally;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_sim::{ClientId, Node};
@@ -21,18 +20,13 @@ const CLIENT: Node = Node::Client(ClientId(0));
 /// Longer than the idle timeout of a connection.
 const LONG: Span = Span::from_millis(8_000);
 
-fn assert_none_failed(load: Option<String>, tally: RequestTally) {
-    assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {load:?}, {tally:?}");
-}
-
 #[test]
 fn a_killed_server_loses_no_write() {
     let settings = Settings { link_profile: LinkProfile::LOSSY, workers: 2, ..Settings::new(2) };
     run(settings, async |world| {
         let (client, other) = (world.client(0), world.client(1));
         let victim = busiest(&until_healthy(&client).await);
-        let mut load = Load::new(LoadSettings::default());
-        load.join(&world, &client, "a", 2);
+        let mut load = Load::start(&world, &client, LoadSettings::default(), 2);
         load.join(&world, &other, "b", 2);
         load.until_progress(100).await;
         world.kill_server(victim);
@@ -44,9 +38,7 @@ fn a_killed_server_loses_no_write() {
             if begun { Ok(()) } else { Err(format!("{:?}", status.recoveries)) }
         })
         .await;
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_none_failed(failure, tally);
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -55,16 +47,13 @@ fn a_planned_stop_fails_no_request() {
     run(Settings::new(3), async |world| {
         let client = world.client(0);
         let leaving = busiest(&until_healthy(&client).await);
-        let mut load =
-            Load::new(LoadSettings { value_bytes_max: 100_000, ..LoadSettings::default() });
-        load.join(&world, &client, "a", 3);
+        let load_settings = LoadSettings { value_bytes_max: 100_000, ..LoadSettings::default() };
+        let load = Load::start(&world, &client, load_settings, 3);
         load.until_progress(50).await;
         world.stop_server(leaving);
         until_ended(&world, leaving).await.expect("the process stops gracefully");
         load.until_progress(50).await;
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_none_failed(failure, tally);
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -73,8 +62,7 @@ fn a_link_that_is_cut_one_way_times_out_and_reconnects() {
     run(Settings::new(4), async |world| {
         let client = world.client(0);
         until_healthy(&client).await;
-        let mut load = Load::new(LoadSettings::default());
-        load.join(&world, &client, "a", 2);
+        let load = Load::start(&world, &client, LoadSettings::default(), 2);
         load.until_progress(50).await;
         for from in 1..=SERVERS {
             let to = from % SERVERS + 1;
@@ -84,9 +72,7 @@ fn a_link_that_is_cut_one_way_times_out_and_reconnects() {
             world.net.heal(from, to);
             until_healthy(&client).await;
         }
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_none_failed(failure, tally);
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -95,8 +81,7 @@ fn a_partitioned_client_reconnects() {
     run(Settings::new(5), async |world| {
         let (client, watch) = (world.client(0), world.client(1));
         until_healthy(&client).await;
-        let mut load = Load::new(LoadSettings::default());
-        load.join(&world, &client, "a", 2);
+        let load = Load::start(&world, &client, LoadSettings::default(), 2);
         load.until_progress(50).await;
         let servers = || (1..=SERVERS).map(|id| Node::Server(ServerId(id)));
         // First drop the responses to the client, then its requests.
@@ -109,9 +94,7 @@ fn a_partitioned_client_reconnects() {
         world.net.heal_all();
         load.until_progress(50).await;
         until_healthy(&watch).await;
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_none_failed(failure, tally);
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -121,17 +104,14 @@ fn a_client_that_changes_address_under_load_fails_no_request() {
     run(settings, async |world| {
         let client = world.client(0);
         until_healthy(&client).await;
-        let mut load =
-            Load::new(LoadSettings { value_bytes_max: 50_000, ..LoadSettings::default() });
-        load.join(&world, &client, "a", 4);
+        let load_settings = LoadSettings { value_bytes_max: 50_000, ..LoadSettings::default() };
+        let load = Load::start(&world, &client, load_settings, 4);
         load.until_progress(20).await;
         for turn in 0..10 {
             world.net.migrate(CLIENT, turn % 2 == 0);
             load.until_progress(20).await;
         }
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_none_failed(failure, tally);
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -142,15 +122,12 @@ fn dropped_calls_leave_the_library_working() {
         let client = world.client(0);
         until_healthy(&client).await;
         let load_settings = LoadSettings { drop_ppm: 500_000, ..LoadSettings::default() };
-        let mut load = Load::new(load_settings);
-        load.join(&world, &client, "a", 6);
+        let load = Load::start(&world, &client, load_settings, 6);
         load.until_progress(200).await;
         load.configure(LoadSettings::default());
         load.until_progress(200).await;
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
+        let tally = load.finish_without_failures(&world, &client).await;
         assert!(tally.dropped > 50, "too few calls were dropped in mid-flight: {tally:?}");
-        assert_none_failed(failure, tally);
     });
 }
 

@@ -207,17 +207,14 @@ fn a_client_that_aborts_mid_frame_affects_only_its_own_connection() {
     run(Settings::new(8), async |world| {
         let client = world.client(0);
         until_healthy(&client).await;
-        let mut load = Load::new(LoadSettings::default());
-        load.join(&world, &client, "a", 2);
+        let load = Load::start(&world, &client, LoadSettings::default(), 2);
         load.until_progress(20).await;
         let to = SocketAddr::new(host(Node::Server(ServerId(1))), 4_700);
         for how in ABORTS {
             hostile_client(&world, to, how).await;
             load.until_progress(20).await;
         }
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_eq!((tally.not_done, tally.unknown), (0, 0), "{failure:?}");
+        load.finish_without_failures(&world, &client).await;
     });
 }
 
@@ -226,11 +223,9 @@ fn a_server_that_aborts_mid_frame_loses_no_write() {
     run(Settings::new(9), async |world| {
         let client = world.client(0);
         let victim = busiest(&until_healthy(&client).await);
-        let mut load = Load::new(LoadSettings {
-            think_time_max: Default::default(),
-            ..LoadSettings::default()
-        });
-        load.join(&world, &client, "a", 4);
+        let load_settings =
+            LoadSettings { think_time_max: Default::default(), ..LoadSettings::default() };
+        let load = Load::start(&world, &client, load_settings, 4);
         load.until_progress(50).await;
         let broken = Rc::new(Cell::new(0));
         world.kill_server(victim);
@@ -254,8 +249,6 @@ fn a_server_that_aborts_mid_frame_loses_no_write() {
         world.start_server(victim);
         until_healthy(&client).await;
         load.until_progress(50).await;
-        let failure = load.first_failure();
-        let tally = load.finish(&world, &client).await;
-        assert_eq!((tally.not_done, tally.unknown), (0, 0), "{failure:?}");
+        load.finish_without_failures(&world, &client).await;
     });
 }

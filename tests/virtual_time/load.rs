@@ -77,6 +77,13 @@ impl Load {
         Load { shared: Rc::new(shared), tasks: Vec::new() }
     }
 
+    /// A load with `pairs` of a writer and a reader that use `client`.
+    pub fn start(world: &World, client: &Client, settings: LoadSettings, pairs: usize) -> Load {
+        let mut load = Load::new(settings);
+        load.join(world, client, "a", pairs);
+        load
+    }
+
     /// Adds `pairs` of a writer and a reader that use `client`; `name` is in their keys.
     pub fn join(&mut self, world: &World, client: &Client, name: &str, pairs: usize) {
         for pair in 0..pairs {
@@ -106,11 +113,6 @@ impl Load {
         self.shared.tally.get()
     }
 
-    /// The first request that failed, as text.
-    pub fn first_failure(&self) -> Option<String> {
-        self.shared.failure.borrow().clone()
-    }
-
     /// Waits until at least `more` further writes are acknowledged.
     pub async fn until_progress(&self, more: u64) {
         let before = self.tally().writes;
@@ -138,6 +140,14 @@ impl Load {
             }
         }
         self.shared.tally.get()
+    }
+
+    /// Like `finish`, and also checks that no request failed.
+    pub async fn finish_without_failures(self, world: &World, client: &Client) -> RequestTally {
+        let failure = self.shared.failure.borrow().clone();
+        let tally = self.finish(world, client).await;
+        assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
+        tally
     }
 }
 

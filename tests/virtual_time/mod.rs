@@ -33,11 +33,14 @@ const RECOVERY_TIMEOUT: Span = Span::from_millis(60_000);
 
 /// Waits until every key set is available with all its replicas.
 async fn until_healthy(client: &Client) -> Status {
-    wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, async || {
-        let status = status::fetch(client).await.map_err(|error| format!("{error:#}"))?;
-        if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
-    })
-    .await
+    wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, async || healthy(client).await)
+        .await
+}
+
+/// The status, if the cluster is healthy. The error type is that of `wait::until`.
+async fn healthy(client: &Client) -> Result<Status, String> {
+    let status = status::fetch(client).await.map_err(|error| format!("{error:#}"))?;
+    if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
 }
 
 /// The server that is primary for most key sets.

@@ -18,7 +18,7 @@ use tandem_sim::{ClientId, Node};
 use super::load::{Load, LoadSettings};
 use super::network::LinkProfile;
 use super::world::{RunResult, SERVERS, Settings, World, run};
-use super::{until_healthy, wait};
+use super::{healthy, until_healthy, wait};
 
 /// Number of seeds in an ordinary test run.
 const SEEDS: u64 = 20;
@@ -169,10 +169,7 @@ fn random_world(seed: u64) -> (RunResult, Vec<Fault>, RequestTally) {
         let struck = inject_faults(&world, &load).await;
         wait::until("a healthy cluster after all faults", super::RECOVERY_TIMEOUT, async || {
             restart_the_dead(&world);
-            let request = tandem_local::status::fetch(&clients[0]).await;
-            let status = request.map_err(|error| format!("{error:#}"))?;
-            let healthy = tandem_local::status::is_healthy(&status);
-            if healthy { Ok(()) } else { Err(format!("{:?}", status.sets)) }
+            healthy(&clients[0]).await
         })
         .await;
         load.until_progress(20).await;

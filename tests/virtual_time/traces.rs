@@ -26,9 +26,8 @@ fn eventful(seed: u64) -> RunResult {
     run(settings, async |world| {
         let client = world.client(0);
         until_healthy(&client).await;
-        let mut load =
-            Load::new(LoadSettings { value_bytes_max: 20_000, ..LoadSettings::default() });
-        load.join(&world, &client, "a", 2);
+        let load_settings = LoadSettings { value_bytes_max: 20_000, ..LoadSettings::default() };
+        let load = Load::start(&world, &client, load_settings, 2);
         load.until_progress(40).await;
         world.kill_server(ServerId(1));
         load.until_progress(40).await;

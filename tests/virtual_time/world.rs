@@ -11,10 +11,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use tandem::client::{Client, ClientOptions};
 use tandem::config::ClusterConfig;
@@ -100,30 +99,29 @@ pub struct RunResult {
 /// # Panics
 /// If the test or a task of the product panics, or if the world gets stuck.
 pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
-    let directory = WorldDirectory::make();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let panics = super::panics::PanicCounter::new(settings.seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime");
-    let mut ran = None;
-    LocalSet::new().block_on(&runtime, async {
+    let ran = LocalSet::new().block_on(&runtime, async {
         let _time = VirtualClockGuard::begin();
         let begun = clock::now();
         let net = Net::new(settings.seed, settings.link_profile, settings.keep_trace);
         let _ground = InMemoryNetworkGuard::on(net.clone());
         spawn_local(net.clone().run());
-        let world = Rc::new(World::new(net.clone(), settings, &directory.path));
+        let world = Rc::new(World::new(net.clone(), settings, directory.path()));
         world.start_meta();
         (1..=SERVERS).for_each(|id| world.start_server(ServerId(id)));
         let bounded = tokio::time::timeout(VIRTUAL_MAX.into(), test(world.clone()));
         bounded.await.expect("the world is stuck");
         world.end();
-        ran = Some(RunResult { trace: net.trace(), lasted: clock::now().since(begun) });
+        RunResult { trace: net.trace(), lasted: clock::now().since(begun) }
     });
     panics.assert_none();
-    ran.expect("the simulation completed")
+    ran
 }
 
 impl World {
@@ -279,29 +277,6 @@ impl World {
         self.kill_meta();
         self.servers.borrow().values().for_each(|server| server.process.kill());
         self.clients.borrow().iter().for_each(Process::kill);
-    }
-}
-
-/// A temporary directory for one world's certificates and state.
-struct WorldDirectory {
-    path: PathBuf,
-}
-
-impl WorldDirectory {
-    fn make() -> WorldDirectory {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("world-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a directory for a world's state");
-        WorldDirectory { path }
-    }
-}
-
-impl Drop for WorldDirectory {
-    fn drop(&mut self) {
-        // Leftover files do no harm.
-        drop(std::fs::remove_dir_all(&self.path));
     }
 }
 

@@ -7,11 +7,10 @@
 use serde_json::Value;
 use tandem_local::{ClusterSpec, Load};
 
-use crate::cluster::backup::archive::run;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
-    run(cluster, arguments).expect("the command succeeds").remove(0)
+    cluster.json_lines(arguments).expect("the command succeeds").remove(0)
 }
 
 /// Waits until the third server satisfies `wanted`, and returns the status.
@@ -25,13 +24,11 @@ fn until_third(cluster: &TestCluster, wanted: impl Fn(&Value) -> bool) -> Value 
 
 #[test]
 fn a_server_becomes_a_spare_and_is_refilled_by_rebalance() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_third(&cluster, |it| it["load"].as_u64() > Some(0));
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let before = cluster.config_text();
     let is_empty = |it: &Value| it["primary_of"] == 0 && it["secondary_of"] == 0;
 
     let section = "[elastic]\nhigh = 100000000\nhold = \"1s\"";

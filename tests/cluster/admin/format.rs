@@ -9,17 +9,15 @@ use std::fs;
 use std::net::SocketAddr;
 use std::sync::mpsc;
 
-use serde_json::{Value, json};
-use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
+use serde_json::json;
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_net::{EndpointOptions, LiveCredentials, QuicEndpoint};
 use tandem_protocol::message::{FEATURE_COMMANDS, Hello, LinkPurpose};
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 use tandem_protocol::wire;
 use tokio::sync::oneshot;
 
-use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, metrics, until_healthy, wait,
-};
+use crate::cluster::harness::{Finished, TestCluster, client, metrics, until_healthy};
 
 /// The features of a version before 0.1.2.
 const RELEASED: u64 = FEATURE_COMMANDS - 1;
@@ -28,20 +26,9 @@ fn plan() -> ClusterSpec {
     ClusterSpec { spawn: false, key_sets: 4, ..ClusterSpec::default() }
 }
 
-/// Runs a command as `name`; returns its exit code and all its output.
-fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = cluster.client(name).args(arguments).output().expect("the binary starts");
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&text).into_owned())
-}
-
 fn until_format_3(cluster: &TestCluster) {
     let expected = json!({ "version": 3, "can_finalize": false, "blockers": [] });
-    wait::until("the format in the status", RECOVERY_TIMEOUT, || {
-        let (_, text) = run(cluster, CLIENT, &["status", "-o", "json"]);
-        let status: Value = serde_json::from_str(&text).map_err(|_| text)?;
-        if status["format"] == expected { Ok(()) } else { Err(status["format"].to_string()) }
-    });
+    cluster.until_json_status(CLIENT, "the format", |status| status["format"] == expected);
 }
 
 /// Whether each server's state directory makes older versions exit.
@@ -100,9 +87,9 @@ fn a_cluster_is_at_format_3_whatever_its_file_says_and_refuses_older_servers() {
         .map(|name| metrics::metric(port, name).expect("the metaserver is active"));
     assert_eq!(gauges, [3.0, 0.0]);
 
-    let (code, text) = run(&cluster, ADMIN, &["admin", "finalize-format", "-o", "json"]);
+    let text = cluster.run_json(&["admin", "finalize-format"]).assert_code(0).text();
     let expected = json!({ "format": 3, "changed": false, "dry_run": false });
-    assert_eq!((code, serde_json::from_str(&text).ok()), (Some(0), Some(expected)), "{text}");
+    assert_eq!(serde_json::from_str(&text).ok(), Some(expected), "{text}");
     for peer in [None, Some(tandem_local::testbed::member(&status.servers[1]))] {
         let error = connect_older(&cluster, peer).map(drop).expect_err("it is too old");
         assert!(error.contains("the cluster needs format 3"), "{error}");
@@ -112,21 +99,18 @@ fn a_cluster_is_at_format_3_whatever_its_file_says_and_refuses_older_servers() {
 
 #[test]
 fn the_format_survives_a_rebuild_and_lost_settings() {
-    let mut cluster = TestCluster::start(&plan());
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan());
     cluster.kill(Role::Meta).expect("the process runs");
     fs::remove_dir_all(cluster.directory().join("state/meta")).expect("the state exists");
-    let rebuilt = cluster.rebuild(&[]).output().expect("the binary starts");
-    assert!(rebuilt.status.success(), "{rebuilt:?}");
+    Finished::run(&mut cluster.rebuild(&[])).assert_code(0);
     // Without the servers' copies, the format can only come from the rebuilt state.
     cluster.kill_all().expect("the processes run");
     cluster.start_meta().expect("the process starts");
     until_format_3(&cluster);
 
-    let servers: Vec<_> = cluster.config().servers().iter().map(|it| it.id).collect();
     for name in ["settings", ".settings.copy"] {
         fs::remove_file(cluster.config().servers()[0].state.join(name)).expect("the file exists");
     }
-    servers.into_iter().for_each(|it| cluster.start_server(it).expect("the process starts"));
+    cluster.start_each_server(1..=3);
     until_healthy(&client(&cluster));
 }

@@ -7,44 +7,32 @@
 
 use std::net::UdpSocket;
 
-use tandem::client::{Client, ClientOptions, Session, block_on};
 use tandem_local::{ADMIN, ClusterSpec, Role};
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Member, ServerId};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use super::rolling_restart::{ask, assert_metaserver_refuses_restart};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, assert_keys, fill_keys, until_healthy,
+};
 
 const KEYS: u32 = 100;
 
 /// Sets `key_sets` in the file to `count`.
 fn set_key_set_count(cluster: &TestCluster, count: u16) {
-    let path = cluster.config().path();
-    let text = std::fs::read_to_string(path).expect("the cluster's file");
-    let changed: Vec<String> = text
-        .lines()
-        .map(|line| {
-            if line.starts_with("key_sets") {
-                format!("key_sets = {count}")
-            } else {
-                line.to_owned()
-            }
-        })
-        .collect();
-    std::fs::write(path, changed.join("\n") + "\n").expect("the file can be written");
+    let text = cluster.config_text();
+    let line = text.lines().find(|it| it.starts_with("key_sets")).expect("the setting");
+    cluster.overwrite_config(&text.replace(line, &format!("key_sets = {count}")));
 }
 
 /// Waits until the process of `role` exits with an error; returns the last line of its log.
 fn exit_message(cluster: &mut TestCluster, role: Role) -> String {
     let log = match role {
-        Role::Server(server) => format!("server-{}.log", server.0),
-        _ => "meta.log".to_owned(),
+        Role::Server(server) => format!("server-{}", server.0),
+        _ => "meta".to_owned(),
     };
-    wait::until("the exit of a misconfigured process", RECOVERY_TIMEOUT, || {
-        cluster.has_exited(role).then_some(()).ok_or_else(|| "it runs".to_owned())
-    });
-    let status = cluster.exit_status(role).expect("the process has exited");
-    let path = cluster.directory().join("logs").join(log);
-    let text = std::fs::read_to_string(path).expect("its log");
+    let status = cluster.until_exited(role);
+    let text = cluster.log(&log);
     let last = text.lines().last().expect("the log is not empty");
     assert_eq!(status.code(), Some(3), "{last}");
     last.to_owned()
@@ -57,32 +45,16 @@ fn assert_rejects(cluster: &mut TestCluster, role: Role, count: u16) {
     assert!(last.contains("the cluster was created with"), "{last}");
 }
 
-fn fill(session: &Session) {
-    for number in 0..KEYS {
-        block_on(session.put(format!("key-{number}"), "value")).expect("the write succeeds");
-    }
-}
-
-fn assert_filled(session: &Session) {
-    for number in 0..KEYS {
-        let read = block_on(session.get(format!("key-{number}"))).expect("a read");
-        assert!(read.item.is_some(), "key {number} is gone");
-    }
-}
-
 fn check_key_set_count_is_fixed(durable: bool) {
     let plan = ClusterSpec { durable, spawn: false, servers: 2, ..ClusterSpec::default() };
     assert_eq!(plan.key_sets, 16);
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let session = client.session();
-    fill(&session);
+    fill_keys(&session, KEYS, "value");
     for count in [5, 40] {
         set_key_set_count(&cluster, count);
         // A server rejoins a running cluster.
-        cluster.kill(Role::Server(ServerId(2))).expect("a running server");
-        cluster.start_server(ServerId(2)).expect("the binary starts");
+        cluster.crash_and_restart(ServerId(2));
         assert_rejects(&mut cluster, Role::Server(ServerId(2)), count);
         cluster.kill(Role::Meta).expect("a running metaserver");
         cluster.start_meta().expect("the binary starts");
@@ -104,7 +76,7 @@ fn check_key_set_count_is_fixed(durable: bool) {
         cluster.start_all().expect("the binary starts");
         until_healthy(&client);
     }
-    assert_filled(&session);
+    assert_keys(&session, KEYS, "value");
 }
 
 #[test]
@@ -120,14 +92,11 @@ fn an_in_memory_cluster_rejects_a_changed_key_set_count() {
 #[test]
 fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
     let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let session = client.session();
-    fill(&session);
+    fill_keys(&session, KEYS, "value");
     cluster.kill_all().expect("the processes run");
-    let path = cluster.config().path().to_owned();
-    let right = std::fs::read_to_string(&path).expect("the cluster's file");
+    let right = cluster.config_text();
     let one_worker = with_one_worker(&right);
     let in_memory = right.replace("\"durable\"", "\"memory\"");
     let wrong = [
@@ -136,38 +105,35 @@ fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
     ];
     for (text, named, remedy) in wrong {
         assert_ne!(text, right);
-        std::fs::write(&path, text).expect("the file can be written");
+        cluster.overwrite_config(&text);
         for server in [1, 2].map(ServerId) {
             cluster.start_server(server).expect("the binary starts");
             let last = exit_message(&mut cluster, Role::Server(server));
             assert!(last.contains(named) && last.contains(remedy), "{last}");
         }
     }
-    std::fs::write(&path, right).expect("the file can be written");
+    cluster.overwrite_config(&right);
     cluster.start_all().expect("the binary starts");
     until_healthy(&client);
-    assert_filled(&session);
+    assert_keys(&session, KEYS, "value");
 }
 
 #[test]
 fn a_new_server_rejects_a_worker_count_that_differs_from_the_others() {
     let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     cluster.kill_all().expect("the processes run");
     let server = cluster.config().servers()[0].clone();
     std::fs::remove_dir_all(&server.state).expect("the server's state");
-    let path = cluster.config().path().to_owned();
-    let right = std::fs::read_to_string(&path).expect("the cluster's file");
+    let right = cluster.config_text();
     let line = right.lines().find(|it| it.starts_with("workers")).expect("the first server");
     let (first, _) = line.split_once(", ").expect("two workers");
-    std::fs::write(&path, right.replace(line, &format!("{first}]"))).expect("a writable file");
+    cluster.overwrite_config(&right.replace(line, &format!("{first}]")));
     cluster.start_server(server.id).expect("the binary starts");
     let last = exit_message(&mut cluster, Role::Server(server.id));
     assert!(last.contains("lists 1 `workers` for server 1, but 2 for server 2"), "{last}");
 
-    std::fs::write(&path, right).expect("the file can be written");
+    cluster.overwrite_config(&right);
     cluster.start_all().expect("the binary starts");
     until_healthy(&client);
 }
@@ -181,26 +147,13 @@ fn with_one_worker(text: &str) -> String {
     text.lines().map(shorten).collect()
 }
 
-/// Waits until the log `name` has a line with all of `parts`.
-fn until_logged(cluster: &TestCluster, name: &str, parts: &[&str]) {
-    let path = cluster.directory().join(format!("logs/{name}.log"));
-    wait::until(&format!("{parts:?} in the log"), RECOVERY_TIMEOUT, || {
-        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string())?;
-        let is_logged = text.lines().any(|line| parts.iter().all(|it| line.contains(it)));
-        if is_logged { Ok(()) } else { Err(text) }
-    });
-}
-
 #[test]
 fn a_process_refuses_a_restart_that_it_would_not_survive() {
     let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
     let cluster = TestCluster::start(&plan);
-    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
-    let admin = Client::connect(options).expect("a client");
+    let admin = cluster.connect_as_admin();
     let first = until_healthy(&admin).servers.remove(0);
-    let ask = |request| block_on(admin.request(request, RECOVERY_TIMEOUT)).expect("a response");
-    let path = cluster.config().path();
-    let right = std::fs::read_to_string(path).expect("the cluster's file");
+    let right = cluster.config_text();
     let occupied = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let occupied = occupied.local_addr().expect("it is bound").to_string();
     let second_worker = cluster.config().servers()[0].workers[1].to_string();
@@ -212,42 +165,34 @@ fn a_process_refuses_a_restart_that_it_would_not_survive() {
         (key_sets, "set key_sets = 16"),
     ];
     for (text, cause) in wrong {
-        std::fs::write(path, text).expect("the file can be written");
+        cluster.overwrite_config(&text);
         let member = Member { server: first.id, incarnation: first.incarnation };
-        assert_eq!(ask(ClusterRequest::Restart { member }), ClusterAnswer::Noted);
-        until_logged(&cluster, "server-1", &["restart refused", cause]);
+        assert_eq!(ask(&admin, ClusterRequest::Restart { member }), ClusterAnswer::Noted);
+        cluster.until_logged("server-1", &["restart refused", cause]);
     }
-    let running = ask(ClusterRequest::RestartSelf { run: None });
-    let ClusterAnswer::Runs { run } = running else { panic!("{running:?}") };
-    let refused = ask(ClusterRequest::RestartSelf { run: Some(run) });
-    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
-    until_logged(&cluster, "meta", &["restart refused", "set key_sets = 16"]);
+    assert_metaserver_refuses_restart(&admin);
+    cluster.until_logged("meta", &["restart refused", "set key_sets = 16"]);
     assert_eq!(until_healthy(&admin).servers[0].incarnation, first.incarnation);
 
     for (text, named) in [
         (right.replace("key_sets = 16", "key_sets = 32"), "! key_sets is 32 in the file, but 16"),
         (with_one_worker(&right), "! the number of workers of server 1 is 1 in the file, but 2"),
     ] {
-        std::fs::write(path, text).expect("the file can be written");
-        let diff = cluster.client(ADMIN).args(["admin", "config", "diff"]).output();
-        let diff = diff.expect("the binary runs");
-        let text = String::from_utf8_lossy(&diff.stdout);
-        assert!(text.contains(named) && !text.contains("matches"), "{diff:?}");
-        assert_eq!(diff.status.code(), Some(1));
+        cluster.overwrite_config(&text);
+        let diff = cluster.run(ADMIN, &["admin", "config", "diff"]).assert_code(1).stdout;
+        assert!(diff.contains(named) && !diff.contains("matches"), "{diff}");
     }
 }
 
 #[test]
 fn the_metaserver_refuses_a_server_with_another_worker_count() {
     let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan);
     let server = cluster.config().servers()[2].clone();
     cluster.terminate(Role::Server(server.id), RECOVERY_TIMEOUT).expect("it stops gracefully");
     std::fs::remove_dir_all(&server.state).expect("the server's state");
-    let path = cluster.config().path().to_owned();
-    let right = std::fs::read_to_string(&path).expect("the cluster's file");
-    std::fs::write(&path, with_one_worker(&right)).expect("the file can be written");
+    let right = cluster.config_text();
+    cluster.overwrite_config(&with_one_worker(&right));
     cluster.start_server(server.id).expect("the binary starts");
     let last = exit_message(&mut cluster, Role::Server(server.id));
     assert!(last.contains("same number of workers") && last.contains("server 1 has 2"), "{last}");

@@ -8,8 +8,10 @@ use serde_json::Value;
 use tandem_local::{ADMIN, ClusterSpec, Role, ports};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::metrics::{events, metric};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::metrics::{self, events, metric};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, unspawned, until_healthy, wait,
+};
 
 struct Operator {
     cluster: TestCluster,
@@ -18,10 +20,7 @@ struct Operator {
 
 impl Operator {
     fn run(&self, arguments: &str) -> String {
-        let output = self.cluster.client(ADMIN).args(arguments.split(' ')).output();
-        let output = output.expect("the binary runs");
-        assert!(output.status.success(), "{arguments}: {output:?}");
-        String::from_utf8(output.stdout).expect("valid UTF-8")
+        self.cluster.run_ok(ADMIN, &Vec::from_iter(arguments.split(' ')))
     }
 
     fn status(&self) -> Value {
@@ -48,8 +47,7 @@ impl Operator {
 
     /// The metaserver's warnings and errors, except those about this machine's socket buffers.
     fn warnings(&self) -> Vec<String> {
-        let log = self.cluster.directory().join("logs/meta.log");
-        let log = std::fs::read_to_string(log).expect("the metaserver has a log");
+        let log = self.cluster.log("meta");
         let is_warning = |it: &&str| it.contains("WARN") || it.contains("ERROR");
         let lines = log.lines().filter(is_warning).filter(|it| !it.contains("socket buffers"));
         lines.map(str::to_owned).collect()
@@ -88,17 +86,13 @@ fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
     // A test machine under load must not make a healthy server look silent.
     let timing = "suspect = \"3s\"".to_owned();
     let settings = vec![timing, format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let cluster =
-        TestCluster::start(&ClusterSpec { key_sets: 8, settings, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
+    let plan = ClusterSpec { key_sets: 8, settings, ..ClusterSpec::default() };
+    let cluster = TestCluster::start_healthy(&plan);
     let mut operator = Operator { cluster, metrics_port };
 
     let port = ports::free(1).expect("a free port")[0];
-    let file =
-        std::fs::read_to_string(operator.cluster.config().path()).expect("the file is readable");
-    let joined =
-        format!("{file}\n[[server]]\nid = 4\nworkers = ['127.0.0.1:{port}']\nspawn = true\n");
-    operator.cluster.rewrite(&joined).expect("a valid configuration");
+    let server = format!("[[server]]\nid = 4\nworkers = ['127.0.0.1:{port}']\nspawn = true");
+    operator.cluster.append_config(&server);
     operator.until("server 4's share", |it| {
         is_settled(it) && it["servers"][3]["secondary_of"].as_u64() > Some(0)
     });
@@ -132,20 +126,12 @@ fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
 
 #[test]
 fn a_server_that_stops_and_does_not_return_is_visible() {
-    let metrics_port = ports::consecutive(4).expect("free ports");
-    let settings = vec![format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let cluster = TestCluster::start(&ClusterSpec {
-        spawn: false,
-        workers: 2,
-        settings,
-        ..ClusterSpec::default()
-    });
+    let (cluster, metrics_port) =
+        metrics::start(ClusterSpec { workers: 2, ..unspawned(3, 16, &[]) });
     until_healthy(&client(&cluster));
     let mut operator = Operator { cluster, metrics_port };
-    operator
-        .cluster
-        .terminate(Role::Server(ServerId(2)), RECOVERY_TIMEOUT)
-        .expect("the process stops");
+    let server = Role::Server(ServerId(2));
+    operator.cluster.terminate(server, RECOVERY_TIMEOUT).expect("the process stops");
     operator.until("the stop", |it| it["servers"][1]["stopped"] == true);
     assert_eq!(operator.page()["servers"][1]["stopped"], true);
     assert!(operator.run("status").contains("server 2: stopped gracefully and HAS NOT RETURNED"));

@@ -4,36 +4,22 @@
 //! of the replicas, a server that is no longer listed is drained, and no request fails.
 //! Method: add a server to a cluster under load, and remove it again.
 
-use tandem::client::{Client, block_on};
+use tandem::client::Client;
 use tandem_local::{ADMIN, ClusterSpec, Load, ports, status};
-use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy, until_progress,
-    wait,
+    Finished, TestCluster, finish_without_failures, key_sets_of, start_load, until_healthy,
+    until_progress, until_status,
 };
 
 const NEW: ServerId = ServerId(4);
 
 /// Waits until the new server's replica count satisfies `wanted`.
 fn until_replica_count(client: &Client, wanted: impl Fn(usize) -> bool) {
-    wait::until("the new server's share", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
-        let replica_count = replica_count(&status);
-        if wanted(replica_count) && status::is_healthy(&status) {
-            Ok(())
-        } else {
-            Err(format!("{replica_count}"))
-        }
+    until_status(client, "the new server's share", |status| {
+        wanted(key_sets_of(status, NEW).len()) && status::is_healthy(status)
     });
-}
-
-fn replica_count(status: &Status) -> usize {
-    let named = |it: &&tandem_protocol::status::SetStatus| {
-        it.configuration.iter().flat_map(|it| it.members()).any(|it| it.server == NEW)
-    };
-    status.sets.iter().filter(named).count()
 }
 
 fn section(spawn: bool) -> String {
@@ -43,17 +29,13 @@ fn section(spawn: bool) -> String {
 
 #[test]
 fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
-    let cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let mut load = Load::new();
     load.join(&client, "a", 4);
     let _new = cluster.start_unlisted(NEW, &section(false)).expect("the process starts");
     until_replica_count(&client, |count| count > 0);
     let admin = |arguments: &str| {
-        let output = cluster.client(ADMIN).arg("admin").args(arguments.split(' ')).output();
-        let output = output.expect("the process runs");
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        Finished::run(cluster.client(ADMIN).arg("admin").args(arguments.split(' '))).text()
     };
     for (command, expected) in [
         ("remove 4", "`tandem admin drain 4` first"),
@@ -73,13 +55,9 @@ fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
 
 #[test]
 fn servers_join_and_leave_when_the_file_changes() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 100);
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
+    let load = start_load(&client, 4, 100);
+    let before = cluster.config_text();
     cluster.rewrite(&(before.clone() + &section(true))).expect("a valid configuration");
     until_replica_count(&client, |count| count > 0);
     until_progress(&load, 100);

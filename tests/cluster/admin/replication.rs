@@ -7,21 +7,19 @@ use tandem_client::block_on;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::backup::archive::run;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, until_healthy, wait};
 
 #[test]
 fn the_replica_count_and_the_write_floor_change_at_runtime() {
     let spec = ClusterSpec { servers: 2, replicas: 1, key_sets: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&ClusterSpec { spawn: false, ..spec });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let set = |cluster: &TestCluster, setting| run(cluster, &["admin", "set", setting]);
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { spawn: false, ..spec });
+    let set = |cluster: &TestCluster, setting| cluster.json_lines(&["admin", "set", setting]);
     let refused = set(&cluster, "min_write_copies=2").expect_err("there is one replica");
     assert!(format!("{refused:?}").contains("all writes would fail"), "{refused:?}");
     assert_eq!(set(&cluster, "replicas=all").expect("both servers are up")[0]["changed"], 2);
     set(&cluster, "min_write_copies=2").expect("there are two replicas");
-    let status = run(&cluster, &["admin", "servers", "list"]).expect("the metaserver is up");
+    let status = cluster.json_lines(&["admin", "servers", "list"]).expect("the metaserver is up");
     assert_eq!(status[0]["min_write_copies"], 2);
 
     cluster.terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT).expect("the server exits");

@@ -6,32 +6,27 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
-use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
+use tandem::client::{Client, block_on};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 
 use crate::cluster::harness::{
-    BINARY, RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy,
-    until_progress, wait,
+    BINARY, RECOVERY_TIMEOUT, TestCluster, fetch_status, finish_without_failures, start_load,
+    until_healthy, until_progress, wait,
 };
 
 fn incarnation(client: &Client, server: ServerId) -> Result<Incarnation, String> {
-    let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
+    let status = fetch_status(client)?;
     let found = status.servers.iter().find(|it| it.id == server).ok_or("it is not listed")?;
     if found.state == ServerState::Up { Ok(found.incarnation) } else { Err(format!("{found:?}")) }
 }
 
 fn check_rolling_restart(plan: &ClusterSpec) {
-    let mut cluster = TestCluster::start(plan);
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 200);
+    let (mut cluster, client) = TestCluster::start_with_client(plan);
+    let load = start_load(&client, 4, 200);
     for server in (1..=plan.servers).map(ServerId) {
         let before =
             wait::until("a server that is up", RECOVERY_TIMEOUT, || incarnation(&client, server));
@@ -77,19 +72,14 @@ fn install(path: &Path) {
     fs::rename(&next, path).expect("the same directory");
 }
 
-/// Starts a cluster from its own copy of the binary, and returns the path of that copy.
-fn start_from_copy(plan: &ClusterSpec) -> (TestCluster, PathBuf) {
+/// Starts a cluster from its own copy of the binary, and also returns the path of that copy.
+fn start_from_copy(plan: &ClusterSpec) -> (TestCluster, Client, PathBuf) {
     let mut cluster = TestCluster::create(plan);
     let program = cluster.directory().join("tandem");
     install(&program);
     cluster.set_binary(&program);
-    cluster.start_all().expect("the cluster starts");
-    (cluster, program)
-}
-
-fn restart(cluster: &TestCluster, arguments: &[&str]) -> Output {
-    let mut command = cluster.client(ADMIN);
-    command.args(["admin", "restart"]).args(arguments).output().expect("the binary runs")
+    let client = cluster.start_until_healthy();
+    (cluster, client, program)
 }
 
 /// The executable path of each process.
@@ -100,29 +90,17 @@ fn executables(cluster: &TestCluster) -> Vec<(Role, String)> {
 }
 
 fn one_command_restarts_all(plan: &ClusterSpec) {
-    let (cluster, program) = start_from_copy(plan);
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 200);
+    let (cluster, client, program) = start_from_copy(plan);
+    let load = start_load(&client, 4, 200);
     let before = cluster.processes().expect("the processes are listed");
 
     install(&program);
-    assert!(
-        executables(&cluster).iter().all(|(_, it)| it.ends_with("(deleted)")),
-        "the old ones run"
-    );
-    let plain = restart(&cluster, &["--rolling", "--dry-run"]);
-    assert!(plain.status.success(), "{plain:?}");
-    assert!(
-        executables(&cluster).iter().all(|(_, it)| it.ends_with("(deleted)")),
-        "nothing happened"
-    );
+    let all_run_old = || executables(&cluster).iter().all(|(_, it)| it.ends_with("(deleted)"));
+    assert!(all_run_old(), "the old ones run");
+    cluster.run_ok(ADMIN, &["admin", "restart", "--rolling", "--dry-run"]);
+    assert!(all_run_old(), "nothing happened");
 
-    let restarted = restart(&cluster, &["--rolling", "-o", "json"]);
-    assert!(restarted.status.success(), "{restarted:?}");
-    let reported: serde_json::Value = serde_json::from_slice(&restarted.stdout).expect("JSON");
+    let reported = cluster.run_json(&["admin", "restart", "--rolling"]).assert_code(0).json();
     assert_eq!(reported, serde_json::json!({ "restarted": [1, 2, 3], "metaserver": true }));
     let expected = program.display().to_string();
     let runs_new = |(_, it): &(Role, String)| *it == expected;
@@ -146,48 +124,45 @@ fn one_command_restarts_spawned_in_memory_servers() {
 #[test]
 fn a_server_keeps_running_if_its_new_binary_is_broken() {
     let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let (mut cluster, program) = start_from_copy(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client, program) = start_from_copy(&plan);
     let before = incarnation(&client, ServerId(1));
     fs::remove_file(&program).expect("it exists");
     fs::write(&program, "half a file").expect("there is free space");
     cluster.set_binary(Path::new(BINARY));
 
-    let refused = restart(&cluster, &["1"]);
-    let message = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(3), "{message}");
+    let message = cluster.run(ADMIN, &["admin", "restart", "1"]).assert_code(3).stderr;
     assert!(message.contains("server 1 did not restart"), "{message}");
     assert_eq!(incarnation(&client, ServerId(1)), before);
-    let refused = restart(&cluster, &["7"]);
-    assert_eq!(refused.status.code(), Some(5), "there is no such server: {refused:?}");
+    let refused = cluster.run(ADMIN, &["admin", "restart", "7"]);
+    assert_eq!(refused.code, Some(5), "there is no such server: {refused:?}");
+}
+
+pub(super) fn ask(admin: &Client, request: ClusterRequest) -> ClusterAnswer {
+    block_on(admin.request(request, RECOVERY_TIMEOUT)).expect("a response")
+}
+
+/// Returns the answer that identifies the metaserver's current run.
+pub(super) fn assert_metaserver_refuses_restart(admin: &Client) -> ClusterAnswer {
+    let running = ask(admin, ClusterRequest::RestartSelf { run: None });
+    let ClusterAnswer::Runs { run } = running else { panic!("{running:?}") };
+    let refused = ask(admin, ClusterRequest::RestartSelf { run: Some(run) });
+    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
+    running
 }
 
 #[test]
 fn a_restart_with_an_invalid_file_is_refused() {
     let cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
-    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
-    let admin = Client::connect(options).expect("a client");
+    let admin = cluster.connect_as_admin();
     let servers = until_healthy(&admin).servers;
-    let ask = |request| block_on(admin.request(request, RECOVERY_TIMEOUT)).expect("a response");
-    let path = cluster.config().path();
-    let valid = fs::read_to_string(path).expect("the file is readable");
-    fs::write(path, format!("{valid}\n[acces]\n")).expect("the file is readable");
+    cluster.overwrite_config(&format!("{}\n[acces]\n", cluster.config_text()));
 
     let member = Member { server: servers[0].id, incarnation: servers[0].incarnation };
-    assert_eq!(ask(ClusterRequest::Restart { member }), ClusterAnswer::Noted);
-    let running = ask(ClusterRequest::RestartSelf { run: None });
-    let ClusterAnswer::Runs { run } = running else { panic!("{running:?}") };
-    let refused = ask(ClusterRequest::RestartSelf { run: Some(run) });
-    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
+    assert_eq!(ask(&admin, ClusterRequest::Restart { member }), ClusterAnswer::Noted);
+    let running = assert_metaserver_refuses_restart(&admin);
     for name in ["meta".to_owned(), format!("server-{}", member.server.0)] {
-        let log = cluster.directory().join(format!("logs/{name}.log"));
-        wait::until("the cause in the log", RECOVERY_TIMEOUT, || {
-            let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            let is_cause = |it: &str| it.contains("restart refused") && it.contains("acces:");
-            if text.lines().any(is_cause) { Ok(()) } else { Err(text) }
-        });
+        cluster.until_logged(&name, &["restart refused", "acces:"]);
     }
     assert_eq!(incarnation(&admin, member.server), Ok(member.incarnation));
-    assert_eq!(ask(ClusterRequest::RestartSelf { run: None }), running);
+    assert_eq!(ask(&admin, ClusterRequest::RestartSelf { run: None }), running);
 }

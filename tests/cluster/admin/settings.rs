@@ -6,27 +6,20 @@
 //! A new cluster is at version 2, which has set its format.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::{Value, json};
 use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
-
-/// Runs a command as the administrator; returns its exit code and all its output.
-fn run(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = cluster.client(ADMIN).args(arguments).output().expect("the binary starts");
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&text).into_owned())
-}
+use crate::cluster::harness::etcd::Etcd;
+use crate::cluster::harness::{
+    Finished, RECOVERY_TIMEOUT, TestCluster, client, copy_directory, path_text, unspawned,
+    until_healthy, wait,
+};
 
 fn shown(cluster: &TestCluster) -> Value {
-    serde_json::from_str(&run(cluster, &["-o", "json", "admin", "config", "show"]).1)
-        .unwrap_or_default()
+    cluster.run_json(&["admin", "config", "show"]).json()
 }
 
 fn until_shown(cluster: &TestCluster, field: &str, expected: &Value) {
@@ -34,10 +27,6 @@ fn until_shown(cluster: &TestCluster, field: &str, expected: &Value) {
         Some(found) if found == expected => Ok(()),
         found => Err(format!("{found:?}")),
     });
-}
-
-fn file(cluster: &TestCluster) -> String {
-    fs::read_to_string(cluster.config().path()).expect("the file is readable")
 }
 
 fn with_access(file: &str, prefix: &str) -> String {
@@ -48,12 +37,8 @@ fn with_access(file: &str, prefix: &str) -> String {
 fn assert_enforced(cluster: &TestCluster, version: u64) {
     until_shown(cluster, "/version", &json!(version));
     for server in cluster.config().servers() {
-        let log = cluster.directory().join(format!("logs/server-{}.log", server.id.0));
-        wait::until("the stored settings", RECOVERY_TIMEOUT, || {
-            let log = fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            let is_stored = log.contains(&format!("cluster settings stored version={version}"));
-            if is_stored { Ok(()) } else { Err(log) }
-        });
+        let message = format!("cluster settings stored version={version}");
+        cluster.until_logged(&format!("server-{}", server.id.0), &[&message]);
     }
     let client = client(cluster);
     until_healthy(&client);
@@ -66,27 +51,17 @@ fn assert_enforced(cluster: &TestCluster, version: u64) {
 }
 
 fn started() -> TestCluster {
-    let cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
-    cluster
+    TestCluster::start_healthy(&ClusterSpec { spawn: false, ..ClusterSpec::default() })
 }
 
 #[test]
 fn a_standby_with_a_stale_file_keeps_large_settings() {
     let etcd = Etcd::start();
-    let plan = ClusterSpec {
-        spawn: false,
-        standbys: 1,
-        etcd: etcd.endpoints.clone(),
-        ..ClusterSpec::default()
-    };
+    let plan = ClusterSpec { standbys: 1, etcd: etcd.endpoints.clone(), ..unspawned(3, 16, &[]) };
     let mut cluster = TestCluster::create(&plan);
-    let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
-    let stale = file(&cluster).replace("[etcd]\n", &user);
-    fs::write(cluster.directory().join("password"), PASSWORD).expect("the write succeeds");
-    cluster.rewrite(&stale).expect("a valid configuration");
-    cluster.start_all().expect("the processes start");
-    until_healthy(&client(&cluster));
+    cluster.add_etcd_user();
+    let stale = cluster.config_text();
+    cluster.start_until_healthy();
     // The settings exceed etcd's request size limit. The second version uses the other slot.
     for (version, filler) in [(3, "a"), (4, "b")] {
         let large = format!("\"*\" = {{ read = [\"{}\"] }}\n", filler.repeat(1_700_000));
@@ -102,16 +77,16 @@ fn a_standby_with_a_stale_file_keeps_large_settings() {
     cluster.start_metaserver(2, None).expect("the process starts");
     until_shown(&cluster, "/version", &json!(4));
     assert!(shown(&cluster)["access"] == before, "the rules differ");
-    assert!(run(&cluster, &["status"]).1.contains("cluster.toml differs from version 4"));
+    assert!(cluster.run(ADMIN, &["status"]).text().contains("cluster.toml differs from version 4"));
 }
 
 #[test]
 fn settings_survive_a_restored_state_and_a_rebuild() {
     let mut cluster = started();
-    let (stale, state) = (file(&cluster), cluster.directory().join("state/meta"));
+    let (stale, state) = (cluster.config_text(), cluster.directory().join("state/meta"));
     let old = state.with_extension("old");
     cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("the process stops");
-    assert!(Command::new("cp").arg("-a").args([&state, &old]).status().expect("cp").success());
+    copy_directory(&state, &old);
     // An edit while the metaserver is stopped applies when it starts.
     cluster.rewrite(&with_access(&stale, "allowed/")).expect("a valid configuration");
     cluster.start_meta().expect("the process starts");
@@ -126,10 +101,8 @@ fn settings_survive_a_restored_state_and_a_rebuild() {
     // Now the settings exist only on the servers' disks.
     cluster.kill_all().expect("the processes run");
     fs::remove_dir_all(&state).expect("the state");
-    let servers: Vec<ServerId> = cluster.config().servers().iter().map(|it| it.id).collect();
-    servers.into_iter().for_each(|it| cluster.start_server(it).expect("the process starts"));
-    let rebuilt = cluster.rebuild(&[]).output().expect("the binary starts");
-    assert!(rebuilt.status.success(), "{rebuilt:?}");
+    cluster.start_each_server(1..=3);
+    Finished::run(&mut cluster.rebuild(&[])).assert_code(0);
     cluster.start_meta().expect("the process starts");
     assert_enforced(&cluster, 3);
 }
@@ -137,36 +110,34 @@ fn settings_survive_a_restored_state_and_a_rebuild() {
 #[test]
 fn diff_and_apply_change_the_settings_and_status_reports_the_file() {
     let mut cluster = started();
-    let (plain, new) = (file(&cluster), cluster.directory().join("new.toml"));
+    let (plain, new) = (cluster.config_text(), cluster.directory().join("new.toml"));
     let config = |cluster: &TestCluster, command: &[&str]| {
-        run(cluster, &[&["admin", "config"], command, &[new.to_str().expect("UTF-8")]].concat())
+        cluster.run(ADMIN, &[&["admin", "config"], command, &[path_text(&new)]].concat())
     };
     fs::write(&new, with_access(&plain, "allowed/")).expect("the write succeeds");
-    let (code, text) = config(&cluster, &["diff"]);
-    assert!(code == Some(1) && text.contains(&format!("+ access.{CLIENT}.write = \"allowed/\"")));
-    let (code, text) = config(&cluster, &["apply", "--if-version", "7"]);
-    assert!(code != Some(0) && text.contains("now at version 2"), "{text}");
-    assert_eq!(config(&cluster, &["apply", "--if-version", "2"]).0, Some(0));
-    assert_eq!(config(&cluster, &["diff"]).0, Some(0));
+    let text = config(&cluster, &["diff"]).assert_code(1).text();
+    assert!(text.contains(&format!("+ access.{CLIENT}.write = \"allowed/\"")));
+    let stale = config(&cluster, &["apply", "--if-version", "7"]);
+    assert!(!stale.is_success() && stale.text().contains("now at version 2"), "{stale:?}");
+    config(&cluster, &["apply", "--if-version", "2"]).assert_code(0);
+    config(&cluster, &["diff"]).assert_code(0);
     assert_enforced(&cluster, 3);
-    let as_client = cluster.client(CLIENT).args(["admin", "config", "show"]).output();
-    assert!(!as_client.expect("the binary starts").status.success());
+    assert!(!cluster.run(CLIENT, &["admin", "config", "show"]).is_success());
     let own = cluster.config().client_or_admin(CLIENT).expect("it is listed");
     let certificate = cluster.config().credential_files(&own).certificate;
     let aside = certificate.with_extension("aside");
     fs::rename(&certificate, &aside).expect("it exists");
-    let missing = cluster.client(CLIENT).arg("status").output().expect("the binary starts");
+    let missing = cluster.run(CLIENT, &["status"]);
     let hint = format!("this machine has certificates for: {ADMIN}");
-    assert!(String::from_utf8_lossy(&missing.stderr).contains(&hint), "{missing:?}");
+    assert!(missing.stderr.contains(&hint), "{missing:?}");
     fs::rename(&aside, &certificate).expect("it exists");
     fs::write(&new, plain.replace(&format!("\"{ADMIN}\""), "\"other\""))
         .expect("the write succeeds");
-    assert!(config(&cluster, &["apply"]).1.contains("lock you out"));
+    assert!(config(&cluster, &["apply"]).text().contains("lock you out"));
 
     // The command line cannot load the broken file, so use a client that is already connected.
-    let (path, asking) = (cluster.config().path().to_owned(), client(&cluster));
-    fs::write(&path, with_access(&plain, "x").replace("write =", "wirte ="))
-        .expect("the write succeeds");
+    let asking = client(&cluster);
+    cluster.overwrite_config(&with_access(&plain, "x").replace("write =", "wirte ="));
     wait::until("the rejection", RECOVERY_TIMEOUT, || {
         let answer = block_on(asking.request(ClusterRequest::Overview, RECOVERY_TIMEOUT));
         let Ok(ClusterAnswer::Overview(overview)) = answer else {
@@ -177,14 +148,14 @@ fn diff_and_apply_change_the_settings_and_status_reports_the_file() {
     });
     cluster.rewrite(&with_access(&plain, "allowed/")).expect("a valid configuration");
     until_shown(&cluster, "/metaserver_file", &json!({ "differences": 0, "error": null }));
-    assert!(!run(&cluster, &["status"]).1.contains("WARNING"));
+    assert!(!cluster.run(ADMIN, &["status"]).text().contains("WARNING"));
     assert_eq!(shown(&cluster)["version"], 3);
 }
 
 #[test]
 fn a_change_that_keeps_the_file_size_and_mtime_is_applied_and_logged() {
     let cluster = started();
-    let (plain, path) = (file(&cluster), cluster.config().path());
+    let (plain, path) = (cluster.config_text(), cluster.config().path());
     for (version, prefix) in [(3, "blocked/"), (4, "allowed/")] {
         fs::write(path, with_access(&plain, prefix)).expect("the write succeeds");
         let opened = fs::File::options().write(true).open(path);
@@ -195,11 +166,7 @@ fn a_change_that_keeps_the_file_size_and_mtime_is_applied_and_logged() {
     assert_enforced(&cluster, 4);
     fs::write(path, plain).expect("the write succeeds");
     until_shown(&cluster, "/access", &Value::Null);
-    let log = fs::read_to_string(cluster.directory().join("logs/meta.log")).expect("a log");
+    let log = cluster.log("meta");
     assert!(log.contains(&format!("- access.{CLIENT}.write = \"blocked/\"")), "{log}");
-    wait::until("the warning", RECOVERY_TIMEOUT, || {
-        let log = fs::read_to_string(cluster.directory().join("logs/meta.log"));
-        let log = log.map_err(|error| error.to_string())?;
-        if log.contains("[access] was removed") { Ok(()) } else { Err(log) }
-    });
+    cluster.until_logged("meta", &["[access] was removed"]);
 }

@@ -21,10 +21,13 @@ use serde_json::Value;
 use tandem::client::{Session, block_on};
 use tandem_local::{ClusterSpec, Role};
 use tandem_os::clock;
-use tandem_protocol::placement;
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
+use super::full_backups::flip;
+use crate::cluster::harness::{
+    TestCluster, busiest, client, keys_in_set, one_server, path_text, read_number, served,
+    small_cluster, until_healthy, wait,
+};
 
 const KEY_SETS: u16 = 16;
 const WRITERS: u16 = 4;
@@ -38,22 +41,12 @@ fn now_ms() -> u64 {
     since.expect("it is after 1970").as_millis() as u64
 }
 
-/// Runs a command as the administrator; returns its JSON lines, or its error output.
-pub fn run(cluster: &TestCluster, arguments: &[&str]) -> Result<Vec<Value>, String> {
-    let mut command = cluster.client("ops");
-    let output = command.args(["-o", "json", "--timeout", "60s"]).args(arguments).output();
-    let output = output.expect("the binary runs");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let lines = text.lines().map(|it| serde_json::from_str(it).expect("JSON")).collect();
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(lines) } else { Err(errors) }
-}
-
 /// Restores the time `at`, or the earlier time that the command suggests if the archive does not
 /// know the order of the writes at `at`. Returns the command's result.
 pub fn restore_ordered(target: &TestCluster, archive: &Path, at: &str, options: &[&str]) -> Value {
     let restore = |at: &str| {
-        run(target, &[&["admin", "restore", text(archive), "--at", at], options].concat())
+        target
+            .json_lines(&[&["admin", "restore", path_text(archive), "--at", at], options].concat())
     };
     let restored = restore(at).or_else(|errors| {
         let suggestion = errors.split_once("; use --at ").map(|it| it.1.split([' ', ',']));
@@ -78,9 +71,8 @@ fn unix_ms(time: &Value) -> u64 {
 
 /// Two keys of one key set.
 fn pair(writer: u16) -> [String; 2] {
-    let mut keys = (0..).map(|number| format!("writer {writer}, {number}"));
-    let is_here = |key: &String| placement::key_set(key.as_bytes(), KEY_SETS).0 == writer;
-    [keys.find(is_here), keys.find(is_here)].map(|it| it.expect("the range is unbounded"))
+    let mut keys = keys_in_set(&format!("writer {writer}, "), writer, KEY_SETS);
+    [keys.next(), keys.next()].map(|it| it.expect("the range is unbounded"))
 }
 
 /// Increments both keys until `stop`; returns the start and end time of each write to the first
@@ -99,14 +91,9 @@ fn count(session: Session, writer: u16, stop: Arc<AtomicBool>) -> JoinHandle<Vec
     })
 }
 
-fn number(session: &Session, key: &str) -> u64 {
-    let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
-    item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"))
-}
-
 /// Restores the time `at`, and compares the result with the writers' records.
 fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]) {
-    run(other, &["delete", "--prefix", ""]).expect("the cluster serves");
+    other.json_lines(&["delete", "--prefix", ""]).expect("the cluster serves");
     let moment = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at));
     // Only a restore by timestamp is always of the requested time.
     let is_by_timestamp = at.is_multiple_of(2);
@@ -116,93 +103,67 @@ fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]
     let at = restored;
     let session = client(other).session();
     for (writer, times) in written.iter().enumerate() {
-        let [first, second] = pair(writer as u16).map(|key| number(&session, &key));
+        let [first, second] = pair(writer as u16).map(|key| read_number(&session, &key));
         assert!(first == second || first == second + 1, "torn at {at}: {first} and {second}");
         let count =
             |is: &dyn Fn(&[u64; 2]) -> bool| times.iter().filter(|it| is(it)).count() as u64;
         let (done, begun) = (count(&|it| it[1] + LATE_MS < at), count(&|it| it[0] <= at + 1));
         assert!((done..=begun).contains(&first), "at {at}: {first} is not {done} to {begun}");
     }
-    let left = block_on(session.measure("lasting an hour")).expect("the cluster serves").expires_in;
+    let left = served(session.measure("lasting an hour")).expires_in;
     assert!(left.is_some_and(|it| it < Duration::from_secs(3_600)), "{left:?}");
 }
 
-fn archiving(cluster: &TestCluster, directory: &str) -> Child {
+fn archiving(cluster: &TestCluster, archive: &Path, options: &[&str]) -> Child {
     let mut command = cluster.client("ops");
-    command.args(["admin", "archive", directory, "--full-every", "3s"]);
-    command.spawn().expect("the binary runs")
-}
-
-fn end(mut process: Child) {
-    kill_process(Pid::from_child(&process), Signal::TERM).expect("the process runs");
-    assert!(process.wait().expect("the process exits").success());
+    command.args(["admin", "archive"]).arg(archive).args(options);
+    command.stderr(Stdio::piped()).spawn().expect("the binary runs")
 }
 
 /// Waits until the archive has `wanted` base backups, and returns their time ranges.
 fn until_backups(cluster: &TestCluster, directory: &str, wanted: usize) -> Vec<Value> {
-    let mut spans = Vec::new();
     wait::until("backups in the archive", Duration::from_secs(60), || {
-        spans = run(cluster, &["admin", "verify-backup", directory]).unwrap_or_default();
-        if spans.len() >= wanted { Ok(()) } else { Err(format!("{spans:?}")) }
-    });
-    spans
+        let spans = cluster.json_lines(&["admin", "verify-backup", directory]).unwrap_or_default();
+        if spans.len() >= wanted { Ok(spans) } else { Err(format!("{spans:?}")) }
+    })
 }
 
 #[test]
 fn any_point_in_time_can_be_restored() {
-    let mut cluster =
-        TestCluster::start(&ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() });
-    let client_here = client(&cluster);
-    until_healthy(&client_here);
+    let plan = ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() };
+    let (mut cluster, client_here) = TestCluster::start_with_client(&plan);
     let session = || client_here.session().with_timeout(Duration::from_secs(60));
     let hour = Duration::from_secs(3_600);
-    block_on(session().put_for("lasting an hour", "1", hour)).expect("the cluster serves");
+    served(session().put_for("lasting an hour", "1", hour));
     let archive = cluster.directory().join("archive");
     let directory = archive.to_str().expect("test directories have plain names");
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS).map(|it| count(session(), it, stop.clone())).collect();
-    let first = archiving(&cluster, directory);
+    let first = archiving(&cluster, &archive, &["--full-every", "3s"]);
     until_backups(&cluster, directory, 1);
-    let refused = run(&cluster, &["admin", "archive", directory]).expect_err("it is in use");
+    let refused = cluster.json_lines(&["admin", "archive", directory]).expect_err("it is in use");
     assert!(refused.contains("another process is writing to this archive"), "{refused}");
     let victim = busiest(&until_healthy(&client_here));
-    end(first);
+    stop_cleanly(first);
     // A second archiver resumes where the first one stopped.
-    let second = archiving(&cluster, directory);
+    let second = archiving(&cluster, &archive, &["--full-every", "3s"]);
     cluster.kill(Role::Server(victim)).expect("a running server");
     until_backups(&cluster, directory, 3);
     stop.store(true, Ordering::Relaxed);
     let written: Vec<_> = writers.into_iter().map(|it| it.join().expect("it counts")).collect();
-    end(second);
+    stop_cleanly(second);
 
     let spans = until_backups(&cluster, directory, 3);
     let (from, to) = (unix_ms(&spans[0]["from"]), unix_ms(&spans[spans.len() - 1]["to"]));
-    let other = TestCluster::start(&ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        name: "other".to_owned(),
-        ..ClusterSpec::default()
-    });
-    until_healthy(&client(&other));
+    let other =
+        TestCluster::start_healthy(&ClusterSpec { name: "other".to_owned(), ..one_server(16) });
     let chance = RandomState::new();
     for round in 0..RESTORE_POINTS {
         check(&other, &archive, from + chance.hash_one(round) % (to - from), &written);
     }
     check(&other, &archive, to, &written);
-    let early = run(&other, &["admin", "restore", directory, "--over", "--at", "2001-01-01"]);
+    let early = other.json_lines(&["admin", "restore", directory, "--over", "--at", "2001-01-01"]);
     assert!(early.is_err_and(|it| it.contains("the archive does not cover 2001-01-01")));
-}
-
-/// A single-server cluster, for tests that need no failover.
-pub fn small_cluster() -> TestCluster {
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
-    cluster
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("test directories have plain names")
 }
 
 fn until_exists(path: &Path, exists: bool) {
@@ -213,26 +174,26 @@ fn until_exists(path: &Path, exists: bool) {
 
 #[test]
 fn only_files_of_the_archive_are_deleted() {
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     let nightly = cluster.directory().join("nightly");
-    run(&cluster, &["admin", "backup", text(&nightly.join("20261224"))]).expect("a backup");
-    let refused = run(&cluster, &["admin", "archive", text(&nightly)]).expect_err("it has backups");
+    let backup = nightly.join("20261224");
+    cluster.json_lines(&["admin", "backup", path_text(&backup)]).expect("a backup");
+    let refused =
+        cluster.json_lines(&["admin", "archive", path_text(&nightly)]).expect_err("it has backups");
     assert!(refused.contains("is not an archive and is not empty"), "{refused}");
     assert_eq!(fs::read_dir(&nightly).expect("a directory").count(), 1, "it was changed");
 
     let archive = cluster.directory().join("archive");
-    let first = archiving(&cluster, text(&archive));
+    let first = archiving(&cluster, &archive, &["--full-every", "3s"]);
     until_exists(&archive.join("000001/based.json"), true);
-    end(first);
+    stop_cleanly(first);
     let foreign = ["202611/invoices.txt", "000001/notes.txt", "000001/backup/notes.txt"];
     fs::create_dir(archive.join("202611")).expect("writable");
     foreign.iter().for_each(|name| fs::write(archive.join(name), "mine").expect("writable"));
-    symlink(nightly.join("20261224"), archive.join("000000")).expect("writable");
-    let mut command = cluster.client("ops");
-    command.args(["admin", "archive", text(&archive), "--full-every", "1s", "--keep", "0s"]);
-    let second = command.spawn().expect("the binary runs");
+    symlink(backup, archive.join("000000")).expect("writable");
+    let second = archiving(&cluster, &archive, &["--full-every", "1s", "--keep", "0s"]);
     until_exists(&archive.join("000001/changes.tandem"), false);
-    end(second);
+    stop_cleanly(second);
     for name in foreign.iter().chain(&["000000/manifest.json"]) {
         assert!(archive.join(name).exists(), "{name} was deleted");
     }
@@ -240,17 +201,16 @@ fn only_files_of_the_archive_are_deleted() {
 
 /// The keys that the archive restores into `target`, which is emptied first.
 fn restored(target: &TestCluster, archive: &Path, options: &[&str]) -> Vec<String> {
-    run(target, &["delete", "--prefix", ""]).expect("the cluster serves");
-    run(target, &[&["admin", "restore", text(archive)], options].concat()).expect("restorable");
-    let records = run(target, &["scan", ""]).expect("the cluster serves");
+    target.json_lines(&["delete", "--prefix", ""]).expect("the cluster serves");
+    let restore = [&["admin", "restore", path_text(archive)], options].concat();
+    target.json_lines(&restore).expect("restorable");
+    let records = target.json_lines(&["scan", ""]).expect("the cluster serves");
     records.iter().map(|it| it["key"].as_str().expect("a key").to_owned()).collect()
 }
 
 /// Starts an archiver that takes no periodic base backup, and waits until `segment` is restorable.
 pub fn archiving_until(cluster: &TestCluster, archive: &Path, segment: &str) -> Child {
-    let mut command = cluster.client("ops");
-    command.args(["admin", "archive", text(archive), "--full-every", "100y", "--keep", "100y"]);
-    let archiver = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
+    let archiver = archiving(cluster, archive, &["--full-every", "100y", "--keep", "100y"]);
     wait::until("a segment that is being written", Duration::from_secs(60), || {
         let metadata = fs::read(archive.join(segment).join("segment.json")).unwrap_or_default();
         let metadata: Value = serde_json::from_slice(&metadata).unwrap_or_default();
@@ -268,18 +228,31 @@ pub fn stop(archiver: Child) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
+/// Stops an archiver that must exit with code 0, and returns its standard error.
+#[track_caller]
+pub fn stop_cleanly(archiver: Child) -> String {
+    let (code, log) = stop(archiver);
+    assert_eq!(code, Some(0), "{log}");
+    log
+}
+
+/// Verifies an archive, and returns the time range of each segment.
+pub fn verified_ranges(cluster: &TestCluster, archive: &Path) -> Vec<Value> {
+    cluster.json_lines(&["admin", "verify-backup", path_text(archive)]).expect("intact")
+}
+
 #[test]
 fn another_cluster_starts_a_new_segment_and_a_stop_loses_no_write() {
-    let (old, new) = (small_cluster(), small_cluster());
+    let (old, new) = (small_cluster(4), small_cluster(4));
     let archive = old.directory().join("archive");
     let archiver = archiving_until(&old, &archive, "000001");
-    block_on(client(&old).session().put("old", "1")).expect("the cluster serves");
-    assert_eq!(stop(archiver).0, Some(0));
+    served(client(&old).session().put("old", "1"));
+    stop_cleanly(archiver);
 
-    run(&new, &["put", "new", "1"]).expect("the cluster serves");
-    let (code, log) = stop(archiving_until(&new, &archive, "000002"));
-    assert!(code == Some(0) && log.contains("was re-created"), "{log}");
-    let ranges = run(&new, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    new.json_lines(&["put", "new", "1"]).expect("the cluster serves");
+    let log = stop_cleanly(archiving_until(&new, &archive, "000002"));
+    assert!(log.contains("was re-created"), "{log}");
+    let ranges = verified_ranges(&new, &archive);
     assert_ne!(ranges[0]["cluster"], ranges[1]["cluster"]);
     assert_eq!(ranges[1]["gap_from"], ranges[0]["to"]);
     assert_eq!(restored(&new, &archive, &[]), ["new"]);
@@ -287,9 +260,7 @@ fn another_cluster_starts_a_new_segment_and_a_stop_loses_no_write() {
     assert_eq!(restored(&new, &archive, &["--at", last]), ["old"]);
 
     // Retention runs at startup, although no base backup is due.
-    let mut command = new.client("ops");
-    command.args(["admin", "archive", text(&archive), "--keep", "0s"]).stderr(Stdio::piped());
-    let archiver = command.spawn().expect("the binary runs");
+    let archiver = archiving(&new, &archive, &["--keep", "0s"]);
     until_exists(&archive.join("000001"), false);
     let log = stop(archiver).1;
     assert!(log.contains("the last segment of cluster"), "{log}");
@@ -297,51 +268,42 @@ fn another_cluster_starts_a_new_segment_and_a_stop_loses_no_write() {
 
 #[test]
 fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     let archive = cluster.directory().join("archive");
-    assert_eq!(stop(archiving_until(&cluster, &archive, "000001")).0, Some(0));
+    stop_cleanly(archiving_until(&cluster, &archive, "000001"));
     let log = archive.join("000001/changes.tandem");
-    let mut bytes = fs::read(&log).expect("readable");
-    let index = bytes.len() / 2;
-    bytes[index] ^= 1;
-    fs::write(&log, &bytes).expect("writable");
+    flip(&log);
+    let bytes = fs::read(&log).expect("readable");
     for command in ["verify-backup", "restore"] {
-        let error = run(&cluster, &["admin", command, text(&archive)]).expect_err("damaged");
+        let error =
+            cluster.json_lines(&["admin", command, path_text(&archive)]).expect_err("damaged");
         assert!(error.contains("changes.tandem is corrupt at byte"), "{error}");
     }
-    let (code, printed) = stop(archiving_until(&cluster, &archive, "000002"));
-    assert!(code == Some(0) && printed.contains("is corrupt at byte"), "{printed}");
+    let printed = stop_cleanly(archiving_until(&cluster, &archive, "000002"));
+    assert!(printed.contains("is corrupt at byte"), "{printed}");
     assert_eq!(fs::read(&log).expect("readable"), bytes);
 }
 
 #[test]
 fn an_incomplete_stop_and_a_gap_are_reported() {
-    let plan = ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        key_sets: 4,
-        spawn: false,
-        ..ClusterSpec::default()
-    };
-    let mut cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let plan = ClusterSpec { spawn: false, ..one_server(4) };
+    let mut cluster = TestCluster::start_healthy(&plan);
     let archive = cluster.directory().join("archive");
     let archiver = archiving_until(&cluster, &archive, "000001");
     cluster.kill(Role::Server(ServerId(1))).expect("a running server");
     let (code, log) = stop(archiver);
-    let ranges = run(&cluster, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let ranges = verified_ranges(&cluster, &archive);
     let last = ranges[0]["to"].as_str().expect("a time");
     assert_eq!(code, Some(3), "{log}");
     assert!(log.contains(&format!("the last recovery point is {last}")), "{log}");
 
     // A restarted server has no history of the changes before its restart.
     cluster.start_server(ServerId(1)).expect("the binary starts");
-    run(&cluster, &["put", "missed", "1"]).expect("the cluster serves");
-    cluster.kill(Role::Server(ServerId(1))).expect("a running server");
-    cluster.start_server(ServerId(1)).expect("the binary starts");
-    let (code, log) = stop(archiving_until(&cluster, &archive, "000002"));
-    assert!(code == Some(0) && log.contains(&format!("has a gap from {last}")), "{log}");
-    let ranges = run(&cluster, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    cluster.json_lines(&["put", "missed", "1"]).expect("the cluster serves");
+    cluster.crash_and_restart(ServerId(1));
+    let log = stop_cleanly(archiving_until(&cluster, &archive, "000002"));
+    assert!(log.contains(&format!("has a gap from {last}")), "{log}");
+    let ranges = verified_ranges(&cluster, &archive);
     assert_eq!(ranges[1]["gap_from"], last);
     assert_eq!(restored(&cluster, &archive, &[]), ["missed"]);
 }

@@ -11,14 +11,16 @@ use std::process::Command;
 use redis_protocol::resp2::types::OwnedFrame;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tandem::client::block_on;
-use tandem_local::ClusterSpec;
+use tandem_local::ADMIN;
 
-use super::archive::{archiving_until, small_cluster, stop};
-use super::full_backups::{done, run, text};
+use super::archive::{archiving_until, stop_cleanly};
+use super::full_backups::{assert_fails, done, run};
 use crate::cluster::harness::background::Background;
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    BINARY, RECOVERY_TIMEOUT, TestCluster, client, one_server, path_text, served, small_cluster,
+    stored_value, wait,
+};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/import/rdb/fixtures");
 
@@ -36,14 +38,11 @@ fn import_large(cluster: &TestCluster) {
     let path = cluster.directory().join("large.jsonl");
     let line = json!({ "key": "large", "type": "zset", "elements": elements, "ttl": 3_600 });
     fs::write(&path, line.to_string()).expect("the directory is writable");
-    assert_eq!(done(cluster, &["import", text(&path)])["done"], 1);
+    assert_eq!(done(cluster, &["import", path_text(&path)])["done"], 1);
 }
 
 pub(super) fn export(cluster: &TestCluster) -> String {
-    let arguments = ["-o", "json", "--timeout", "20s", "export"];
-    let output = cluster.client("ops").args(arguments).output().expect("the binary runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("JSON is text")
+    cluster.run_ok(ADMIN, &["-o", "json", "--timeout", "20s", "export"])
 }
 
 /// The lines of an export, without their revisions and the lengths of their TTLs.
@@ -59,27 +58,24 @@ pub(super) fn content(cluster: &TestCluster) -> Vec<Value> {
 
 #[test]
 fn collections_are_restored_into_other_key_sets() {
-    let source = small_cluster();
+    let source = small_cluster(4);
     let [backup, archive, again] =
         ["backup", "archive", "again"].map(|it| source.directory().join(it));
     import_fixture(&source);
     let archiver = archiving_until(&source, &archive, "000001");
     import_large(&source);
-    done(&source, &["admin", "backup", text(&backup)]);
+    done(&source, &["admin", "backup", path_text(&backup)]);
     let backed_up = content(&source);
     let sidecar = Sidecar::start(&source, &["--timeout", "30s"]);
     let changes = ["LTRIM list 90 150", "HSET hash f1 new", "DEL set", "XADD stream 300-1 a b"];
     let replies = sidecar.connect().pipeline(&changes);
     assert!(!replies.iter().any(|it| matches!(it, OwnedFrame::Error(_))), "{replies:?}");
-    assert_eq!(stop(archiver).0, Some(0));
+    stop_cleanly(archiver);
 
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 7, ..ClusterSpec::default() };
-    let target = TestCluster::start(&plan);
-    let target_client = client(&target);
-    until_healthy(&target_client);
-    let restore = ["admin", "restore", text(&backup)];
+    let (target, target_client) = TestCluster::start_with_client(&one_server(7));
+    let restore = ["admin", "restore", path_text(&backup)];
     let session = target_client.session().with_timeout(RECOVERY_TIMEOUT);
-    let large = || block_on(session.describe("large")).expect("the cluster serves");
+    let large = || served(session.describe("large"));
     for signal in [Signal::TERM, Signal::KILL] {
         // The rate allows one write every four minutes.
         let mut slow = target.client("ops");
@@ -98,27 +94,25 @@ fn collections_are_restored_into_other_key_sets() {
     assert_eq!(run(&target, &restore).0, 5);
     let over = [&restore[..], &["--over"]].concat();
     let counts = done(&target, &over);
-    assert_eq!(
-        (&counts["created"]["keys"], &counts["overwritten"]["keys"]),
-        (&json!(FIXTURE_KEYS), &json!(1))
-    );
+    assert_eq!(counts["created"]["keys"], FIXTURE_KEYS);
+    assert_eq!(counts["overwritten"]["keys"], 1);
     assert!(content(&target) == backed_up);
     // These two have their TTLs.
     assert_eq!(done(&target, &over)["unchanged"]["keys"], 2);
 
     let in_database = [&over[..], &["--prefix", "queue"]].concat();
-    let (code, _, errors) = run(&target, &in_database);
-    assert!(code == 1 && errors.contains("use --database 1"), "{code}: {errors}");
+    assert_fails(&target, &in_database, 1, "use --database 1");
     assert_eq!(done(&target, &[&in_database[..], &["--database", "1"]].concat())["keys"], 1);
 
-    done(&target, &["admin", "backup", text(&again)]);
-    let digest = |path| done(&target, &["admin", "verify-backup", text(path)])["digest"].clone();
+    done(&target, &["admin", "backup", path_text(&again)]);
+    let digest =
+        |path| done(&target, &["admin", "verify-backup", path_text(path)])["digest"].clone();
     assert_eq!(digest(&backup), digest(&again));
 
     done(&target, &["delete", "set"]);
-    let counts = done(&target, &["admin", "restore", text(&archive), "--over"]);
+    let counts = done(&target, &["admin", "restore", path_text(&archive), "--over"]);
     assert_eq!(counts["skipped_keys"], json!([{ "key": "hash", "reason": "has_ttl" }]));
-    done(&target, &["admin", "restore", text(&archive), "--over-ttl"]);
+    done(&target, &["admin", "restore", path_text(&archive), "--over-ttl"]);
     assert!(content(&target) == content(&source));
 
     // Database 1 is one key set. Its index rows, which precede its pages, fill a page of the scan.
@@ -130,17 +124,17 @@ fn collections_are_restored_into_other_key_sets() {
     let lines = expiring.chain([line("paged".to_owned(), "elements", (0..100).collect())]);
     let (path, last) = (source.directory().join("more.jsonl"), source.directory().join("last"));
     fs::write(&path, lines.map(|it| it.to_string()).collect::<String>()).expect("it is writable");
-    done(&source, &["import", text(&path)]);
-    done(&source, &["admin", "backup", text(&last)]);
-    assert_eq!(done(&source, &["admin", "verify-backup", text(&last)])["keys"], FIXTURE_KEYS + 701);
+    done(&source, &["import", path_text(&path)]);
+    done(&source, &["admin", "backup", path_text(&last)]);
+    let verified = done(&source, &["admin", "verify-backup", path_text(&last)]);
+    assert_eq!(verified["keys"], FIXTURE_KEYS + 701);
 }
 
 #[test]
 fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     let unsupported = format!("{FIXTURES}/unsupported.rdb");
-    let (code, _, errors) = run(&cluster, &["import", &unsupported]);
-    assert!(code == 2 && errors.contains("\"session\" in database 0"), "{errors}");
+    assert_fails(&cluster, &["import", &unsupported], 2, "\"session\" in database 0");
     assert_eq!(done(&cluster, &["count"])["keys"], 0);
 
     import_fixture(&cluster);
@@ -162,20 +156,12 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     let (before, path) = (content(&cluster), cluster.directory().join("export.jsonl"));
     fs::write(&path, export(&cluster)).expect("the directory is writable");
     redis.pipeline(&["RPUSH queue more", "SELECT 0", "DEL stream large", "SET list string"]);
-    assert_eq!(done(&cluster, &["import", text(&path)])["done"], FIXTURE_KEYS + 1);
+    assert_eq!(done(&cluster, &["import", path_text(&path)])["done"], FIXTURE_KEYS + 1);
     assert!(content(&cluster) == before);
 
-    let as_text = |options: &[&str]| {
-        let mut command = cluster.client("ops");
-        command.args(["--timeout", "20s", "export"]).args(options);
-        command.output().expect("the binary runs")
-    };
-    let refused = as_text(&["h"]);
-    assert!(
-        refused.status.code() == Some(2)
-            && String::from_utf8_lossy(&refused.stderr).contains("\"hash\"")
-    );
-    assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
+    let as_text = |argument: &str| cluster.run(ADMIN, &["--timeout", "20s", "export", argument]);
+    assert!(as_text("h").assert_code(2).stderr.contains("\"hash\""));
+    assert_eq!(as_text("--strings-only").stdout.lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
     assert_eq!(counts, json!({ "done": 6, "not_done": 0, "unknown": 0, "skipped": 2 }));
     assert!(matches!(redis.ask(&["FUNCTION", "LIST"]), OwnedFrame::Array(all) if all.len() == 1));
@@ -188,7 +174,7 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
 #[test]
 fn ttls_are_exported_as_json_and_other_formats_warn() {
     const CENTURY_MS: u64 = 3_155_760_000_000;
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     import_large(&cluster);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
@@ -203,7 +189,7 @@ fn ttls_are_exported_as_json_and_other_formats_warn() {
     let path = cluster.directory().join("export.jsonl");
     fs::write(&path, export(&cluster)).expect("the directory is writable");
     assert_eq!(redis.pipeline(&["DEL hour long kept list large"]), [OwnedFrame::Integer(5)]);
-    assert_eq!(done(&cluster, &["import", text(&path)])["done"], 5);
+    assert_eq!(done(&cluster, &["import", path_text(&path)])["done"], 5);
     for key in ["hour", "list", "large"] {
         assert!(matches!(redis.ask(&["TTL", key]), OwnedFrame::Integer(3_000..=3_600)), "{key}");
     }
@@ -211,10 +197,9 @@ fn ttls_are_exported_as_json_and_other_formats_warn() {
     assert_eq!(redis.ask(&["TTL", "kept"]), OwnedFrame::Integer(-1));
 
     for (key, warns) in [("hour", true), ("kept", false)] {
-        let output = cluster.client("ops").args(["--timeout", "20s", "export", key]).output();
-        let output = output.expect("the binary runs");
-        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{key}\tv\n"));
-        let errors = String::from_utf8_lossy(&output.stderr);
+        let output = cluster.run(ADMIN, &["--timeout", "20s", "export", key]);
+        assert_eq!(output.stdout, format!("{key}\tv\n"));
+        let errors = output.stderr;
         assert_eq!(errors.contains("only -o json includes TTLs"), warns, "{errors}");
     }
 }
@@ -223,14 +208,12 @@ fn ttls_are_exported_as_json_and_other_formats_warn() {
 fn a_failed_or_interrupted_import_leaves_no_incomplete_key() {
     const LIMIT: &str = "value_bytes_max = 2000";
     const LENGTH: usize = 3_000;
-    let mut plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() };
+    let mut plan = one_server(1);
     plan.settings.extend(["[limits]", LIMIT].map(str::to_owned));
-    let cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&plan);
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     // The importing client has a higher limit than the server.
-    let own = fs::read_to_string(cluster.config().path()).expect("it is readable");
+    let own = cluster.config_text();
     let config = cluster.config().path().with_file_name("generous.toml");
     fs::write(&config, own.replace(LIMIT, "value_bytes_max = 1048576")).expect("it is writable");
     let import = |length: usize, last_bytes: usize| {
@@ -240,22 +223,21 @@ fn a_failed_or_interrupted_import_leaves_no_incomplete_key() {
         let path = cluster.directory().join("list.jsonl");
         fs::write(&path, line.to_string()).expect("the directory is writable");
         let mut command = Command::new(BINARY);
-        command.args(["--config", text(&config), "--as", "ops", "--timeout", "30s"]);
-        Background::start(command.args(["import", text(&path)]))
+        command.args(["--config", path_text(&config), "--as", "ops", "--timeout", "30s"]);
+        Background::start(command.args(["import", path_text(&path)]))
     };
 
-    block_on(session.put("list", "old")).expect("the cluster serves");
+    served(session.put("list", "old"));
     // The long element is in the only write, and in the second write.
     for length in [1, 300] {
         let mut refused = import(length, 3_000);
         assert_eq!(refused.exit_code(), Some(5), "{}", refused.stderr.text());
         refused.stderr.until("too large");
-        let found = block_on(session.get("list")).expect("it is still a string").item;
-        assert_eq!(found.map(|it| it.value), Some("old".into()));
+        assert_eq!(stored_value(&session, "list"), Some("old".into()));
     }
 
-    block_on(session.delete("list")).expect("the cluster serves");
-    let list = || block_on(session.describe("list")).expect("the cluster serves");
+    served(session.delete("list"));
+    let list = || served(session.describe("list"));
     let mut interrupted = import(LENGTH, 1);
     let first = wait::until("the first write", 2 * RECOVERY_TIMEOUT, || {
         list().ok_or_else(|| interrupted.stderr.text())
@@ -276,10 +258,10 @@ fn a_failed_or_interrupted_import_leaves_no_incomplete_key() {
 fn a_busy_queue_is_exported_as_of_one_moment() {
     // One read returns 8,192 elements.
     const LENGTH: usize = 9_000;
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     let client = client(&cluster);
     let queue = client.session().with_timeout(RECOVERY_TIMEOUT).list("queue");
-    block_on(queue.push_back((0..LENGTH).map(|it| it.to_string()))).expect("the cluster serves");
+    served(queue.push_back((0..LENGTH).map(|it| it.to_string())));
     let path = cluster.directory().join("export.jsonl");
     let mut command = cluster.client("ops");
     command.args(["-o", "json", "--timeout", "120s", "export"]);
@@ -287,8 +269,8 @@ fn a_busy_queue_is_exported_as_of_one_moment() {
     let mut export = command.spawn().expect("the binary runs");
     let mut next = LENGTH;
     while export.try_wait().expect("it is a child").is_none() {
-        block_on(queue.push_back([next.to_string()])).expect("the cluster serves");
-        block_on(queue.pop_front()).expect("the cluster serves");
+        served(queue.push_back([next.to_string()]));
+        served(queue.pop_front());
         next += 1;
     }
     assert!(export.wait().expect("it has exited").success());

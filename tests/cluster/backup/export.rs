@@ -6,53 +6,46 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tandem::client::block_on;
 use tandem_local::{CLIENT, ClusterSpec};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
+use crate::cluster::harness::{BINARY, Finished, TestCluster, one_server, path_text};
 
 const KEYS: usize = 200;
 
-fn export(state: &Path, arguments: &[&str]) -> Output {
+fn export(state: &Path, arguments: &[&str]) -> Finished {
     let mut command = Command::new(BINARY);
     command.args(["--role", "server", "export", "--state"]).arg(state).args(arguments);
-    command.stdin(Stdio::null()).output().expect("the binary runs")
+    Finished::run(command.stdin(Stdio::null()))
 }
 
-fn lines(output: &Output) -> Vec<String> {
-    let Output { status, stdout, stderr } = output;
-    assert!(status.success(), "{}", String::from_utf8_lossy(stderr));
-    String::from_utf8_lossy(stdout).lines().map(str::to_owned).collect()
+fn lines(output: &Finished) -> Vec<String> {
+    assert!(output.is_success(), "{}", output.stderr);
+    output.stdout.lines().map(str::to_owned).collect()
 }
 
 #[test]
 fn a_state_directory_is_exported_offline() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
     let plan = ClusterSpec { key_sets: 8, settings, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan);
     let file = cluster.directory().join("import.tsv");
     let value = "x".repeat(20_000);
     let text: String = (0..KEYS).map(|it| format!("key-{it}\t{it}-{value}\n")).collect();
     std::fs::write(&file, text).expect("the directory is writable");
-    let mut import = cluster.client(CLIENT);
-    assert!(import.arg("import").arg(&file).status().expect("the binary runs").success());
-    let mut scan = cluster.client(CLIENT);
-    let stored = lines(&scan.args(["-o", "json", "scan", ""]).output().expect("the binary runs"));
+    cluster.run_ok(CLIENT, &["import", path_text(&file)]);
+    let stored = lines(&cluster.run(CLIENT, &["-o", "json", "scan", ""]));
     assert_eq!(stored.len(), KEYS);
 
     let state = |id| cluster.config().server(id).expect("it is listed").state.clone();
     let disks = (1..=plan.servers).map(|id| state(ServerId(id))).collect::<Vec<_>>();
     let refused = export(&disks[0], &[]);
-    let printed = String::from_utf8_lossy(&refused.stderr);
-    assert!(
-        !refused.status.success() && printed.contains("in use by a running server"),
-        "{printed}"
-    );
+    assert!(!refused.is_success(), "{refused:?}");
+    assert!(refused.stderr.contains("in use by a running server"), "{refused:?}");
 
     cluster.kill_all().expect("all are killed");
     let mut copies: BTreeMap<String, u16> = BTreeMap::new();
@@ -70,10 +63,7 @@ fn a_state_directory_is_exported_offline() {
 #[test]
 fn an_offline_export_has_ttls_but_no_system_rows() {
     const TTL_MS: u64 = 3_600_000;
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&one_server(2));
     let (session, ttl) = (client.session(), Duration::from_millis(TTL_MS));
     block_on(async {
         session.put_with_ttl("expiring", "1", ttl).await?;
@@ -93,5 +83,5 @@ fn an_offline_export_has_ttls_but_no_system_rows() {
     assert!(ttls["expiring"].is_some_and(|it| it.abs_diff(TTL_MS) < TTL_MS / 2), "{ttls:?}");
     let table = export(state, &["expiring"]);
     assert_eq!(lines(&table), ["expiring\t1"]);
-    assert!(String::from_utf8_lossy(&table.stderr).contains("omitted the TTLs of 1 keys"));
+    assert!(table.stderr.contains("omitted the TTLs of 1 keys"));
 }

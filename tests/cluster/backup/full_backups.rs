@@ -7,7 +7,7 @@
 //! that `verify-backup` prints, and flip bytes of the backup.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -15,21 +15,18 @@ use std::time::Duration;
 use serde_json::Value;
 use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
 use tandem_local::ClusterSpec;
-use tandem_protocol::placement;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, keys_in_set, one_server, path_text, run_batch, served,
+    stored_value,
+};
 
 const KEY_SETS: u16 = 16;
 
 /// Runs `tandem --role client -o json`; returns exit code, JSON document and error text.
 pub(super) fn run(cluster: &TestCluster, arguments: &[&str]) -> (i32, Value, String) {
-    let mut command = cluster.client("ops");
-    command.args(["-o", "json", "--timeout", "20s"]).args(arguments);
-    let output = command.output().expect("the binary runs");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let printed = serde_json::from_str(&text).unwrap_or(Value::Null);
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.code().unwrap_or(-1), printed, errors)
+    let output = cluster.run_json(&[&["--timeout", "20s"], arguments].concat());
+    (output.code.unwrap_or(-1), output.json(), output.stderr)
 }
 
 pub(super) fn done(cluster: &TestCluster, arguments: &[&str]) -> Value {
@@ -38,15 +35,17 @@ pub(super) fn done(cluster: &TestCluster, arguments: &[&str]) -> Value {
     printed
 }
 
-pub(super) fn text(path: &Path) -> &str {
-    path.to_str().expect("test directories have plain names")
+/// Asserts that a command exits with `code`, and that its error contains `part`.
+#[track_caller]
+pub(super) fn assert_fails(cluster: &TestCluster, arguments: &[&str], code: i32, part: &str) {
+    let (found, _, errors) = run(cluster, arguments);
+    assert!(found == code && errors.contains(part), "{found}: {errors}");
 }
 
 /// Two keys for each key set. Writers always update them in this order.
 fn pairs() -> Vec<[String; 2]> {
     let in_set = |set: u16| {
-        let keys = (0..).map(|number| format!("pair {number}"));
-        let mut keys = keys.filter(|key| placement::key_set(key.as_bytes(), KEY_SETS).0 == set);
+        let mut keys = keys_in_set("pair ", set, KEY_SETS);
         [keys.next(), keys.next()].map(|key| key.expect("the range is unbounded"))
     };
     (0..KEY_SETS).map(in_set).collect()
@@ -57,9 +56,7 @@ fn fill(client: &Client) {
         key: format!("key {number}").into(),
         value: vec![number as u8; (number % 700) as usize].into(),
     });
-    for answer in block_on(client.session().with_timeout(RECOVERY_TIMEOUT).batch(keys.collect())) {
-        answer.unwrap_or_else(|error| panic!("{error}"));
-    }
+    run_batch(&client.session().with_timeout(RECOVERY_TIMEOUT), keys.collect());
 }
 
 /// Repeatedly increments both keys of every pair, and counts the rounds.
@@ -70,25 +67,21 @@ fn count_up(client: &Client, stop: &AtomicBool, rounds: &AtomicU64) {
         for place in 0..2 {
             let step =
                 |pair: &[String; 2]| Operation::Incr { key: pair[place].clone().into(), by: 1 };
-            for answer in block_on(session.batch(pairs.iter().map(step).collect())) {
-                answer.unwrap_or_else(|error| panic!("{error}"));
-            }
+            run_batch(&session, pairs.iter().map(step).collect());
         }
         rounds.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 fn number(client: &Client, key: &str) -> u64 {
-    let read = block_on(client.session().get(key.to_owned())).expect("the cluster serves");
-    let value = read.item.expect("the pair was written").value;
+    let value = stored_value(&client.session(), key.to_owned()).expect("the pair was written");
     String::from_utf8_lossy(&value).parse().expect("a number")
 }
 
 #[test]
 fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() });
-    let client_here = client(&cluster);
-    until_healthy(&client_here);
+    let plan = ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() };
+    let (cluster, client_here) = TestCluster::start_with_client(&plan);
     fill(&client_here);
     let (first, second) = (cluster.directory().join("backup"), cluster.directory().join("again"));
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -99,31 +92,30 @@ fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
             if rounds > 3 { Ok(()) } else { Err(rounds.to_string()) }
         });
         let before = rounds.load(Ordering::Relaxed);
-        done(&cluster, &["admin", "backup", text(&first)]);
+        done(&cluster, &["admin", "backup", path_text(&first)]);
         let during = rounds.load(Ordering::Relaxed) - before;
         stop.store(true, Ordering::Relaxed);
         assert!(during > 0, "nothing was written during the backup");
     });
-    let reported = done(&cluster, &["admin", "verify-backup", text(&first)]);
+    let reported = done(&cluster, &["admin", "verify-backup", path_text(&first)]);
     assert_eq!(reported["keys"], 3_000 + 2 * u64::from(KEY_SETS));
 
     let plan =
         ClusterSpec { key_sets: 7, servers: 2, name: "other".to_owned(), ..ClusterSpec::default() };
-    let other = TestCluster::start(&plan);
-    let client_there = client(&other);
-    until_healthy(&client_there);
-    done(&other, &["admin", "restore", text(&first)]);
+    let (other, client_there) = TestCluster::start_with_client(&plan);
+    done(&other, &["admin", "restore", path_text(&first)]);
     for [before, after] in pairs() {
         let (before, after) = (number(&client_there, &before), number(&client_there, &after));
         assert!(before == after || before == after + 1, "torn: {before} and {after}");
     }
-    done(&other, &["admin", "backup", text(&second)]);
-    let again = done(&other, &["admin", "verify-backup", text(&second)]);
+    done(&other, &["admin", "backup", path_text(&second)]);
+    let again = done(&other, &["admin", "verify-backup", path_text(&second)]);
     assert_eq!((&again["digest"], &again["bytes"]), (&reported["digest"], &reported["bytes"]));
     assert_eq!(again["key_sets"], 7);
 }
 
-fn flip(path: &PathBuf) {
+/// Flips a bit in the middle of a file.
+pub(super) fn flip(path: &Path) {
     let mut bytes = std::fs::read(path).expect("a file of the backup");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
@@ -132,28 +124,25 @@ fn flip(path: &PathBuf) {
 
 #[test]
 fn a_corrupt_or_incomplete_backup_is_rejected() {
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     fill(&client);
     let directory = cluster.directory().join("backup");
-    done(&cluster, &["admin", "backup", text(&directory)]);
-    let (code, _, errors) = run(&cluster, &["admin", "backup", text(&directory)]);
-    assert!(code == 2 && errors.contains("not empty"), "{code}: {errors}");
-    let (code, _, errors) = run(&cluster, &["admin", "restore", text(&directory)]);
-    assert!(code == 5 && errors.contains("--over"), "{code}: {errors}");
-    done(&cluster, &["admin", "restore", "--over", "--rate", "100 MiB/s", text(&directory)]);
+    done(&cluster, &["admin", "backup", path_text(&directory)]);
+    assert_fails(&cluster, &["admin", "backup", path_text(&directory)], 2, "not empty");
+    assert_fails(&cluster, &["admin", "restore", path_text(&directory)], 5, "--over");
+    done(&cluster, &["admin", "restore", "--over", "--rate", "100 MiB/s", path_text(&directory)]);
     let file = directory.join("set-00002.tandem");
     flip(&file);
     for arguments in [&["admin", "verify-backup"][..], &["admin", "restore", "--over"][..]] {
-        let (code, _, errors) = run(&cluster, &[arguments, &[text(&directory)]].concat());
-        assert!(code == 5 && errors.contains("set-00002.tandem"), "{code}: {errors}");
+        let arguments = [arguments, &[path_text(&directory)]].concat();
+        assert_fails(&cluster, &arguments, 5, "set-00002.tandem");
     }
     flip(&file);
-    done(&cluster, &["admin", "verify-backup", text(&directory)]);
+    let verify = ["admin", "verify-backup", path_text(&directory)];
+    done(&cluster, &verify);
     std::fs::rename(directory.join("manifest.json"), directory.join("other")).expect("it exists");
-    let (code, _, errors) = run(&cluster, &["admin", "verify-backup", text(&directory)]);
-    assert!(code == 5 && errors.contains("not a complete backup"), "{code}: {errors}");
+    assert_fails(&cluster, &verify, 5, "not a complete backup");
 }
 
 /// Takes backups of one key set while threads repeat `write(session, thread, round)`. Restores each
@@ -164,16 +153,12 @@ fn restored_under_writes(
     write: impl Fn(&Session, u64, u64) + Sync,
     check: impl Fn(&Session),
 ) {
-    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..ClusterSpec::default() };
-    let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
-    let [writer, reader] = [&source, &target].map(client);
-    until_healthy(&writer);
-    until_healthy(&reader);
+    let (source, writer) = TestCluster::start_with_client(&one_server(1));
+    let (target, reader) = TestCluster::start_with_client(&one_server(1));
     // Several pages, so that writes commit during the scan.
     for number in 0..4 {
         let written = writer.session().with_timeout(RECOVERY_TIMEOUT);
-        block_on(written.put(format!("cold/{number}"), vec![0; 200_000]))
-            .expect("the cluster serves");
+        served(written.put(format!("cold/{number}"), vec![0; 200_000]));
     }
     let backups = [0, 1, 2].map(|number| source.directory().join(format!("backup-{number}")));
     let results = backups.each_ref().map(|backup| {
@@ -188,14 +173,14 @@ fn restored_under_writes(
                     rounds.for_each(|round| write(&session, thread, round));
                 });
             }
-            let result = run(&source, &["admin", "backup", text(backup)]);
+            let result = run(&source, &["admin", "backup", path_text(backup)]);
             stop.store(true, Ordering::Relaxed);
             result
         })
     });
     for (backup, (code, _, errors)) in backups.iter().zip(results) {
         assert_eq!(code, 0, "{errors}");
-        done(&target, &["admin", "restore", text(backup), "--over-ttl", "--prefix", "hot/"]);
+        done(&target, &["admin", "restore", path_text(backup), "--over-ttl", "--prefix", "hot/"]);
         check(&reader.session().with_timeout(RECOVERY_TIMEOUT));
     }
 }
@@ -212,8 +197,7 @@ fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
     };
     restored_under_writes(8, u64::MAX, write, |session| {
         for thread in 0..8 {
-            let found =
-                block_on(session.look(format!("hot/{thread}"))).expect("the cluster serves");
+            let found = served(session.look(format!("hot/{thread}")));
             let value = found.item.as_ref().expect("the key was written").value.clone();
             assert_eq!(found.expires_in.is_some(), value == "expires", "{found:?}");
         }
@@ -235,18 +219,15 @@ fn large_transactions_during_a_backup_are_restored_atomically() {
         for number in 0..count {
             let put =
                 transaction.put(key(thread as usize, number), value.clone(), Lifetime::Endless);
-            block_on(put).expect("the cluster serves");
+            served(put);
         }
-        let commit = block_on(transaction.commit()).expect("the cluster serves");
+        let commit = served(transaction.commit());
         assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
     };
     // These rounds fit in the watch history, so the result does not depend on timing.
     restored_under_writes(3, 20, write, |session| {
         for (shape, (count, ..)) in shapes.into_iter().enumerate() {
-            let item = |number| {
-                block_on(session.get(key(shape, number))).expect("the cluster serves").item
-            };
-            let value = |number| item(number).expect("the key was written").value;
+            let value = |number| stored_value(session, key(shape, number)).expect("it was written");
             let values: BTreeSet<_> = (0..count).map(value).collect();
             assert_eq!(values.len(), 1, "transaction {shape} is torn");
         }

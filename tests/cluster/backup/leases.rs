@@ -10,9 +10,12 @@ use serde_json::json;
 use tandem::client::{Session, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
-use super::archive::{archiving_until, small_cluster, stop};
-use super::full_backups::{done, text};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use super::archive::{archiving_until, stop_cleanly};
+use super::full_backups::done;
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, one_server, path_text, served, small_cluster,
+    until_healthy,
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const KEYS: usize = 12;
@@ -25,7 +28,7 @@ fn session(cluster: &TestCluster) -> Session {
 
 /// Grants the lease `name`, and attaches keys with the prefix `name/`.
 fn grant(session: &Session, name: &str, ttl: Duration) -> tandem::client::Lease {
-    let lease = block_on(session.grant_lease(name.to_owned(), ttl)).expect("the cluster serves");
+    let lease = served(session.grant_lease(name.to_owned(), ttl));
     let mut lease = lease.expect("the name is free");
     for number in 0..KEYS {
         let is_held = block_on(lease.put(format!("{name}/{number}"), "value"));
@@ -47,26 +50,25 @@ fn revoke(cluster: &TestCluster, name: &str) {
 
 #[test]
 fn named_leases_are_restored_with_their_keys() {
-    let source = small_cluster();
+    let source = small_cluster(4);
     let (here, archive) = (session(&source), source.directory().join("archive"));
     let _early = grant(&here, "early", HOUR);
     let archiver = archiving_until(&source, &archive, "000001");
     let _late = grant(&here, "late", HOUR);
     let _revoked = grant(&here, "revoked", HOUR);
     revoke(&source, "revoked");
-    let lock = block_on(here.try_lock("lock", "holder", HOUR)).expect("the cluster serves");
+    let lock = served(here.try_lock("lock", "holder", HOUR));
     assert!(lock.is_some());
     let backup = source.directory().join("backup");
-    done(&source, &["admin", "backup", text(&backup)]);
-    assert_eq!(stop(archiver).0, Some(0));
+    done(&source, &["admin", "backup", path_text(&backup)]);
+    stop_cleanly(archiver);
     let keys = 2 * (KEYS + 1);
-    assert_eq!(done(&source, &["admin", "verify-backup", text(&backup)])["keys"], keys);
+    assert_eq!(done(&source, &["admin", "verify-backup", path_text(&backup)])["keys"], keys);
 
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 7, ..ClusterSpec::default() };
-    let target = TestCluster::start(&plan);
+    let target = TestCluster::start(&one_server(7));
     let there = session(&target);
     for directory in [&backup, &archive] {
-        let restore = ["admin", "restore", text(directory), "--over"];
+        let restore = ["admin", "restore", path_text(directory), "--over"];
         let dry_run = done(&target, &[&restore[..], &["--dry-run"]].concat());
         assert_eq!((&dry_run["created"]["keys"], count(&target, "")), (&json!(keys), 0));
         assert_eq!(done(&target, &restore)["created"]["keys"], keys);
@@ -77,30 +79,30 @@ fn named_leases_are_restored_with_their_keys() {
 
     // The name is taken, so the keys get a TTL, and the other lease does not own them.
     done(&target, &["lease", "grant", "early", "--ttl", "1m"]);
-    let counts = done(&target, &["admin", "restore", text(&backup), "--over"]);
+    let counts = done(&target, &["admin", "restore", path_text(&backup), "--over"]);
     assert_eq!(counts["skipped_keys"], json!([{ "key": "lease/early", "reason": "name_taken" }]));
     done(&target, &["lease", "revoke", "early"]);
     let has_ttl = |session: &Session| {
-        let found = block_on(session.look("early/0")).expect("the cluster serves");
+        let found = served(session.look("early/0"));
         assert!(found.expires_in.is_some_and(|it| it > HOUR / 2), "{found:?}");
     };
     has_ttl(&there);
 
     // The lease is not selected, but still exists.
     done(&target, &["delete", "--prefix", "late/"]);
-    done(&target, &["admin", "restore", text(&backup), "--prefix", "late/"]);
+    done(&target, &["admin", "restore", path_text(&backup), "--prefix", "late/"]);
     revoke(&target, "late");
 }
 
 #[test]
 fn a_lease_outlives_a_restore_that_takes_longer_than_its_ttl() {
-    let source = small_cluster();
+    let source = small_cluster(4);
     let (here, backup) = (session(&source), source.directory().join("backup"));
     let _lease = grant(&here, "short", Duration::from_secs(3));
-    done(&source, &["admin", "backup", text(&backup)]);
-    let target = small_cluster();
+    done(&source, &["admin", "backup", path_text(&backup)]);
+    let target = small_cluster(4);
     // Three keys per second.
-    let counts = done(&target, &["admin", "restore", text(&backup), "--rate", "3KiB"]);
+    let counts = done(&target, &["admin", "restore", path_text(&backup), "--rate", "3KiB"]);
     assert_eq!((&counts["keys"], &counts["skipped_keys"]), (&json!(KEYS + 1), &json!([])));
 }
 
@@ -114,11 +116,11 @@ fn a_restricted_client_restores_the_keys_of_a_lease_that_it_cannot_use() {
     let run_as = |name, arguments: &[&str]| done(&cluster, &[arguments, &["--as", name]].concat());
     run_as(ADMIN, &["lease", "grant", "web", "--ttl", "1h"]);
     run_as(ADMIN, &["put", "shop/a", "value", "--lease", "web"]);
-    run_as(ADMIN, &["admin", "backup", text(&backup)]);
+    run_as(ADMIN, &["admin", "backup", path_text(&backup)]);
     run_as(ADMIN, &["delete", "shop/a"]);
 
-    let report = run_as(CLIENT, &["admin", "restore", text(&backup), "--prefix", "shop/"]);
+    let report = run_as(CLIENT, &["admin", "restore", path_text(&backup), "--prefix", "shop/"]);
     assert_eq!((&report["keys"], &report["revisions_above_backup"]), (&json!(1), &json!(true)));
-    let found = block_on(restricted.stat("shop/a")).expect("the cluster serves");
+    let found = served(restricted.stat("shop/a"));
     assert!(found.expires_in.is_some_and(|it| it > HOUR / 2), "{found:?}");
 }

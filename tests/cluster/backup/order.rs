@@ -13,13 +13,12 @@ use tandem_client::engine::BatchOutcome;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{Action, Batch, Only, Step, Update};
-use tandem_protocol::placement;
 
-use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
-use super::full_backups::{done, text};
-use super::transactions::StopOnDrop;
+use super::archive::{archiving_until, restore_ordered, stop_cleanly, times, verified_ranges};
+use super::full_backups::done;
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
+    RECOVERY_TIMEOUT, StopOnDrop, TestCluster, busiest, client, keys_in_set, path_text,
+    read_number, small_cluster, until_healthy, wait,
 };
 
 const KEY_SETS: u16 = 8;
@@ -29,18 +28,14 @@ const WRITERS: u16 = 4;
 fn keys(writer: u16) -> Vec<String> {
     let key_of = |step: u16| {
         let set = step * (2 * writer + 1) % KEY_SETS;
-        let mut keys = (0..).map(|number| format!("{writer}/{number}"));
-        keys.find(|key| placement::key_set(key.as_bytes(), KEY_SETS).0 == set)
+        keys_in_set(&format!("{writer}/"), set, KEY_SETS).next()
     };
     (0..KEY_SETS).filter_map(key_of).collect()
 }
 
 /// Checks the order, empties the cluster, and returns the number of writes that it had.
 fn audit(target: &TestCluster, session: &Session) -> u64 {
-    let counter = |key: String| {
-        let item = block_on(session.get(key)).expect("the cluster serves").item;
-        item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"))
-    };
+    let counter = |key: String| read_number(session, &key);
     let writes = |writer| {
         let counters: Vec<u64> = keys(writer).into_iter().map(counter).collect();
         let (first, last) = (counters[0], counters[counters.len() - 1]);
@@ -48,14 +43,14 @@ fn audit(target: &TestCluster, session: &Session) -> u64 {
         counters.iter().sum::<u64>()
     };
     let total = (0..WRITERS).map(writes).sum();
-    run(target, &["delete", "--prefix", ""]).expect("the cluster serves");
+    target.json_lines(&["delete", "--prefix", ""]).expect("the cluster serves");
     total
 }
 
 #[test]
 fn backups_and_restored_times_are_states_that_have_existed() {
     let plan = ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() };
-    let (mut cluster, target) = (TestCluster::start(&plan), small_cluster());
+    let (mut cluster, target) = (TestCluster::start(&plan), small_cluster(4));
     let source = client(&cluster);
     until_healthy(&source);
     let archive = cluster.directory().join("archive");
@@ -87,20 +82,19 @@ fn backups_and_restored_times_are_states_that_have_existed() {
                 let victim = busiest(&until_healthy(&source));
                 cluster.kill(Role::Server(victim)).expect("a running server");
             }
-            done(&cluster, &["admin", "backup", text(backup)]);
+            done(&cluster, &["admin", "backup", path_text(backup)]);
         }
         let count = until_more_writes();
-        let (code, log) = stop(archiver);
-        assert_eq!(code, Some(0), "{log}");
+        stop_cleanly(archiver);
         count
     });
 
     let session = client(&target).session().with_timeout(RECOVERY_TIMEOUT);
     for backup in &backups {
-        done(&target, &["admin", "restore", text(backup)]);
+        done(&target, &["admin", "restore", path_text(backup)]);
         assert!(audit(&target, &session) > 0);
     }
-    let ranges = run(&target, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let ranges = verified_ranges(&target, &archive);
     let restore = |at: String| {
         restore_ordered(&target, &archive, &at, &[]);
         audit(&target, &session)
@@ -108,14 +102,14 @@ fn backups_and_restored_times_are_states_that_have_existed() {
     let mut totals: Vec<u64> = times(&ranges[0], 12).map(restore).collect();
     totals.dedup();
     assert!(totals.is_sorted() && totals.len() > 3, "{totals:?}");
-    done(&target, &["admin", "restore", text(&archive)]);
+    done(&target, &["admin", "restore", path_text(&archive)]);
     assert!(audit(&target, &session) >= before_the_signal);
 }
 
 /// Each superseded version takes an op, which an archive does not need (rule 24).
 #[test]
 fn an_archiver_does_not_separate_merged_writes() {
-    let cluster = small_cluster();
+    let cluster = small_cluster(4);
     let session = client(&cluster).session().with_timeout(RECOVERY_TIMEOUT);
     let archiver = archiving_until(&cluster, &cluster.directory().join("archive"), "000001");
     let commit = || {
@@ -128,5 +122,5 @@ fn an_archiver_does_not_separate_merged_writes() {
         }
     };
     assert_eq!(commit().next(), commit());
-    assert_eq!(stop(archiver).0, Some(0));
+    stop_cleanly(archiver);
 }

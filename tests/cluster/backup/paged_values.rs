@@ -9,17 +9,14 @@ use tandem::client::{
     CasAnswer, ErrorKind, Expect, ScanOptions, Session, Ttl, Value, ValueKind, WatchEvent,
     WatchFrom, block_on,
 };
-use tandem_local::ClusterSpec;
 
 use super::collections::{content, export};
-use super::full_backups::{done, text};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use super::full_backups::done;
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, one_server, path_text};
 
 fn start() -> (TestCluster, Session) {
-    let spec = ClusterSpec { servers: 1, replicas: 1, key_sets: 2, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec.with_paged_values("64KiB", "6MiB"));
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) =
+        TestCluster::start_with_client(&one_server(2).with_paged_values("64KiB", "6MiB"));
     (cluster, client.session().with_timeout(RECOVERY_TIMEOUT))
 }
 
@@ -73,11 +70,11 @@ fn long_values_are_backed_up_exported_and_imported() -> Result<(), tandem::clien
         session.list("list").push_back([value(5 << 20), value(8), value(200_000)]).await
     })?;
     let (backup, file) = (source.directory().join("backup"), source.directory().join("keys.jsonl"));
-    done(&source, &["admin", "backup", text(&backup)]);
+    done(&source, &["admin", "backup", path_text(&backup)]);
     fs::write(&file, export(&source)).expect("the directory is writable");
     let expected = content(&source);
     assert!(["list", "string"].iter().all(|key| expected.iter().any(|line| line["key"] == *key)));
-    for command in [&["admin", "restore", text(&backup)][..], &["import", text(&file)]] {
+    for command in [&["admin", "restore", path_text(&backup)][..], &["import", path_text(&file)]] {
         let (target, _) = start();
         done(&target, command);
         assert!(content(&target) == expected, "{command:?}");

@@ -9,44 +9,38 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-use tandem::client::{Session, block_on};
+use tandem::client::Session;
 use tandem_local::ClusterSpec;
 
-use super::full_backups::{done, run, text};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use super::full_backups::{assert_fails, done, run};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, path_text, served, wait};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(settings: &[&str]) -> (TestCluster, Session) {
-    start_from(ClusterSpec::default(), settings)
-}
-
-fn start_from(plan: ClusterSpec, settings: &[&str]) -> (TestCluster, Session) {
-    let added = settings.iter().map(|&it| it.to_owned());
-    let settings = plan.settings.iter().cloned().chain(added).collect();
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 2, servers: 2, settings, ..plan });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let settings = settings.iter().map(|&it| it.to_owned()).collect();
+    let plan = ClusterSpec { key_sets: 2, servers: 2, settings, ..ClusterSpec::default() };
+    let (cluster, client) = TestCluster::start_with_client(&plan);
     (cluster, client.session().with_timeout(RECOVERY_TIMEOUT))
 }
 
 fn put(session: &Session, keys: &[&str], value: &str) {
     for &key in keys {
-        block_on(session.put(key.to_owned(), value.to_owned())).expect("the cluster serves");
+        served(session.put(key.to_owned(), value.to_owned()));
     }
 }
 
 /// The values of the keys, with `-` for an absent key.
 fn values(session: &Session, keys: &[&str]) -> String {
     let value = |&key: &&str| {
-        let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
+        let item = served(session.get(key.to_owned())).item;
         item.map_or("-".to_owned(), |it| String::from_utf8_lossy(&it.value).into_owned())
     };
     keys.iter().map(value).collect::<Vec<_>>().join(" ")
 }
 
 fn back_up(cluster: &TestCluster) -> String {
-    let directory = text(&cluster.directory().join("backup")).to_owned();
+    let directory = path_text(&cluster.directory().join("backup")).to_owned();
     done(cluster, &["admin", "backup", &directory]);
     directory
 }
@@ -59,7 +53,7 @@ fn deleted_prefixes_are_restored_into_a_live_cluster() {
     let backup = back_up(&cluster);
     put(&session, &["c/1"], "new");
     for key in ["a/1", "a/2", "b/1", "d/1"] {
-        block_on(session.delete(key)).expect("the cluster serves");
+        served(session.delete(key));
     }
     let restore = |more: &[&str]| run(&cluster, &[&["admin", "restore", &backup], more].concat());
 
@@ -85,29 +79,28 @@ fn a_held_lock_is_never_overwritten() {
     let (cluster, session) = start(&[]);
     put(&session, &["lock", "leased"], "old");
     let backup = back_up(&cluster);
-    block_on(session.delete("lock")).expect("the cluster serves");
-    let lock = block_on(session.try_lock("lock", "holder", HOUR)).expect("the cluster serves");
-    let lease = block_on(session.grant_lease("name", HOUR)).expect("the cluster serves");
+    served(session.delete("lock"));
+    let lock = served(session.try_lock("lock", "holder", HOUR));
+    let lease = served(session.grant_lease("name", HOUR));
     let (mut lock, mut lease) = lock.zip(lease).expect("both are free");
-    assert!(block_on(lease.put("leased", "new")).expect("the cluster serves"));
+    assert!(served(lease.put("leased", "new")));
 
     let counts = done(&cluster, &["admin", "restore", &backup, "--over"]);
     assert_eq!(counts["skipped"]["keys"], 2);
     let counts = done(&cluster, &["admin", "restore", &backup, "--over-ttl"]);
     assert_eq!(counts["skipped_keys"], json!([{ "key": "lock", "reason": "locked" }]));
     assert_eq!(values(&session, &["lock", "leased"]), "holder old");
-    assert!(block_on(lock.renew()).expect("the cluster serves"));
+    assert!(served(lock.renew()));
 }
 
 #[test]
 fn a_key_with_a_ttl_is_overwritten_only_on_request() {
-    let (cluster, session) = start_from(ClusterSpec::default(), &[]);
+    let (cluster, session) = start(&[]);
     // Clients of version 0.1.1 keep a lock in such a key.
-    let lock =
-        |holder| block_on(session.put_for("lock", holder, HOUR)).expect("the cluster serves");
+    let lock = |holder| served(session.put_for("lock", holder, HOUR));
     lock("one");
     put(&session, &["data"], "old");
-    block_on(session.put_for("cache", "same", HOUR)).expect("the cluster serves");
+    served(session.put_for("cache", "same", HOUR));
     let backup = back_up(&cluster);
     lock("two");
     put(&session, &["data"], "new");
@@ -130,9 +123,8 @@ fn keys_and_values_above_the_limits_are_refused_before_any_write() {
     let backup = back_up(&cluster);
     let (small, session) = start(&["[limits]", "key_bytes_max = 100", "value_bytes_max = 1000"]);
     for (prefix, setting) in [("k", "key_bytes_max"), ("v", "value_bytes_max")] {
-        let (code, _, errors) =
-            run(&small, &["admin", "restore", &backup, "--prefix", "a", "--prefix", prefix]);
-        assert!(code == 5 && errors.contains(&format!("raise {setting}")), "{code}: {errors}");
+        let restore = ["admin", "restore", &backup, "--prefix", "a", "--prefix", prefix];
+        assert_fails(&small, &restore, 5, &format!("raise {setting}"));
     }
     assert_eq!(values(&session, &["a", "b", "z", "value"]), "- - - -");
     assert_eq!(done(&small, &["admin", "restore", &backup, "--prefix", "a"])["keys"], 1);

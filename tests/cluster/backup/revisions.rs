@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{CasAnswer, Client, Expect, block_on};
-use tandem_local::{ADMIN, ClusterSpec, Load, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::token::LOSS_EPOCH_JUMP;
 use tandem_protocol::types::{Revision, ServerId};
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    Finished, RECOVERY_TIMEOUT, TestCluster, copy_directory, path_text, small_cluster, start_load,
+    until_healthy, until_progress,
 };
 
 fn token(client: &Client) -> u64 {
@@ -32,12 +33,9 @@ fn revision(client: &Client, key: &'static str) -> Revision {
 
 /// Runs an `admin` command on `directory`; returns its JSON output and its standard error.
 fn admin(cluster: &TestCluster, arguments: &[&str], directory: &Path) -> (Value, String) {
-    let mut command = cluster.client(ADMIN);
-    let output = command.args(["-o", "json", "admin"]).args(arguments).arg(directory).output();
-    let output = output.expect("the binary runs");
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{errors}");
-    (serde_json::from_slice(&output.stdout).expect("JSON"), errors)
+    let output = cluster.run_json(&[&["admin"], arguments, &[path_text(directory)]].concat());
+    let output = output.assert_code(0);
+    (serde_json::from_str(&output.stdout).expect("JSON"), output.stderr)
 }
 
 fn loss_epochs(client: &Client) -> Vec<u32> {
@@ -47,17 +45,12 @@ fn loss_epochs(client: &Client) -> Vec<u32> {
 
 #[test]
 fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
-    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let mut cluster = small_cluster(1);
     let [state, snapshot, backup] =
         ["state", "snapshot", "backup"].map(|it| cluster.directory().join(it));
     cluster.kill_all().expect("the processes run");
-    let copied = std::process::Command::new("cp").arg("-a").args([&state, &snapshot]).status();
-    assert!(copied.expect("cp runs").success());
-    cluster.start_all().expect("the binary starts");
-    let before = client(&cluster);
-    until_healthy(&before);
+    copy_directory(&state, &snapshot);
+    let before = cluster.start_until_healthy();
     for _ in 0..3 {
         block_on(before.session().put("balance", "5")).expect("a put");
     }
@@ -67,19 +60,15 @@ fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
     cluster.kill_all().expect("the processes run");
     std::fs::remove_dir_all(&state).expect("it exists");
     std::fs::rename(&snapshot, &state).expect("it exists");
-    cluster.start_all().expect("the binary starts");
-    let after = client(&cluster);
-    until_healthy(&after);
+    let after = cluster.start_until_healthy();
     admin(&cluster, &["restore"], &backup);
     assert!(revision(&after, "balance") > backed_up);
 }
 
 #[test]
 fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
-    let old =
-        TestCluster::start(&ClusterSpec { key_sets: 1, servers: 2, ..ClusterSpec::default() });
-    let old_client = client(&old);
-    until_healthy(&old_client);
+    let plan = ClusterSpec { key_sets: 1, servers: 2, ..ClusterSpec::default() };
+    let (old, old_client) = TestCluster::start_with_client(&plan);
     block_on(old_client.session().put("balance", "100")).expect("a put");
     let stale = revision(&old_client, "balance");
     block_on(old_client.session().put("balance", "5")).expect("a put");
@@ -90,12 +79,8 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     let (old_revision, old_token) = (revision(&old_client, "balance"), token(&old_client));
 
     let plan = ClusterSpec { spawn: false, workers: 2, key_sets: 6, ..ClusterSpec::default() };
-    let mut new = TestCluster::start(&plan);
-    let new_client = client(&new);
-    until_healthy(&new_client);
-    let mut load = Load::new();
-    load.join(&new_client, "a", 4);
-    until_progress(&load, 100);
+    let (mut new, new_client) = TestCluster::start_with_client(&plan);
+    let load = start_load(&new_client, 4, 100);
     for _ in 0..2 {
         let (report, errors) = admin(&new, &["restore", "--over"], &backup);
         assert_eq!(report["revisions_above_backup"], true, "{errors}");
@@ -122,9 +107,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
 #[test]
 fn a_rebuild_without_a_server_uses_few_loss_epochs() {
     let plan = ClusterSpec { spawn: false, servers: 2, key_sets: 1, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let before = token(&client);
     cluster.kill_all().expect("the processes run");
     for lost in ["state/meta", "state/server-2"] {
@@ -132,15 +115,11 @@ fn a_rebuild_without_a_server_uses_few_loss_epochs() {
             .expect("the state directory exists");
     }
     cluster.start_server(ServerId(1)).expect("the binary starts");
-    let rebuilt = cluster.rebuild(&["--without", "2"]).output().expect("the binary runs");
-    assert!(rebuilt.status.success(), "{rebuilt:?}");
+    Finished::run(&mut cluster.rebuild(&["--without", "2"])).assert_code(0);
     cluster.start_meta().expect("the binary starts");
     cluster.start_server(ServerId(2)).expect("the binary starts");
     let recover = ["admin", "recover", "--all", "--from", "1", "--accept-loss"];
-    wait::until("the replica of server 1", RECOVERY_TIMEOUT, || {
-        let output = cluster.client(ADMIN).args(recover).output().expect("the binary runs");
-        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-    });
+    cluster.until_success("the replica of server 1", &recover);
     assert!(loss_epochs(&client).iter().all(|&it| (1..=2 * LOSS_EPOCH_JUMP).contains(&it)));
     assert!(token(&client) > before);
 }

@@ -20,9 +20,11 @@ use tandem_protocol::message::{
 use tandem_protocol::placement;
 use tandem_protocol::types::{Key, KeySet, Op, Revision};
 
-use super::archive::{archiving_until, restore_ordered, run, small_cluster, stop, times};
-use super::full_backups::{done, text};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use super::archive::{archiving_until, restore_ordered, stop_cleanly, times, verified_ranges};
+use super::full_backups::done;
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, StopOnDrop, TestCluster, client, path_text, served, small_cluster, wait,
+};
 
 const KEY_SETS: u16 = 6;
 const ACCOUNTS: u64 = 48;
@@ -49,24 +51,15 @@ struct Bank {
     abandoned: AtomicU64,
 }
 
-/// Ends the transfers, also if the test fails.
-pub(super) struct StopOnDrop<'a>(pub &'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 impl Bank {
-    fn open(plan: ClusterSpec) -> Bank {
-        let cluster = TestCluster::start(&ClusterSpec { key_sets: KEY_SETS, servers: 2, ..plan });
-        let bank = Bank { client: client(&cluster), cluster, abandoned: AtomicU64::new(0) };
-        until_healthy(&bank.client);
+    fn open() -> Bank {
+        let plan = ClusterSpec { key_sets: KEY_SETS, servers: 2, ..ClusterSpec::default() };
+        let (cluster, client) = TestCluster::start_with_client(&plan);
+        let bank = Bank { cluster, client, abandoned: AtomicU64::new(0) };
         let session = bank.session();
         for number in 0..ACCOUNTS {
             let put = session.put_with_ttl(account(number), BALANCE.to_string(), TTL);
-            block_on(put).expect("the cluster serves");
+            served(put);
         }
         bank
     }
@@ -108,7 +101,7 @@ impl Bank {
 fn transfer(session: &Session, first: u64) {
     let steps = [(0, -3), (7, 1), (20, 2)].map(|(it, amount)| add(&account(first + it), amount));
     let batch = Batch { conditions: Vec::new(), steps: steps.into() };
-    block_on(session.engine().execute_batch(batch)).expect("the cluster serves");
+    served(session.engine().execute_batch(batch));
 }
 
 /// Acts as a coordinator that is killed after its commit. In some rounds it also claims an intent
@@ -122,9 +115,8 @@ fn transfer_and_die(session: &Session, round: u64) -> bool {
     }
     let execute = |step, role| {
         let batch = Batch { conditions: Vec::new(), steps: vec![step] };
-        match block_on(
-            session.engine().execute(Command::Batch(Box::new(BatchCommand { batch, role }))),
-        ) {
+        let command = Command::Batch(Box::new(BatchCommand { batch, role }));
+        match block_on(session.engine().execute(command)) {
             Ok(Reply::Executed { position, outcome: Outcome::Results(_) }) => {
                 Some(position.revision())
             }
@@ -151,12 +143,12 @@ fn audit(target: &TestCluster, source: &Path, at: Option<&str>) -> Vec<i64> {
     let options = ["--over-ttl", "--rate", "0"];
     let restored = match at {
         Some(at) => restore_ordered(target, source, at, &options),
-        None => done(target, &[&["admin", "restore", text(source)], &options[..]].concat()),
+        None => done(target, &[&["admin", "restore", path_text(source)], &options[..]].concat()),
     };
     assert_eq!(restored["writes"], ACCOUNTS);
     let session = client(target).session().with_timeout(RECOVERY_TIMEOUT);
     let balance = |number| {
-        let found = block_on(session.look(account(number))).expect("the cluster serves");
+        let found = served(session.look(account(number)));
         assert!(found.expires_in.is_some_and(|it| TTL / 2 < it && it < TTL), "{found:?}");
         let value = found.item.expect("the account is restored").value;
         String::from_utf8_lossy(&value).parse::<i64>().expect("a number")
@@ -174,7 +166,7 @@ fn audit_times(target: &TestCluster, archive: &Path, range: &Value, count: u32) 
 
 #[test]
 fn every_backup_and_every_point_in_time_has_the_total_of_the_bank() {
-    let (bank, target) = (Bank::open(ClusterSpec::default()), small_cluster());
+    let (bank, target) = (Bank::open(), small_cluster(4));
     let archive = bank.cluster.directory().join("archive");
     let backups = [0, 1, 2, 3].map(|it| bank.cluster.directory().join(format!("backup-{it}")));
     bank.during_transfers(|| {
@@ -182,15 +174,14 @@ fn every_backup_and_every_point_in_time_has_the_total_of_the_bank() {
         let archiver = archiving_until(&bank.cluster, &archive, "000001");
         for backup in &backups {
             bank.until_more_transfers();
-            done(&bank.cluster, &["admin", "backup", text(backup)]);
+            done(&bank.cluster, &["admin", "backup", path_text(backup)]);
         }
-        let (code, log) = stop(archiver);
-        assert_eq!(code, Some(0), "{log}");
+        stop_cleanly(archiver);
     });
     for backup in backups.iter().chain([&archive.join("000001/backup")]) {
         audit(&target, backup, None);
     }
-    let ranges = run(&target, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let ranges = verified_ranges(&target, &archive);
     let mut states = audit_times(&target, &archive, &ranges[0], 16);
     states.dedup();
     assert!(states.len() > 4, "invalid revisions have frozen the archive: {states:?}");

@@ -16,7 +16,7 @@ use tandem_local::ports;
 use tempfile::TempDir;
 
 use crate::cluster::harness::background::Background;
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, metrics, wait};
+use crate::cluster::harness::{BINARY, Finished, RECOVERY_TIMEOUT, metrics, wait};
 
 /// A working directory, which is also `TMPDIR`, and free ports.
 struct Workstation {
@@ -49,10 +49,8 @@ impl Workstation {
     fn shell(&self, script: &str) -> String {
         let script = format!("set -e; tandem() {{ \"$0\" --timeout 1m \"$@\"; }}\n{script}");
         let mut command = Command::new("bash");
-        let output = command.args(["-c", &script, BINARY]).current_dir(&self.directory).output();
-        let output = output.expect("bash is installed");
-        assert!(output.status.success(), "{script}: {output:?}");
-        String::from_utf8(output.stdout).expect("text")
+        command.args(["-c", &script, BINARY]).current_dir(&self.directory);
+        Finished::run(&mut command).assert_code(0).stdout
     }
 
     fn refused(&self, arguments: &[&str], messages: &[&str]) {

@@ -15,7 +15,9 @@ use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::message::SettingsRequest;
 
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    BINARY, Finished, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait,
+};
 
 /// Above the default limit.
 const VALUE_BYTES: usize = 2_500_000;
@@ -78,12 +80,9 @@ impl Host {
     /// Asserts the exit code and a part of the output of a command line, and returns its stdout.
     #[track_caller]
     fn expect(&self, line: &str, code: i32, part: &str) -> String {
-        let output = self.command().args(line.split(' ')).output().expect("the binary starts");
-        let [stdout, stderr] =
-            [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-        assert_eq!(output.status.code(), Some(code), "{line}: {stderr}");
-        assert!(stdout.contains(part) || stderr.contains(part), "{line}: {stdout}{stderr}");
-        stdout.into_owned()
+        let output = Finished::run(self.command().args(line.split(' '))).assert_code(code);
+        assert!(output.stdout.contains(part) || output.stderr.contains(part), "{output:?}");
+        output.stdout
     }
 }
 
@@ -94,9 +93,7 @@ fn spec() -> ClusterSpec {
 #[test]
 fn a_client_needs_only_endpoints_and_credentials() {
     let mut cluster = TestCluster::create(&spec());
-    let text = fs::read_to_string(cluster.config().path()).expect("the file exists");
-    let raised = format!("{text}\n[limits]\nvalue_bytes_max = \"3MiB\"\n");
-    cluster.rewrite(&raised).expect("the file is valid");
+    cluster.append_config("[limits]\nvalue_bytes_max = \"3MiB\"");
     let (app, admin) = (Host::pod(&cluster, "client-app"), Host::pod(&cluster, "admin-ops"));
     app.expect("get a --timeout 100ms", 3, "cannot reach the cluster");
     let sidecar = Sidecar::spawn(&mut app.command(), cluster.directory().join("redis.sock"));
@@ -145,11 +142,7 @@ fn a_client_needs_only_endpoints_and_credentials() {
 
     // The sidecar learns the limits and the servers before its first command.
     let mut redis = sidecar.connect();
-    wait::until("the sidecar's limit", RECOVERY_TIMEOUT, || {
-        let reply = redis.ask_raw(&["CONFIG", "GET", "proto-max-bulk-len"]);
-        let reply = String::from_utf8_lossy(&reply).into_owned();
-        if reply.contains("3145728") { Ok(()) } else { Err(reply) }
-    });
+    wait::until_contains("3145728", || redis.ask_text(&["CONFIG", "GET", "proto-max-bulk-len"]));
     assert_eq!(redis.ask_raw(&["APPEND", "large", "x"]), b":2500001\r\n");
     cluster.kill(Role::Meta).expect("the metaserver runs");
     block_on(session.put("small", "1")).expect("the servers do not need the metaserver");
@@ -192,7 +185,7 @@ fn a_private_key_in_place_of_its_path_is_not_printed() {
     assert!(error.contains("not its contents") && !error.contains(secret), "{error}");
 
     let host = Host::with_file(&cluster, "client-app");
-    let text = fs::read_to_string(cluster.config().path()).expect("the file exists");
+    let text = cluster.config_text();
     host.write("cluster.toml", &format!("{text}\n# {}\n", key.replace('\n', " ")));
     host.expect("admin debug-bundle bundle --timeout 100ms", 0, "cluster.toml: omitted");
 }
@@ -209,19 +202,14 @@ fn a_wrong_port_or_ca_file_is_explained() {
         (format!("--endpoints {}", meta.advertise), "clients use the port of `client_listen`"),
         (format!("--endpoints {} --cacert other.crt", meta.client_advertise), "(--cacert or"),
     ] {
-        wait::until("the explanation", RECOVERY_TIMEOUT, || {
-            let line = format!("get a --timeout 500ms {options}");
-            let output = host.command().args(line.split(' ')).output().expect("the binary starts");
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            if stderr.contains(part) { Ok(()) } else { Err(stderr) }
-        });
+        let line = format!("get a --timeout 500ms {options}");
+        wait::until_contains(part, || Finished::run(host.command().args(line.split(' '))).stderr);
     }
 }
 
 #[test]
 fn the_certificate_of_a_node_reads_only_the_status() {
-    let cluster = TestCluster::start(&spec());
-    until_healthy(&client(&cluster));
+    let cluster = TestCluster::start_healthy(&spec());
     for stem in ["server-2", "meta"] {
         let host = Host::with_file(&cluster, stem);
         host.expect("wait --ready", 0, "");
@@ -242,10 +230,9 @@ fn the_certificate_of_a_node_reads_only_the_status() {
             assert_eq!(block_on(node.request(request, RECOVERY_TIMEOUT)), Ok(refused.clone()));
         }
         let session = node.session().with_timeout(std::time::Duration::from_millis(100));
-        wait::until("a server's refusal", RECOVERY_TIMEOUT, || {
+        wait::until_contains("cannot open Client connections", || {
             block_on(session.get("a")).expect_err("a node cannot read keys");
-            let failure = node.last_failure().unwrap_or_default();
-            if failure.contains("cannot open Client connections") { Ok(()) } else { Err(failure) }
+            node.last_failure().unwrap_or_default()
         });
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tandem_local::ClusterSpec;
 
-use crate::cluster::harness::{BINARY, TestCluster};
+use crate::cluster::harness::{BINARY, Finished, TestCluster};
 
 #[test]
 fn a_command_without_a_cluster_names_the_addresses_that_it_tried() {
@@ -14,8 +14,7 @@ fn a_command_without_a_cluster_names_the_addresses_that_it_tried() {
     let config = cluster.config();
     let mut command = Command::new(BINARY);
     command.arg("--config").arg(config.path()).args(["get", "key", "--timeout", "3s"]);
-    let output = command.output().expect("the command runs");
-    let printed = String::from_utf8(output.stderr).expect("valid UTF-8");
+    let printed = Finished::run(&mut command).assert_code(3).stderr;
     let lines: Vec<&str> = printed.lines().collect();
     let [first, given_up, ..] = lines[..] else { panic!("{printed}") };
     assert!(first.starts_with("tandem: no response yet from "), "{printed}");
@@ -24,5 +23,4 @@ fn a_command_without_a_cluster_names_the_addresses_that_it_tried() {
         assert!(first.contains(&address.to_string()), "{address}: {printed}");
     }
     assert!(given_up.contains("no effect: timed out"), "{printed}");
-    assert_eq!(output.status.code(), Some(3), "{printed}");
 }

@@ -3,14 +3,12 @@
 //! Goal: commands, pastes, completion and the history work, even while a server is down.
 //! Method: `script` (util-linux) runs the shell on a pseudo-terminal, and the test types into it.
 
-use std::io::{Read, Write};
-use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
-use std::thread::spawn;
+use std::process::Command;
 use std::time::Duration;
 
 use tandem_local::{ClusterSpec, Role};
 
+use crate::cluster::harness::background::Background;
 use crate::cluster::harness::{BINARY, TestCluster, busiest, client, until_healthy, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,50 +19,28 @@ fn commands_are_typed_and_completed() {
     let client = client(&cluster);
     let leader = busiest(&until_healthy(&client));
     let config = cluster.config().path().display().to_string();
-    let mut terminal = Command::new("script")
-        .args(["--quiet", "--return", "--command"])
-        .arg(format!("{BINARY} --config {config}"))
-        .arg("/dev/null")
-        .env("XDG_STATE_HOME", cluster.directory())
-        .env("TERM", "xterm")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("`script` is installed (apt install bsdutils)");
-    let mut keyboard = terminal.stdin.take().expect("a pipe");
-    let mut screen = terminal.stdout.take().expect("a pipe");
-    let shown = Arc::new(Mutex::new(String::new()));
-    let all = shown.clone();
-    let reader = spawn(move || {
-        let mut some = [0; 1_024];
-        while let Ok(count @ 1..) = screen.read(&mut some) {
-            let text = String::from_utf8_lossy(&some[..count]).into_owned();
-            all.lock().expect("the test continues").push_str(&text);
-        }
-    });
+    let mut command = Command::new("script");
+    command.args(["--quiet", "--return", "--command"]);
+    command.arg(format!("{BINARY} --config {config}")).arg("/dev/null");
+    command.env("XDG_STATE_HOME", cluster.directory()).env("TERM", "xterm");
+    let mut terminal = Background::start(&mut command);
     // On a busy machine the cluster can be degraded briefly. Enter refreshes the prompt.
     let mut prompts = 0;
     wait::until("the prompt of a healthy cluster", TIMEOUT, || {
-        let shown = shown.lock().expect("the reader is running").clone();
+        let shown = terminal.stdout.text();
         if shown.contains("local> ") {
             return Ok(());
         }
         if shown.matches(")> ").count() > prompts {
             prompts += 1;
-            keyboard.write_all(b"\r").expect("the shell reads");
+            terminal.write("\r");
         }
         Err(shown)
     });
     // Types `line`, and waits until `answer` is shown after it.
-    let mut seen = 0;
     let mut type_bytes = |line: &[u8], answer: &str| {
-        keyboard.write_all(line).and_then(|()| keyboard.flush()).expect("it reads");
-        wait::until(answer, TIMEOUT, || {
-            let shown = shown.lock().expect("the reader continues");
-            let place = shown[seen..].find(answer).ok_or_else(|| shown[seen..].to_owned())?;
-            seen += place + answer.len();
-            Ok(())
-        });
+        terminal.write_bytes(line);
+        terminal.stdout.until(answer);
     };
     // Neither the part before an invalid byte nor the part after it is run.
     type_bytes(b"put broken \xff", "not valid UTF-8");
@@ -100,11 +76,7 @@ fn commands_are_typed_and_completed() {
     // A line that is typed ahead is not lost.
     type_in("incr visits 7000000\rincr visits 1\r", "7000001");
     type_in("exit\r", "exit");
-    let ended = wait::until("the shell's exit", TIMEOUT, || {
-        terminal.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
-    });
-    assert!(ended.success());
-    reader.join().expect("it reads to the end");
+    assert_eq!(terminal.exit_code(), Some(0));
     let history = cluster.directory().join("tandem/history");
     let history = std::fs::read_to_string(history).expect("a history");
     assert!(history.contains("put greeting 'hello you'"), "{history}");

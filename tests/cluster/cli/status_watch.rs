@@ -10,15 +10,14 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use tandem_local::{CLIENT, ClusterSpec, Role};
 
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::TestCluster;
 
 /// How many lines may precede the expected line. Each takes at most two seconds.
 const LINES_MAX: usize = 100;
 
 #[test]
 fn the_status_is_watched_until_an_interrupt() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&ClusterSpec::default());
     let mut watch = cluster
         .client(CLIENT)
         .args(["status", "--watch", "50ms", "-o", "json"])
@@ -41,7 +40,6 @@ fn the_status_is_watched_until_an_interrupt() {
     until("words about the metaserver's absence", |it| it["error"].is_string());
     cluster.start_meta().expect("the binary starts");
     until("a healthy cluster again", |it| it["ready"] == true);
-    let pid = Pid::from_raw(i32::try_from(watch.id()).expect("a PID"));
-    kill_process(pid.expect("a PID"), Signal::INT).expect("the process runs");
+    kill_process(Pid::from_child(&watch), Signal::INT).expect("the process runs");
     assert!(watch.wait().expect("a child").success(), "Ctrl-C is the way to end it");
 }

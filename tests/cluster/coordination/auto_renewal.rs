@@ -14,7 +14,7 @@ use tandem_local::{CLIENT, Role};
 use tandem_protocol::types::ServerId;
 
 use super::{HOUR, TIMEOUT, attach, revision, start, until_absent};
-use crate::cluster::harness::pause;
+use crate::cluster::harness::{pause, served};
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -31,11 +31,11 @@ async fn outlast_ttl(session: &Session) {
 fn handles_are_renewed_until_they_are_lost() {
     let (cluster, session) = start();
     let lock = |key: &'static str, ttl| {
-        let mut lock = block_on(session.lock(key, "me", ttl)).expect("the cluster serves");
+        let mut lock = served(session.lock(key, "me", ttl));
         assert_eq!(block_on(lock.auto_renew()), Ok(true));
         lock
     };
-    let granted = block_on(session.grant_lease("web", TTL)).expect("the cluster serves");
+    let granted = served(session.grant_lease("web", TTL));
     let mut lease = granted.expect("a new name");
     assert_eq!(block_on(lease.auto_renew()), Ok(true));
     attach(&mut lease, "service");
@@ -50,7 +50,7 @@ fn handles_are_renewed_until_they_are_lost() {
     assert!(lost.now_or_never().is_some());
     until_absent(&session, "dropped");
 
-    block_on(session.delete("deleted")).expect("the cluster serves");
+    served(session.delete("deleted"));
     block_on(deleted.lost());
     assert!(!deleted.is_held() && block_on(deleted.auto_renew()) == Ok(false));
 

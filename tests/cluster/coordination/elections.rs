@@ -4,18 +4,14 @@
 //! Method: two candidates and two listeners; the leader's key is deleted, then a leader resigns.
 
 use rustix::process::Signal;
-use tandem::client::block_on;
-use tandem_local::{CLIENT, ClusterSpec};
+use tandem_local::CLIENT;
 
 use crate::cluster::harness::background::Background;
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::{TestCluster, one_server, served};
 
 #[test]
 fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&one_server(16));
     let elect = |arguments: &[&str]| {
         Background::start(cluster.client(CLIENT).args(["elect", "leader"]).args(arguments))
     };
@@ -28,10 +24,10 @@ fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
     let mut second = elect(&["primary", "--ttl", "10m"]);
     second.stderr.until("waiting");
 
-    block_on(client.session().delete("leader")).expect("the cluster serves");
+    served(client.session().delete("leader"));
     second.stdout.until("primary\n");
     assert_eq!(first.exit_code(), Some(5));
-    assert!(block_on(client.session().get("leader")).expect("the cluster serves").item.is_some());
+    assert!(served(client.session().get("leader")).item.is_some());
     second.signal(Signal::TERM);
     assert_eq!(second.exit_code(), Some(0));
 

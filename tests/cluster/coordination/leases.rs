@@ -13,7 +13,9 @@ use tandem_local::{ADMIN, CLIENT, ClusterSpec, key_in};
 use super::{
     HOUR, TIMEOUT, attach, entries, find, grant, keys, revision, start, ttl, until_absent,
 };
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    TestCluster, client, one_server, served, small_cluster, stored_value, wait,
+};
 
 const TTL: Duration = Duration::from_secs(1);
 
@@ -25,16 +27,14 @@ fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
         let (mut old, mut new) = (grant(&session, "old"), grant(&session, "new"));
         taken.iter().chain(&["own", "deleted"]).for_each(|key| attach(&mut old, key));
         attach(&mut new, "moved");
-        block_on(session.put_for("with ttl", "same", 2 * HOUR)).expect("the cluster serves");
+        served(session.put_for("with ttl", "same", 2 * HOUR));
         for key in ["lock", "recreated", "deleted"] {
-            block_on(session.delete(key)).expect("the cluster serves");
+            served(session.delete(key));
         }
-        block_on(session.try_lock("lock", "same", HOUR))
-            .expect("the cluster serves")
-            .expect("it is free");
-        block_on(session.put_for("recreated", "same", HOUR)).expect("the cluster serves");
+        served(session.try_lock("lock", "same", HOUR)).expect("it is free");
+        served(session.put_for("recreated", "same", HOUR));
         let before = taken.map(|key| revision(&session, key));
-        let listed = block_on(session.leases()).expect("the cluster serves");
+        let listed = served(session.leases());
         assert!(keys(&listed[1]).contains(&"own".to_owned()));
         assert!(!keys(&listed[1]).contains(&"deleted".to_owned()));
         if renews_first {
@@ -43,10 +43,10 @@ fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
             assert_eq!(revision(&session, "own"), own);
             assert_eq!(keys(&find(&session, "old")), ["own"]);
         }
-        block_on(find(&session, "old").revoke()).expect("the cluster serves");
+        served(find(&session, "old").revoke());
         assert_eq!(taken.map(|key| revision(&session, key)), before);
         assert_eq!(revision(&session, "own"), None);
-        block_on(new.revoke()).expect("the cluster serves");
+        served(new.revoke());
         assert_eq!(revision(&session, "moved"), None);
     }
 }
@@ -55,28 +55,24 @@ fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
 fn a_handle_does_not_act_on_a_later_lease_of_the_same_name() {
     let (_made, session) = start();
     let mut former = grant(&session, "web");
-    block_on(find(&session, "web").revoke()).expect("the cluster serves");
+    served(find(&session, "web").revoke());
     attach(&mut grant(&session, "web"), "key");
     let state = || ["lease/web", "key"].map(|key| revision(&session, key));
     let before = state();
     assert_eq!(block_on(former.keep_alive()), Ok(false));
     assert_eq!(block_on(former.put("key", "stale")), Ok(false));
-    block_on(former.revoke()).expect("the cluster serves");
+    served(former.revoke());
     assert_eq!(state(), before);
 }
 
 #[test]
 fn rejected_requests_change_nothing() {
     let (mut cluster, session) = start();
-    let run = |cluster: &TestCluster, name: &str, arguments: &[&str]| {
-        let output = cluster.client(name).args(arguments).output().expect("the process runs");
-        (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
-    };
     let mut foreign = grant(&session, "app/foreign");
     attach(&mut foreign, "app/shared");
     attach(&mut foreign, "other/secret");
     grant(&session, "other");
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let before = cluster.config_text();
     let rules = "{ write = [\"app/\", \"lease/app/\"], read = [\"lease/\"] }";
     cluster.rewrite(&format!("{before}\n[access]\n{CLIENT} = {rules}\n")).expect("valid");
     wait::until("the rules", TIMEOUT, || match block_on(session.get("other/secret")) {
@@ -96,17 +92,15 @@ fn rejected_requests_change_nothing() {
     assert_eq!(revision(&session, "app/new"), None);
 
     let listed = "app/foreign\t1h\tapp/shared\napp/web\t1h\tapp/web\nother\t1h\n";
-    assert_eq!(run(&cluster, CLIENT, &["lease", "list"]), (Some(0), listed.to_owned()));
+    assert_eq!(cluster.run_ok(CLIENT, &["lease", "list"]), listed);
     let state = || ["lease/app/foreign", "app/shared"].map(|key| revision(&session, key));
     let before = state();
-    assert_eq!(run(&cluster, CLIENT, &["lease", "revoke", "app/foreign"]).0, Some(5));
+    cluster.run(CLIENT, &["lease", "revoke", "app/foreign"]).assert_code(5);
     assert_eq!(state(), before);
 
-    assert_eq!(run(&cluster, ADMIN, &["lease", "revoke", "app/foreign"]).0, Some(0));
-    assert_eq!(
-        run(&cluster, ADMIN, &["get", "app/shared", "other/secret"]),
-        (Some(1), String::new())
-    );
+    cluster.run(ADMIN, &["lease", "revoke", "app/foreign"]).assert_code(0);
+    let deleted = cluster.run(ADMIN, &["get", "app/shared", "other/secret"]);
+    assert_eq!(deleted.assert_code(1).stdout, "");
 }
 
 #[test]
@@ -137,7 +131,7 @@ fn concurrent_puts_and_renewals_lose_no_key() {
     assert_eq!(block_on(lease.keep_alive()), Ok(true));
     let attached = keys(&lease);
     assert_eq!(attached.len(), 30, "{attached:?}");
-    block_on(lease.revoke()).expect("the cluster serves");
+    served(lease.revoke());
     assert!(attached.iter().all(|key| revision(&session, key).is_none()));
 }
 
@@ -151,7 +145,7 @@ fn a_renewal_is_one_write_and_wakes_no_watcher() {
     assert!(names.iter().all(|key| ttl(&session, key) > HOUR / 2));
     let revisions = || names.iter().map(|key| revision(&session, key)).collect::<Vec<_>>();
     let (mut watch, before) = (session.watch("", WatchFrom::Now), revisions());
-    block_on(watch.ready()).expect("the cluster serves");
+    served(watch.ready());
     // The deletion of the transaction's record may be one of the entries.
     wait::until("renewals without other entries", TIMEOUT, || {
         let first = entries(&session, "lease/web");
@@ -162,10 +156,10 @@ fn a_renewal_is_one_write_and_wakes_no_watcher() {
     assert_eq!(revisions(), before);
     assert_eq!(keys(&find(&session, "web")), names);
 
-    block_on(lease.revoke()).expect("the cluster serves");
+    served(lease.revoke());
     assert!(revisions().iter().all(Option::is_none));
     for _ in 0..=names.len() {
-        let event = block_on(watch.next()).expect("the cluster serves");
+        let event = served(watch.next());
         assert!(matches!(event, WatchEvent::Changed { value: None, .. }), "{event:?}");
     }
 }
@@ -173,21 +167,20 @@ fn a_renewal_is_one_write_and_wakes_no_watcher() {
 /// With one key set, the keys fill several pages.
 #[test]
 fn a_large_lease_is_listed_and_revoked_completely() {
-    let spec = ClusterSpec { servers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec);
+    let cluster = TestCluster::start(&one_server(1));
     let session = client(&cluster).session().with_timeout(TIMEOUT);
     let mut lease = grant(&session, "large");
     let names: Vec<String> = (0..5_000).map(|number| format!("key/{number:04}")).collect();
     assert_eq!(block_on(lease.put_all(names.iter().map(|key| (key.clone(), "1")))), Ok(true));
     // Neither a lock nor an attached key under the prefix is a lease.
-    let _lock = block_on(session.lock("lease/lock", "me", HOUR)).expect("the cluster serves");
+    let _lock = served(session.lock("lease/lock", "me", HOUR));
     attach(&mut grant(&session, "small"), "lease/key");
-    let listed = block_on(session.leases()).expect("the cluster serves");
+    let listed = served(session.leases());
     assert_eq!(listed.iter().map(keys).collect::<Vec<_>>(), [names, vec!["lease/key".to_owned()]]);
     for name in ["lock", "key"] {
-        assert!(block_on(session.lease(name)).expect("the cluster serves").is_none());
+        assert!(served(session.lease(name)).is_none());
     }
-    block_on(lease.revoke()).expect("the cluster serves");
+    served(lease.revoke());
     assert_eq!(block_on(session.scan("key/", Default::default()).next()), Ok(None));
 }
 
@@ -207,17 +200,16 @@ fn updates_in_place_keep_a_key_attached_and_the_name_key_ends_the_lease() {
     let mut lease = grant(&session, "web");
     let names = ["counted", "kept", "overwritten", "z"];
     assert_eq!(block_on(lease.put_all(names.map(|key| (key, "1")))), Ok(true));
-    block_on(session.incr("counted", 1)).expect("the cluster serves");
-    block_on(session.transact(async |transaction| {
+    served(session.incr("counted", 1));
+    served(session.transact(async |transaction| {
         transaction.put("kept", "2", Ttl::Unchanged).await?;
         transaction.put("overwritten", "2", Ttl::Endless).await?;
         Ok::<_, Error>(())
-    }))
-    .expect("the cluster serves");
+    }));
     assert_eq!(block_on(lease.refresh_keys()), Ok(true));
     assert_eq!(keys(&lease), ["counted", "kept", "z"]);
 
-    block_on(session.delete("lease/web")).expect("the cluster serves");
+    served(session.delete("lease/web"));
     assert_eq!(block_on(lease.keep_alive()), Ok(false));
     assert_eq!(block_on(lease.put("late", "1")), Ok(false));
     ["counted", "kept", "z", "late"].iter().for_each(|key| until_absent(&session, key));
@@ -230,31 +222,23 @@ fn only_one_lease_claims_an_absent_key() {
     let (mut first, mut second) = (grant(&session, "first"), grant(&session, "second"));
     let claim = |lease: &mut tandem::client::Lease| {
         let name = lease.name().clone();
-        block_on(lease.put_if("slot", Only::Absent, name)).expect("the cluster serves")
+        served(lease.put_if("slot", Only::Absent, name))
     };
     assert_eq!(claim(&mut first), AttachAnswer::Attached);
     assert_eq!(claim(&mut second), AttachAnswer::Unmet);
     assert_eq!(keys(&second), [""; 0]);
-    block_on(find(&session, "first").revoke()).expect("the cluster serves");
+    served(find(&session, "first").revoke());
     assert_eq!(claim(&mut first), AttachAnswer::LeaseEnded);
     assert_eq!(claim(&mut second), AttachAnswer::Attached);
-    let item = block_on(session.get("slot")).expect("the cluster serves").item;
-    assert_eq!(item.expect("it is claimed").value, "second");
+    assert_eq!(stored_value(&session, "slot").expect("it is claimed"), "second");
 }
 
 #[test]
 fn keys_expire_with_their_lease() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
-    let command = |arguments: &[&str]| {
-        let mut command = cluster.client(CLIENT);
-        command.args(arguments);
-        command
-    };
+    let cluster = small_cluster(16);
     let run = |arguments: &[&str]| {
-        let output = command(arguments).output().expect("the process runs");
-        (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
+        let output = cluster.run(CLIENT, arguments);
+        (output.code, output.stdout)
     };
     assert_eq!(run(&["lease", "grant", "web", "--ttl", "1h"]).0, Some(0));
     assert_eq!(run(&["lease", "grant", "web"]).0, Some(1));
@@ -272,16 +256,14 @@ fn keys_expire_with_their_lease() {
     let name = wait::until("a lease that is kept alive", 2 * TIMEOUT, || {
         attempt += 1;
         let name = format!("short-{attempt}");
-        let lease =
-            block_on(session.grant_lease(name.clone(), 2 * TTL)).expect("the cluster serves");
-        block_on(lease.expect("a new name").put(name.clone(), "1")).expect("the cluster serves");
-        let mut keeping =
-            command(&["lease", "keep-alive", &name]).spawn().expect("the process runs");
+        let lease = served(session.grant_lease(name.clone(), 2 * TTL));
+        served(lease.expect("a new name").put(name.clone(), "1"));
+        let mut command = cluster.client(CLIENT);
+        let mut keeping = command.args(["lease", "keep-alive", &name]).spawn().expect("it runs");
         let (mut renewals, mut last) = (0, Duration::MAX);
         // Observe the lease for three TTLs.
         let is_alive = wait::until("renewals", TIMEOUT, || {
-            let left =
-                block_on(session.measure(name.clone())).expect("the cluster serves").expires_in;
+            let left = served(session.measure(name.clone())).expires_in;
             let Some(left) = left else { return Ok(false) };
             renewals += u32::from(left > last);
             last = left;

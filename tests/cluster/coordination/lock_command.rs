@@ -9,12 +9,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tandem::client::{Session, block_on};
-use tandem_local::{CLIENT, ClusterSpec, Role};
+use tandem::client::Session;
+use tandem_local::{CLIENT, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::background::Background;
-use crate::cluster::harness::{BINARY, TestCluster, client, pause, until_healthy, wait};
+use crate::cluster::harness::{BINARY, TestCluster, one_server, pause, served, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -34,10 +34,7 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Fixture {
-        let cluster =
-            TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-        let client = client(&cluster);
-        until_healthy(&client);
+        let (cluster, client) = TestCluster::start_with_client(&one_server(16));
         Fixture { session: client.session().with_timeout(TIMEOUT), cluster }
     }
 
@@ -57,20 +54,17 @@ impl Fixture {
     }
 
     fn is_taken(&self, name: &str) -> bool {
-        block_on(self.session.get(name.to_owned())).expect("the cluster serves").item.is_some()
+        served(self.session.get(name.to_owned())).item.is_some()
     }
 
     /// Takes the lock as the next holder, and asserts that none of `processes` is running.
     fn succeed(&self, name: &str, processes: &[Pid]) {
-        block_on(self.session.lock(name.to_owned(), "next", TIMEOUT)).expect("the cluster serves");
+        served(self.session.lock(name.to_owned(), "next", TIMEOUT));
         assert_stopped(processes, name);
     }
 
     fn until_renewed(&self, name: &str, times: usize) {
-        let left = || {
-            let stat = block_on(self.session.stat(name.to_owned())).expect("the cluster serves");
-            stat.expires_in.expect("the lock is held")
-        };
+        let left = || super::ttl(&self.session, name);
         for _ in 0..times {
             let mut last = left();
             wait::until("a renewal", TIMEOUT, || {
@@ -211,9 +205,8 @@ fn a_command_is_stopped_when_its_key_is_replaced() {
     let fixture = Fixture::start();
     let mut holder = fixture.lock("job", "4s", TREE);
     let processes = ids(&mut holder);
-    let value =
-        block_on(fixture.session.get("job")).expect("the cluster serves").item.expect("held").value;
-    block_on(fixture.session.put("job", value)).expect("the cluster serves");
+    let value = served(fixture.session.get("job")).item.expect("held").value;
+    served(fixture.session.put("job", value));
     assert_eq!(holder.exit_code(), Some(143));
     holder.stderr.until("the lock is lost");
     assert_stopped(&processes, "replaced");
@@ -225,7 +218,7 @@ fn a_contender_tries_once_or_reports_why_it_waits() {
     let fixture = Fixture::start();
     let once = |name| fixture.lock_with("", &[name, "--wait", "0s"], "exit 9");
     assert_eq!(once("free").exit_code(), Some(9));
-    block_on(fixture.session.put("deploy", "a secret")).expect("the cluster serves");
+    served(fixture.session.put("deploy", "a secret"));
     let mut refused = once("deploy");
     assert_eq!(refused.exit_code(), Some(1));
     refused.stderr.until("without a TTL");
@@ -243,7 +236,7 @@ fn a_contender_tries_once_or_reports_why_it_waits() {
     assert_eq!(bereft.exit_code(), Some(4));
     bereft.stderr.until("has died");
     patient.stderr.until("without a TTL");
-    block_on(fixture.session.delete("deploy")).expect("the cluster serves");
+    served(fixture.session.delete("deploy"));
     assert_eq!(patient.exit_code(), Some(9));
     assert!(!patient.stderr.text().contains("secret"));
 }
@@ -252,7 +245,7 @@ fn a_contender_tries_once_or_reports_why_it_waits() {
 #[test]
 fn a_contender_that_gives_up_leaves_the_queue() {
     let fixture = Fixture::start();
-    block_on(fixture.session.put("job", "data")).expect("the cluster serves");
+    served(fixture.session.put("job", "data"));
     let mut interrupted = fixture.lock("job", LONG, "exit 9");
     interrupted.stderr.until("waiting");
     let mut impatient = fixture.lock_with("", &["job", "--ttl", LONG, "--wait", "100ms"], "exit 9");
@@ -261,7 +254,7 @@ fn a_contender_that_gives_up_leaves_the_queue() {
     patient.stderr.until("waiting");
     interrupted.signal(Signal::INT);
     assert_eq!(interrupted.exit_code(), Some(3));
-    block_on(fixture.session.delete("job")).expect("the cluster serves");
+    served(fixture.session.delete("job"));
     assert_eq!(patient.exit_code(), Some(9));
 }
 

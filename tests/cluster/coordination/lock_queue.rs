@@ -13,41 +13,38 @@ use tandem::client::engine::LockContender;
 use tandem::client::{Lock, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
 
-use super::{HOUR, TIMEOUT, entries, start, until_unanswered};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use super::{HOUR, TIMEOUT, entries, start, until_entries_exceed, until_unanswered};
+use crate::cluster::harness::{TestCluster, client, served, wait};
 
 /// Runs `action`, and waits until the lock's key set has logged an entry.
 fn until_logged<T>(session: &Session, action: impl FnOnce() -> T) -> T {
     let before = entries(session, "job");
     let result = action();
-    wait::until("an entry", TIMEOUT, || {
-        if entries(session, "job") > before { Ok(()) } else { Err("none yet".to_owned()) }
-    });
+    until_entries_exceed(session, "job", before);
     result
 }
 
 fn take(session: &Session) -> Lock {
     wait::until("the lock", TIMEOUT, || {
-        let taken = block_on(session.try_lock("job", "me", HOUR)).expect("the cluster serves");
+        let taken = served(session.try_lock("job", "me", HOUR));
         taken.ok_or_else(|| format!("{:?}", block_on(session.get("job"))))
     })
 }
 
 #[test]
 fn waiters_are_served_in_order_across_a_failover() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let session = client.session().with_timeout(TIMEOUT);
     let first = take(&session);
-    let (served, order) = channel();
+    let (report, order) = channel();
     for number in 0..8 {
-        let (waiter, served) = (session.clone(), served.clone());
+        let waiter = session.clone();
+        let report = report.clone();
         until_logged(&session, || {
             std::thread::spawn(move || {
                 let lock = block_on(waiter.lock("job", "same", HOUR)).expect("it outlasts faults");
-                served.send((number, lock.token())).expect("the test waits");
-                block_on(lock.release()).expect("the cluster serves");
+                report.send((number, lock.token())).expect("the test waits");
+                served(lock.release());
             })
         });
     }
@@ -55,7 +52,7 @@ fn waiters_are_served_in_order_across_a_failover() {
     let configuration = view.configuration(view.spread().key_set(b"job")).expect("it is served");
     cluster.kill(Role::Server(configuration.primary.server)).expect("a running server");
     let mut token = first.token();
-    block_on(first.release()).expect("the cluster serves");
+    served(first.release());
     for expected in 0..8 {
         let (number, next) = order.recv_timeout(TIMEOUT).expect("the next waiter is served");
         assert!(number == expected && next > token, "waiter {number} has token {next}");
@@ -82,12 +79,10 @@ fn a_dropped_waiter_leaves_the_queue() {
     // This waiter is dropped after the lock was granted to it.
     let mut waiting = Box::pin(session.lock("job", "granted", HOUR));
     assert!((&mut waiting).now_or_never().is_none());
-    block_on(holder.release()).expect("the cluster serves");
-    wait::until("the grant", TIMEOUT, || {
-        match block_on(session.get("job")).expect("the cluster serves").item {
-            Some(item) if item.value == "granted" => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+    served(holder.release());
+    wait::until("the grant", TIMEOUT, || match served(session.get("job")).item {
+        Some(item) if item.value == "granted" => Ok(()),
+        other => Err(format!("{other:?}")),
     });
     drop(waiting);
     take(&session);
@@ -97,7 +92,7 @@ fn a_dropped_waiter_leaves_the_queue() {
 #[test]
 fn an_acquisition_with_an_unknown_outcome_does_not_block_the_lock() {
     let (cluster, session) = start();
-    block_on(take(&session).release()).expect("the cluster serves");
+    served(take(&session).release());
     let hasty = session.with_timeout(Duration::from_millis(100));
     until_logged(&session, || {
         until_unanswered(&cluster, || block_on(hasty.try_lock("job", "unanswered", HOUR)).err());
@@ -111,23 +106,21 @@ fn a_waiter_whose_lease_has_expired_queues_again() {
     let (_made, session) = start();
     let holder = take(&session);
     let contender = |ttl| LockContender::new(&session, "job".into(), "same".into(), ttl, true);
-    let attempt = |it: &mut LockContender| block_on(it.attempt()).expect("the cluster serves");
+    let attempt = |it: &mut LockContender| served(it.attempt());
     let (mut absent, mut patient) = (contender(Duration::from_millis(500)), contender(HOUR));
     let before = entries(&session, "job");
     assert!(attempt(&mut absent).is_none() && attempt(&mut patient).is_none());
-    wait::until("the expiry", TIMEOUT, || {
-        if entries(&session, "job") > before + 2 { Ok(()) } else { Err("none yet".to_owned()) }
-    });
+    until_entries_exceed(&session, "job", before + 2);
     assert!(attempt(&mut absent).is_none());
-    block_on(holder.release()).expect("the cluster serves");
+    served(holder.release());
     let next_turn = |it: &mut LockContender| {
         wait::until("its turn", TIMEOUT, || {
-            block_on(it.wait()).expect("the cluster serves");
+            served(it.wait());
             attempt(it).ok_or_else(|| "it is waiting".to_owned())
         })
     };
     let second = next_turn(&mut patient);
     let token = second.token();
-    block_on(second.release()).expect("the cluster serves");
+    served(second.release());
     assert!(next_turn(&mut absent).token() > token);
 }

@@ -4,19 +4,23 @@
 //! Method: many threads contend for one lock while servers are killed and paused, links are cut and
 //! wall clocks jump. The protected resource records the token of each holder.
 
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tandem::client::{Client, Commit, Lock, Ttl, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Hosts, Role};
 use tandem_protocol::types::ServerId;
 
-use super::{HOUR, TIMEOUT, entries, start, until_unanswered};
+use super::{HOUR, TIMEOUT, entries, start, until_absent, until_entries_exceed, until_unanswered};
+use crate::cluster::harness::background::Background;
 use crate::cluster::harness::network::{Network, Node, isolated};
-use crate::cluster::harness::{TestCluster, busiest, client, pause, preload, until_healthy, wait};
+use crate::cluster::harness::{
+    TestCluster, busiest, client, one_server, pause, preload, served, stored_value, until_healthy,
+    wait,
+};
 
 const CONTENDERS: u64 = 20;
 const TTL: Duration = Duration::from_secs(1);
@@ -78,9 +82,7 @@ impl Contest {
 
 #[test]
 fn a_lock_has_one_holder_at_a_time() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let contest = Contest::default();
     let contenders = (1..=CONTENDERS).map(|it| contest.join(&client, it)).collect();
     contest.until_used();
@@ -155,14 +157,10 @@ fn a_lock_has_one_holder_despite_partitions_and_clock_jumps() {
 
 #[test]
 fn commands_run_one_at_a_time() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&one_server(16));
     let run = |arguments: &[&str]| {
-        let mut command: Command = cluster.client(CLIENT);
-        let output = command.args(arguments).output().expect("the process runs");
-        (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
+        let output = cluster.run(CLIENT, arguments);
+        (output.code, output.stdout)
     };
     let script = "echo $TANDEM_LOCK $TANDEM_LOCK_TOKEN; exit 7";
     let (code, first) = run(&["lock", "deploy", "--", "sh", "-c", script]);
@@ -174,37 +172,31 @@ fn commands_run_one_at_a_time() {
     };
     assert!(code == Some(7) && token(&first) < token(&second), "{code:?}: {first}, {second}");
 
-    let mut command: Command = cluster.client(CLIENT);
-    let mut elected = command
-        .args(["elect", "leader", "node-1"])
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("the process runs");
+    let mut elected = Background::start(cluster.client(CLIENT).args(["elect", "leader", "node-1"]));
     wait::until("an election", TIMEOUT, || {
         let item = block_on(client.session().get("leader")).map_err(|it| it.to_string())?.item;
         item.map(drop).ok_or_else(|| "there is no leader".to_owned())
     });
     assert_eq!(run(&["lock", "leader", "--wait", "100ms", "--", "true"]), (Some(1), String::new()));
-    elected.kill().and_then(|()| elected.wait()).expect("the process runs");
+    elected.signal(Signal::KILL);
+    elected.exit_code();
 }
 
 #[test]
 fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
     let (_made, session) = start();
     let take = || {
-        block_on(session.delete("leader")).expect("the cluster serves");
-        block_on(session.try_lock("leader", "primary", HOUR))
-            .expect("the cluster serves")
-            .expect("free")
+        served(session.delete("leader"));
+        served(session.try_lock("leader", "primary", HOUR)).expect("free")
     };
     let (mut first, second, mut third) = (take(), take(), take());
     assert!(first.token() < second.token() && second.token() < third.token());
     assert_eq!(block_on(first.renew()), Ok(false));
     assert!(!first.is_held());
-    block_on(second.release()).expect("the cluster serves");
+    served(second.release());
     assert_eq!(block_on(third.renew()), Ok(true));
-    block_on(third.release()).expect("the cluster serves");
-    assert_eq!(block_on(session.get("leader")).expect("the cluster serves").item, None);
+    served(third.release());
+    assert_eq!(served(session.get("leader")).item, None);
 }
 
 /// The paused server applies each renewal after its caller has timed out.
@@ -212,9 +204,8 @@ fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
 fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
     let (cluster, session) = start();
     let hasty = session.with_timeout(Duration::from_millis(200));
-    let item = || block_on(session.get("job")).expect("the cluster serves").item;
     let mut lock = wait::until("the lock", TIMEOUT, || {
-        block_on(session.delete("job")).expect("the cluster serves");
+        served(session.delete("job"));
         let taken = block_on(hasty.try_lock("job", "me", HOUR)).map_err(|it| it.to_string())?;
         taken.ok_or_else(|| "an earlier attempt holds it".to_owned())
     });
@@ -222,9 +213,7 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
     let renew_unanswered = |lock: &mut Lock| {
         let before = entries(&session, "job");
         until_unanswered(&cluster, || block_on(lock.renew()).err());
-        wait::until("the late renewal", TIMEOUT, || {
-            if entries(&session, "job") > before { Ok(()) } else { Err("no entry".to_owned()) }
-        });
+        until_entries_exceed(&session, "job", before);
     };
     renew_unanswered(&mut lock);
     assert!(
@@ -234,16 +223,16 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
     renew_unanswered(&mut lock);
     // The delete is sent even if the release times out.
     let _ = block_on(lock.release());
-    wait::until("the release", TIMEOUT, || item().map_or(Ok(()), |it| Err(format!("{it:?}"))));
+    until_absent(&session, "job");
 }
 
 #[test]
 fn a_fenced_transaction_commits_only_while_its_lock_is_held() {
     let (_made, session) = start();
-    let mut lock = block_on(session.lock("job", "me", HOUR)).expect("the cluster serves");
+    let mut lock = served(session.lock("job", "me", HOUR));
     let begin = |lock: &Lock, value: &'static str| {
         let mut transaction = session.transaction();
-        let is_held = block_on(lock.fence(&mut transaction)).expect("the cluster serves");
+        let is_held = served(lock.fence(&mut transaction));
         transaction.put_blind("result", value, Ttl::Endless);
         (is_held, transaction)
     };
@@ -252,36 +241,27 @@ fn a_fenced_transaction_commits_only_while_its_lock_is_held() {
     assert!(matches!(block_on(transaction.commit()), Ok(Commit::Done { .. })));
 
     let (is_held, transaction) = begin(&lock, "lost before the commit");
-    block_on(session.delete("job")).expect("the cluster serves");
-    let _next = block_on(session.lock("job", "me", HOUR)).expect("the cluster serves");
+    served(session.delete("job"));
+    let _next = served(session.lock("job", "me", HOUR));
     assert_eq!((is_held, block_on(transaction.commit())), (true, Ok(Commit::Conflict)));
     let (is_held, transaction) = begin(&lock, "lost before the transaction");
     assert_eq!((is_held, block_on(transaction.commit())), (false, Ok(Commit::Conflict)));
     let retried = session.transact(async |it| lock.fence(it).await);
     assert_eq!((block_on(retried), lock.is_held()), (Ok(false), false));
-    let item = block_on(session.get("result")).expect("the cluster serves").item;
-    assert_eq!(item.expect("it was written").value, "held");
+    assert_eq!(stored_value(&session, "result").expect("it was written"), "held");
 }
 
 #[test]
 fn commands_take_several_keys() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&one_server(16));
     for key in ["a/1", "a/2", "b"] {
-        block_on(client.session().put(key, format!("value {key}"))).expect("the cluster serves");
+        served(client.session().put(key, format!("value {key}")));
     }
     let run = |arguments: &[&str]| {
-        let mut command: Command = cluster.client(CLIENT);
-        let output = command.args(arguments).output().expect("the process runs");
-        let mut lines: Vec<String> = String::from_utf8(output.stdout)
-            .expect("valid UTF-8")
-            .lines()
-            .map(str::to_owned)
-            .collect();
+        let output = cluster.run(CLIENT, arguments);
+        let mut lines: Vec<&str> = output.stdout.lines().collect();
         lines.sort_unstable();
-        (output.status.code().expect("a code"), lines.join("|"))
+        (output.code.expect("a code"), lines.join("|"))
     };
     let reported = |code, message: &str| (code, message.to_owned());
     assert_eq!(run(&["get", "b", "a/1"]), reported(0, "a/1\tvalue a/1|b\tvalue b"));

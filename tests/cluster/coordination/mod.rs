@@ -14,7 +14,7 @@ use tandem::client::{Error, Lease, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::{Revision, ServerId};
 
-use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, pause, served, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -26,15 +26,20 @@ fn start() -> (TestCluster, Session) {
 /// Starts a cluster with one replica of each key set.
 fn start_servers(servers: u16) -> (TestCluster, Session) {
     let spec = ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&spec);
     (cluster, client.session().with_timeout(TIMEOUT))
 }
 
 /// The number of log entries in the key set of `key`.
 fn entries(session: &Session, key: &str) -> u64 {
-    block_on(session.get(key.to_owned())).expect("the cluster serves").position.op.0
+    served(session.get(key.to_owned())).position.op.0
+}
+
+/// Waits until the key set of `key` has more than `count` log entries.
+fn until_entries_exceed(session: &Session, key: &str, count: u64) {
+    wait::until("a log entry", TIMEOUT, || {
+        if entries(session, key) > count { Ok(()) } else { Err("none yet".to_owned()) }
+    });
 }
 
 /// Runs a request while server 1 is paused, until it fails with an unknown outcome. On a busy
@@ -57,11 +62,11 @@ fn until_absent(session: &Session, key: &str) {
 }
 
 fn grant(session: &Session, name: &'static str) -> Lease {
-    block_on(session.grant_lease(name, HOUR)).expect("the cluster serves").expect("a new name")
+    served(session.grant_lease(name, HOUR)).expect("a new name")
 }
 
 fn find(session: &Session, name: &'static str) -> Lease {
-    block_on(session.lease(name)).expect("the cluster serves").expect("it is alive")
+    served(session.lease(name)).expect("it is alive")
 }
 
 fn attach(lease: &mut Lease, key: &str) {
@@ -69,14 +74,11 @@ fn attach(lease: &mut Lease, key: &str) {
 }
 
 fn revision(session: &Session, key: &str) -> Option<Revision> {
-    block_on(session.get(key.to_owned())).expect("the cluster serves").item.map(|it| it.revision)
+    served(session.get(key.to_owned())).item.map(|it| it.revision)
 }
 
 fn ttl(session: &Session, key: &str) -> Duration {
-    block_on(session.stat(key.to_owned()))
-        .expect("the cluster serves")
-        .expires_in
-        .expect("it has a TTL")
+    served(session.stat(key.to_owned())).expires_in.expect("it has a TTL")
 }
 
 fn keys(lease: &Lease) -> Vec<String> {

@@ -14,12 +14,12 @@ use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::ServerId;
 
 use super::{HOUR, TIMEOUT, attach, find, keys, revision, start, start_servers, ttl};
-use crate::cluster::harness::{client, pause, wait};
+use crate::cluster::harness::{client, pause, served, wait};
 
 /// The lease `web`, as version 0.1.2 granted it at format 1.
 fn grant_old(session: &Session) -> Lease {
-    block_on(session.put_for("lease/web", "lease 1 3600000", HOUR)).expect("the cluster serves");
-    assert!(block_on(session.grant_lease("web", HOUR)).expect("the cluster serves").is_none());
+    served(session.put_for("lease/web", "lease 1 3600000", HOUR));
+    assert!(served(session.grant_lease("web", HOUR)).is_none());
     find(session, "web")
 }
 
@@ -29,7 +29,7 @@ fn a_key_that_is_attached_late_expires_with_the_lease() {
     let mut lease = grant_old(&session);
     let action = Action::Expire(Lifetime::Milliseconds(600_000), When::Always);
     let age = Update { only: Only::Present, action };
-    block_on(session.update("lease/web", &age, "")).expect("the cluster serves");
+    served(session.update("lease/web", &age, ""));
     attach(&mut lease, "late");
     assert!(ttl(&session, "late") <= HOUR / 6);
     assert_eq!(block_on(lease.keep_alive()), Ok(true));
@@ -52,11 +52,11 @@ fn a_lease_may_have_more_keys_than_requests_in_flight() {
         let position = result.expect("the cluster serves").position().expect("it was written");
         record += &format!("\n{}.{} {key}", position.loss_epoch.0, position.op.0);
     }
-    block_on(session.put_for("lease/large", record, HOUR)).expect("the cluster serves");
+    served(session.put_for("lease/large", record, HOUR));
     assert_eq!(block_on(find(&session, "large").keep_alive()), Ok(true));
     assert!(ttl(&session, "key/0000").min(ttl(&session, "key/1099")) > HOUR / 2);
-    assert_eq!(keys(&block_on(session.leases()).expect("the cluster serves")[0]), names);
-    block_on(find(&session, "large").revoke()).expect("the cluster serves");
+    assert_eq!(keys(&served(session.leases())[0]), names);
+    served(find(&session, "large").revoke());
     assert_eq!(block_on(session.scan("", Default::default()).next()), Ok(None));
 }
 
@@ -96,7 +96,7 @@ fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
     assert!(wait::until("a renewal", TIMEOUT, || block_on(lease.keep_alive())
         .map_err(|it| it.to_string())));
     assert_eq!(keys(&find(&session, "web")), names);
-    block_on(find(&session, "web").revoke()).expect("the cluster serves");
+    served(find(&session, "web").revoke());
     assert!(names.iter().all(|key| revision(&session, key).is_none()));
 }
 
@@ -105,25 +105,22 @@ fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
 fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
     let (_made, session) = start();
     let record = format!("3600000\na\nlonger\nno ttl\n{}", "k".repeat(1_100));
-    block_on(async {
+    served(async {
         session.put_for("lease/web", record.clone(), HOUR / 6).await?;
         session.put_for("a", "1", HOUR / 6).await?;
         session.put_for("longer", "1", 3 * HOUR).await?;
         session.put("no ttl", "1").await
-    })
-    .expect("the cluster serves");
+    });
     let mut lease = find(&session, "web");
     attach(&mut lease, "b");
     attach(&mut lease, "b");
-    block_on(session.put_for("b", "renewed by an earlier version", HOUR / 6))
-        .expect("the cluster serves");
+    served(session.put_for("b", "renewed by an earlier version", HOUR / 6));
     assert_eq!(block_on(lease.keep_alive()), Ok(true));
     assert!(["lease/web", "a", "b"].iter().all(|key| ttl(&session, key) > HOUR / 2));
     assert!(ttl(&session, "longer") > 2 * HOUR);
-    let stored =
-        block_on(session.get("lease/web")).expect("the cluster serves").item.expect("it is alive");
+    let stored = served(session.get("lease/web")).item.expect("it is alive");
     assert_eq!(stored.value, format!("{record}\nb"));
-    block_on(lease.revoke()).expect("the cluster serves");
+    served(lease.revoke());
     let exists = ["lease/web", "a", "b", "no ttl"].map(|key| revision(&session, key).is_some());
     assert_eq!(exists, [false, false, false, true]);
 }
@@ -132,7 +129,7 @@ fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
 #[test]
 fn old_and_new_locks_exclude_each_other() {
     let (_cluster, session) = start();
-    let try_new = || block_on(session.try_lock("job", "new", HOUR)).expect("the cluster serves");
+    let try_new = || served(session.try_lock("job", "new", HOUR));
     let try_old = || match block_on(session.cas_with_ttl("job", Expect::Absent, "older", HOUR)) {
         Ok(CasAnswer::Swapped { position }) => fencing_token(position.revision()),
         other => other.map(|_| None).expect("the cluster serves"),
@@ -141,11 +138,11 @@ fn old_and_new_locks_exclude_each_other() {
     assert!(try_new().is_none());
     let waiter = session.clone();
     let waiter = std::thread::spawn(move || block_on(waiter.lock("job", "waiter", HOUR)));
-    block_on(session.delete("job")).expect("the cluster serves");
+    served(session.delete("job"));
     let lock = waiter.join().expect("it does not panic").expect("the cluster serves");
     assert_eq!(try_old(), None);
     tokens.push(lock.token());
-    block_on(lock.release()).expect("the cluster serves");
+    served(lock.release());
     tokens.push(try_old().expect("the lock is free"));
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }

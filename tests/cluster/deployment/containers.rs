@@ -6,32 +6,27 @@
 //! Method: the cluster uses the memory engine, so that a false proof of death would lose a key. The
 //! metaserver is killed, and restarted in new namespaces.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tandem::client::{Client, block_on};
+use tandem::client::Client;
 use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use super::write_executable;
+use crate::cluster::harness::{
+    BINARY, RECOVERY_TIMEOUT, TestCluster, served, stored_value, until_healthy, until_status, wait,
+};
 
 /// `unshare` options for a new PID namespace. Each test controls the contents of /proc.
 const PID_NAMESPACE: &str = "--pid --fork --kill-child";
 
 fn script(path: PathBuf, text: &str) -> PathBuf {
-    fs::write(&path, format!("#!/bin/sh\n{text}\n")).expect("the directory is writable");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the file is writable");
+    write_executable(&path, &format!("#!/bin/sh\n{text}\n"));
     path
 }
 
-fn log(cluster: &TestCluster) -> String {
-    fs::read_to_string(cluster.directory().join("logs/meta.log")).unwrap_or_default()
-}
-
 fn is_kept(client: &Client) {
-    let read = block_on(client.session().get("key")).expect("the cluster serves");
-    assert_eq!(read.item.expect("the key exists").value, "value");
+    assert_eq!(stored_value(&client.session(), "key").expect("the key exists"), "value");
 }
 
 /// Restarts the metaserver in new namespaces: `unshare` gets `flags`, and the shell lines `before`
@@ -51,35 +46,30 @@ fn restart_in_namespaces(cluster: &mut TestCluster, flags: &str, before: &str) {
 
 fn start() -> (TestCluster, Client) {
     let plan = ClusterSpec { servers: 2, key_sets: 4, ..ClusterSpec::in_memory() };
-    let cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
-    block_on(client.session().put("key", "value")).expect("the cluster serves");
+    let (cluster, client) = TestCluster::start_with_client(&plan);
+    served(client.session().put("key", "value"));
     (cluster, client)
 }
 
 /// Waits until the new metaserver has logged a message for each of the two servers.
 fn until_settled(cluster: &TestCluster, message: &str) {
     wait::until(message, RECOVERY_TIMEOUT, || {
-        let log = log(cluster);
+        let log = cluster.log("meta");
         if log.matches(message).count() >= 2 { Ok(()) } else { Err(log) }
     });
 }
 
 fn lives_on(flags: &str, before: &str) {
     let (mut cluster, client) = start();
-    let adopted = log(&cluster).matches("adopted a running server").count();
+    let adopted = cluster.log("meta").matches("adopted a running server").count();
     assert_eq!(adopted, 0, "nothing ran before");
     restart_in_namespaces(&mut cluster, flags, before);
     until_settled(&cluster, "adopted a running server");
     until_healthy(&client);
     is_kept(&client);
-    assert!(!log(&cluster).contains("confirmed dead"), "{}", log(&cluster));
+    assert!(!cluster.log("meta").contains("confirmed dead"), "{}", cluster.log("meta"));
     cluster.kill(Role::Server(ServerId(1))).expect("a running server");
-    wait::until("the proof of a death", RECOVERY_TIMEOUT, || {
-        let log = log(&cluster);
-        if log.contains("confirmed dead") { Ok(()) } else { Err(log) }
-    });
+    cluster.until_logged("meta", &["confirmed dead"]);
     until_healthy(&client);
     is_kept(&client);
 }
@@ -106,10 +96,7 @@ fn a_metaserver_without_the_state_directories_declares_no_server_dead() {
     let hide: Vec<String> = directories.map(|it| format!("mount -t tmpfs none '{it}'")).collect();
     restart_in_namespaces(&mut cluster, &format!("{PID_NAMESPACE} --mount-proc"), &hide.join("\n"));
     until_settled(&cluster, "neither declares it dead");
-    wait::until("the servers' heartbeats", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
-        if status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
-    });
+    until_status(&client, "the servers' heartbeats", status::is_healthy);
     is_kept(&client);
-    assert!(!log(&cluster).contains("confirmed dead"), "{}", log(&cluster));
+    assert!(!cluster.log("meta").contains("confirmed dead"), "{}", cluster.log("meta"));
 }

@@ -7,15 +7,18 @@
 //!
 //! Nodes: 1 is the metaserver, 2 to 4 are servers 1 to 3, 5 is a client.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tandem::client::{Client, block_on};
+use tandem::client::Client;
 use tandem_local::{ClusterSpec, Hosts, Load, Role};
 use tandem_protocol::types::ServerId;
 
+use super::write_executable;
 use crate::cluster::harness::network::{Network, Node, isolated, run};
-use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy, until_progress};
+use crate::cluster::harness::{
+    BINARY, RECOVERY_TIMEOUT, TestCluster, client, fill_keys, unspawned, until_healthy,
+    until_progress,
+};
 
 const NAMES: [&str; 4] = ["meta", "server-1", "server-2", "server-3"];
 const CLIENT: Node = 5;
@@ -78,9 +81,7 @@ fn processes_that_return_at_another_address_are_found() {
             until_healthy(&client);
             let role =
                 if node == 1 { Role::Meta } else { Role::Server(ServerId(u16::from(node) - 1)) };
-            cluster
-                .terminate(role, crate::cluster::harness::RECOVERY_TIMEOUT)
-                .expect("the process exits");
+            cluster.terminate(role, RECOVERY_TIMEOUT).expect("the process exits");
             directory.readdress(&network, node);
             start(&mut cluster, &network, node);
         }
@@ -100,20 +101,14 @@ fn processes_that_return_at_another_address_are_found() {
 /// A cluster of two servers, at `meta`, `server-1` and `server-2`.
 fn named_cluster() -> TestCluster {
     let hosts = Hosts::Named(NAMES[..3].iter().map(ToString::to_string).collect());
-    TestCluster::create(&ClusterSpec {
-        servers: 2,
-        key_sets: 4,
-        spawn: false,
-        hosts,
-        ..ClusterSpec::default()
-    })
+    TestCluster::create(&ClusterSpec { hosts, ..unspawned(2, 4, &[]) })
 }
 
 /// A cluster of two servers at 127.0.0.1, after `edit` has changed each line of its `cluster.toml`.
 fn edited_cluster(edit: impl Fn(&str) -> String) -> TestCluster {
     let plan = ClusterSpec { servers: 2, key_sets: 4, spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
-    let text = std::fs::read_to_string(cluster.config().path()).expect("it was written");
+    let text = cluster.config_text();
     let text: String = text.lines().map(|line| edit(line) + "\n").collect();
     cluster.rewrite(&text).expect("a valid configuration");
     cluster
@@ -145,19 +140,14 @@ fn set_hosts_of_next_processes(cluster: &mut TestCluster, label: &str, hosts: &s
         "#!/bin/sh\nexec unshare --mount sh -c '{inner}' '{}' '{BINARY}' \"$@\"\n",
         file.display()
     );
-    std::fs::write(&script, text).expect("the directory is writable");
-    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755))
-        .expect("the file is writable");
+    write_executable(&script, &text);
     cluster.set_binary(&script);
 }
 
 /// Waits for all replicas, and writes enough keys to reach both servers.
 fn assert_serves(client: &Client) {
     until_healthy(client);
-    let session = client.session();
-    for key in 0..16 {
-        block_on(session.put(format!("key-{key}"), "value")).expect("the write is acknowledged");
-    }
+    fill_keys(&client.session(), 16, "value");
 }
 
 #[test]

@@ -6,27 +6,18 @@
 
 use std::fs;
 
-use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, ClusterSpec, Role, ports};
+use tandem::client::block_on;
+use tandem_local::{ClusterSpec, Role, ports};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Member, ServerId};
 
-use crate::cluster::backup::archive::run;
 use crate::cluster::harness::metrics::http;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, served, until_healthy, wait};
 
 fn until_probe(port: u16, path: &str, status: u16, text: &str) {
     wait::until(path, RECOVERY_TIMEOUT, || match http(port, "GET", path)? {
         (found, body) if found == status && body.contains(text) => Ok(()),
         other => Err(format!("{other:?}")),
-    });
-}
-
-fn until_logged(cluster: &TestCluster, text: &str) {
-    wait::until(text, RECOVERY_TIMEOUT, || {
-        let log = fs::read_to_string(cluster.directory().join("logs/server-1.log"));
-        let log = log.unwrap_or_default();
-        if log.contains(text) { Ok(()) } else { Err(log) }
     });
 }
 
@@ -38,9 +29,7 @@ fn start(servers: u16, variable: &str, value: &str) -> TestCluster {
     cluster.start_server(ServerId(1)).expect("the binary starts");
     cluster.set_environment(Vec::new());
     cluster.start_meta().expect("the binary starts");
-    for id in 2..=servers {
-        cluster.start_server(ServerId(id)).expect("the binary starts");
-    }
+    cluster.start_each_server(2..=servers);
     until_healthy(&client(&cluster));
     cluster
 }
@@ -53,9 +42,7 @@ fn request_stop(cluster: &TestCluster) {
 }
 
 fn until_exit(cluster: &mut TestCluster) {
-    let status = wait::until("the server's exit", RECOVERY_TIMEOUT, || {
-        cluster.exit_status(Role::Server(ServerId(1))).ok_or_else(|| "running".to_owned())
-    });
+    let status = cluster.until_exited(Role::Server(ServerId(1)));
     assert!(status.success(), "{status}");
 }
 
@@ -83,7 +70,7 @@ fn the_probe_uses_the_replica_count_of_the_cluster() {
     let port = ports::consecutive(1).expect("a free port");
     let address = format!("127.0.0.1:{port}");
     let mut cluster = start(2, "TANDEM_METRICS_LISTEN", &address);
-    run(&cluster, &["admin", "set", "replicas=1"]).expect("both servers are up");
+    cluster.json_lines(&["admin", "set", "replicas=1"]).expect("both servers are up");
     cluster.terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT).expect("a graceful stop");
     cluster.set_environment(vec![("TANDEM_METRICS_LISTEN".to_owned(), address.into())]);
     cluster.start_server(ServerId(1)).expect("the binary starts");
@@ -109,11 +96,11 @@ fn a_stop_waits_for_the_metaserver() {
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
-    block_on(session.put("key", "value")).expect("the cluster serves");
+    served(session.put("key", "value"));
     // Unlike a graceful stop, a crash leaves the links open.
     cluster.kill(Role::Meta).expect("a running metaserver");
     request_stop(&cluster);
-    until_logged(&cluster, "shutdown postponed");
+    cluster.until_logged("server-1", &["shutdown postponed"]);
     for key in 0..16 {
         block_on(session.put(format!("key {key}"), "value")).expect("the server still serves");
     }
@@ -127,12 +114,11 @@ fn a_stop_waits_for_the_metaserver() {
 #[test]
 fn a_restart_does_not_cancel_a_postponed_stop() {
     let mut cluster = start(3, "TANDEM_STOP_WAIT", "1h");
-    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
-    let admin = Client::connect(options).expect("a client");
+    let admin = cluster.connect_as_admin();
     let incarnation = until_healthy(&admin).servers[0].incarnation;
     let member = Member { server: ServerId(1), incarnation };
     request_stop(&cluster);
-    until_logged(&cluster, "checking that the cluster can take over");
+    cluster.until_logged("server-1", &["checking that the cluster can take over"]);
     let answer = block_on(admin.request(ClusterRequest::Restart { member }, RECOVERY_TIMEOUT));
     assert_eq!(answer.expect("the metaserver is up"), ClusterAnswer::Noted);
     until_exit(&mut cluster);
@@ -145,9 +131,9 @@ fn a_timeout_or_a_second_signal_ends_the_wait() {
         cluster.terminate(Role::Server(ServerId(2)), RECOVERY_TIMEOUT).expect("a graceful stop");
         request_stop(&cluster);
         if is_signalled_twice {
-            until_logged(&cluster, "shutdown postponed");
+            cluster.until_logged("server-1", &["shutdown postponed"]);
             request_stop(&cluster);
         }
-        until_logged(&cluster, "handing over key sets");
+        cluster.until_logged("server-1", &["handing over key sets"]);
     }
 }

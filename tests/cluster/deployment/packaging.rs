@@ -7,19 +7,19 @@
 //! the commands that would change the system. The other files are read.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
 
+use super::write_executable;
 use crate::cluster::harness::network::{isolated, run};
 
 fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-fn read(path: &str) -> String {
+pub(super) fn read(path: &str) -> String {
     fs::read_to_string(source(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
@@ -32,11 +32,8 @@ impl MockSystem {
     fn new() -> MockSystem {
         let mocks = tempfile::tempdir().expect("a temporary directory");
         for name in ["getent", "useradd", "install", "systemctl", "deb-systemd-invoke"] {
-            let mock = mocks.path().join(name);
             let text = format!("#!/bin/sh\necho {name} \"$@\" >>/run/calls\n");
-            fs::write(&mock, text).expect("the directory is writable");
-            fs::set_permissions(&mock, PermissionsExt::from_mode(0o755))
-                .expect("the file is writable");
+            write_executable(&mocks.path().join(name), &text);
         }
         run("mount", "-t tmpfs tmpfs /run");
         run("mount", "-t tmpfs tmpfs /etc");

@@ -7,14 +7,13 @@
 //! metaserver spawns the servers; in another the script starts every process.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
-use tandem::client::block_on;
 use tandem_local::{CLIENT, ClusterSpec, Process, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, served, until_healthy, wait};
 
 /// The delay before SIGTERM is sent again to a client that missed it.
 const SIGNAL_RETRY: Duration = Duration::from_millis(200);
@@ -33,10 +32,6 @@ pub fn install_wrapper(cluster: &mut TestCluster, before: &str, launcher: &str, 
     let installed = Command::new("install").args(["-m", "755"]).arg(&source).arg(&path).status();
     assert!(installed.expect("install runs").success(), "{}", path.display());
     cluster.set_binary(&path);
-}
-
-fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Output {
-    cluster.client(name).args(arguments).output().expect("the script runs")
 }
 
 /// Log lines must appear only in log files. The risk is that a data file reuses the descriptor of a
@@ -69,9 +64,7 @@ fn until_reaped(cluster: &TestCluster) {
 
 fn assert_clean_exit(cluster: &mut TestCluster, role: Role) {
     cluster.terminate(role, RECOVERY_TIMEOUT).expect("SIGTERM stops the process");
-    let status = wait::until("the child's exit", RECOVERY_TIMEOUT, || {
-        cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))
-    });
+    let status = cluster.until_exited(role);
     assert!(status.success(), "{role:?} exited with {status}");
 }
 
@@ -96,15 +89,11 @@ fn assert_works(before: &str, launcher: &str, after: &str) {
         let plan = ClusterSpec { servers: 2, key_sets: 4, spawn, ..ClusterSpec::default() };
         let mut cluster = TestCluster::create(&plan);
         install_wrapper(&mut cluster, before, launcher, after);
-        cluster.start_all().expect("the script runs");
-        let client = client(&cluster);
-        until_healthy(&client);
-        block_on(client.session().put("key", "value")).expect("the cluster serves");
+        let client = cluster.start_until_healthy();
+        served(client.session().put("key", "value"));
         for arguments in [["get", "key"], ["get", "none"], ["status", "--sets"]] {
-            let run = run(&cluster, CLIENT, &arguments);
             let expected = if arguments[1] == "none" { 1 } else { 0 };
-            let printed = String::from_utf8_lossy(&run.stderr).into_owned();
-            assert_eq!(run.status.code(), Some(expected), "{arguments:?}: {printed}");
+            cluster.run(CLIENT, &arguments).assert_code(expected);
         }
         let server = Role::Server(ServerId(1));
         if spawn {
@@ -173,14 +162,12 @@ fn limits_may_be_low() {
             Role::Server(id) => cluster.start_server(id).expect("the script runs"),
             _ => cluster.start_meta().expect("the script runs"),
         }
-        let status = wait::until("a refusal", RECOVERY_TIMEOUT, || {
-            cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))
-        });
+        let status = cluster.until_exited(role);
         assert_eq!(status.code(), Some(3), "{role:?}");
     }
-    for log in ["meta.log", "server-1.log"].map(|it| cluster.directory().join("logs").join(it)) {
-        let printed = fs::read_to_string(&log).expect("valid UTF-8");
-        assert!(printed.contains("ulimit -f unlimited"), "{}: {printed}", log.display());
+    for process in ["meta", "server-1"] {
+        let printed = cluster.log(process);
+        assert!(printed.contains("ulimit -f unlimited"), "{process}: {printed}");
     }
 }
 

@@ -7,26 +7,23 @@
 use tandem::client::{Error, RestartReason, WatchEvent, WatchFrom, block_on};
 use tandem_local::ClusterSpec;
 
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::{TestCluster, served};
 
 #[test]
 fn a_client_of_a_recreated_cluster_stops_and_its_position_restarts() {
-    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 2, ..ClusterSpec::default() });
-    let old = client(&cluster);
-    until_healthy(&old);
+    let (mut cluster, old) =
+        TestCluster::start_with_client(&ClusterSpec { key_sets: 2, ..ClusterSpec::default() });
     let mut watch = old.session().watch("", WatchFrom::Now);
-    block_on(watch.ready()).expect("the cluster serves");
+    served(watch.ready());
 
     cluster.kill_all().expect("the processes run");
     let config = cluster.config();
     let states = config.servers().iter().map(|it| &it.state).chain([&config.meta().state]);
     states.for_each(|state| std::fs::remove_dir_all(state).expect("it exists"));
-    cluster.start_all().expect("the processes start");
-    let new = client(&cluster);
-    until_healthy(&new);
+    let new = cluster.start_until_healthy();
     // A watch makes the new cluster retain changes, so the old position would look valid.
-    block_on(new.session().watch_position()).expect("the cluster serves");
-    block_on(new.session().put("new", "1")).expect("the cluster serves");
+    served(new.session().watch_position());
+    served(new.session().put("new", "1"));
 
     let ended = block_on(watch.next());
     assert!(matches!(ended, Err(Error::Closed { .. })), "{ended:?}");

@@ -6,10 +6,8 @@
 //! Method: the test provides the notification socket, and reads the files in `tools/packaging`.
 
 use std::ffi::OsString;
-use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::Path;
 use std::time::Duration;
 
 use tandem::config::{Address, ClusterConfig};
@@ -18,7 +16,9 @@ use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use super::parent_process::install_wrapper;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, pause, until_healthy};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, one_server, pause, until_healthy,
+};
 
 /// The watchdog timeout.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(600);
@@ -44,13 +44,7 @@ fn until_received(socket: &UnixDatagram, message: &str) {
 }
 
 fn check_notifications(role: Role) {
-    let plan = ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        key_sets: 4,
-        spawn: false,
-        ..ClusterSpec::default()
-    };
+    let plan = ClusterSpec { spawn: false, ..one_server(4) };
     let mut cluster = TestCluster::create(&plan);
     let name = format!("tandem-{role:?}-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
@@ -90,8 +84,7 @@ fn a_server_notifies_its_service_manager() {
 }
 
 fn packaged(name: &str) -> String {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/packaging");
-    fs::read_to_string(directory.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    super::packaging::read(&format!("tools/packaging/{name}"))
 }
 
 #[test]

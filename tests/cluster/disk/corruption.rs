@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, Session, block_on};
-use tandem_local::{ClusterSpec, Role, status};
+use tandem_local::{Role, status};
 use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, fetch_status, unspawned, wait};
 
 const VICTIM: ServerId = ServerId(1);
 const KEY_SETS: u16 = 4;
@@ -61,16 +61,8 @@ struct Round {
 
 impl Round {
     fn new() -> Round {
-        let plan = ClusterSpec {
-            servers: 2,
-            key_sets: KEY_SETS,
-            spawn: false,
-            settings: vec!["checkpoint_log = \"16KiB\"".to_owned()],
-            ..ClusterSpec::default()
-        };
-        let cluster = TestCluster::start(&plan);
-        let client = client(&cluster);
-        until_healthy(&client);
+        let plan = unspawned(2, KEY_SETS, &["checkpoint_log = \"16KiB\""]);
+        let (cluster, client) = TestCluster::start_with_client(&plan);
         let is_own = |key: &String| {
             let set = placement::key_set(key.as_bytes(), KEY_SETS);
             placement::target(set, &[VICTIM, ServerId(2)], 2)[0] == VICTIM
@@ -78,10 +70,6 @@ impl Round {
         let keys = (0..).map(|number| format!("key-{number}")).filter(is_own).take(KEYS).collect();
         let session = client.session();
         Round { cluster, client, session, keys, known: BTreeMap::new(), written: 0 }
-    }
-
-    fn directory(&self) -> PathBuf {
-        self.cluster.directory().join("state/server-1")
     }
 
     /// Writes the next `count` keys in turn.
@@ -100,12 +88,12 @@ impl Round {
     /// Reads every key and expects the value that was written last.
     fn read_all(&mut self) {
         for (key, value) in self.known.clone() {
-            let mut answer = None;
-            while answer.is_none() {
-                self.revive();
-                answer = block_on(self.session.get(key.clone())).ok();
-            }
-            let item = answer.expect("it was answered").item;
+            let item = loop {
+                self.cluster.restart_if_exited(VICTIM);
+                if let Ok(read) = block_on(self.session.get(key.clone())) {
+                    break read.item;
+                }
+            };
             let found = item.map(|it| String::from_utf8_lossy(&it.value).into_owned());
             assert_eq!(found.as_ref(), Some(&value), "{key} differs from the written value");
         }
@@ -114,16 +102,10 @@ impl Round {
     /// Kills the victim, which may already be exiting because it detected the corruption late.
     fn kill(&mut self) {
         wait::until("the victim's exit", RECOVERY_TIMEOUT, || {
-            self.revive();
+            self.cluster.restart_if_exited(VICTIM);
             let killed = self.cluster.kill(Role::Server(VICTIM));
             killed.map_err(|error| format!("{error:#}"))
         });
-    }
-
-    fn revive(&mut self) {
-        if self.cluster.has_exited(Role::Server(VICTIM)) {
-            self.cluster.start_server(VICTIM).expect("the binary starts");
-        }
     }
 
     /// Waits until all replicas are restored and the victim is the primary of its key sets again.
@@ -132,10 +114,8 @@ impl Round {
         let sets: Vec<KeySet> =
             keys.iter().map(|key| placement::key_set(key.as_bytes(), KEY_SETS)).collect();
         wait::until("the victim's return", RECOVERY_TIMEOUT, || {
-            if cluster.has_exited(Role::Server(VICTIM)) {
-                cluster.start_server(VICTIM).expect("the binary starts");
-            }
-            let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
+            cluster.restart_if_exited(VICTIM);
+            let status = fetch_status(client)?;
             let home = |it: &&tandem_protocol::status::SetStatus| {
                 it.configuration.as_ref().is_some_and(|it| it.primary.server == VICTIM)
             };
@@ -152,10 +132,10 @@ impl Round {
         file_part: FilePart,
     ) -> Recovery {
         self.kill();
-        let directory = self.directory();
+        let directory = self.cluster.directory().join("state/server-1");
         let path = find(&directory).unwrap_or_else(|| panic!("{what}: no such file"));
         let at = flip_bit(&path, file_part);
-        let before = self.reported();
+        let before = self.cluster.log("server-1");
         self.cluster.start_server(VICTIM).expect("the binary starts");
         self.read_all();
         self.until_primary_again();
@@ -163,7 +143,7 @@ impl Round {
         // Checkpoints and compactions detect corruption that no read has touched.
         self.write(KEYS_PER_ROUND);
         self.until_primary_again();
-        let reported = &self.reported()[before.len()..];
+        let reported = &self.cluster.log("server-1")[before.len()..];
         let has = |text| reported.contains(text);
         assert!(!has("corrupt data quarantined"), "{what}: a read has ended the process");
         let ending = if has("a table is damaged") {
@@ -178,11 +158,6 @@ impl Round {
         let name = path.strip_prefix(&directory).unwrap_or(&path).display();
         println!("{what} ({name}, byte {at}): {ending:?}");
         ending
-    }
-
-    fn reported(&self) -> String {
-        let log = self.cluster.directory().join("logs/server-1.log");
-        std::fs::read_to_string(log).expect("the victim's log")
     }
 }
 

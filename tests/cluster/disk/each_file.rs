@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use tandem::client::{Client, ErrorKind, block_on};
-use tandem_local::{ClusterSpec, Role, status};
+use tandem_local::{Role, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, fetch_status, unspawned, wait,
+};
 
 const VICTIM: ServerId = ServerId(1);
 const PEER: ServerId = ServerId(2);
@@ -49,13 +51,7 @@ struct DamagedCluster {
 
 impl DamagedCluster {
     fn start() -> DamagedCluster {
-        let cluster = TestCluster::start(&ClusterSpec {
-            servers: 2,
-            key_sets: 1,
-            spawn: false,
-            settings: vec!["checkpoint_log = \"16KiB\"".to_owned()],
-            ..ClusterSpec::default()
-        });
+        let cluster = TestCluster::start(&unspawned(2, 1, &["checkpoint_log = \"16KiB\""]));
         let client = client(&cluster);
         let mut this = DamagedCluster { cluster, client, known: BTreeMap::new(), written: 0 };
         this.until("the start", status::is_healthy);
@@ -71,7 +67,7 @@ impl DamagedCluster {
             let mut value = format!("{};", self.written).repeat(VALUE_BYTES);
             value.truncate(VALUE_BYTES);
             wait::until("a write", RECOVERY_TIMEOUT, || {
-                self.revive();
+                self.cluster.restart_if_exited(VICTIM);
                 block_on(session.put(key.clone(), value.clone())).map_err(|it| it.to_string())
             });
             self.known.insert(key, value);
@@ -83,7 +79,7 @@ impl DamagedCluster {
         let session = self.client.session();
         for (key, value) in self.known.clone() {
             let read = wait::until(what, RECOVERY_TIMEOUT, || {
-                self.revive();
+                self.cluster.restart_if_exited(VICTIM);
                 match block_on(session.get(key.clone())) {
                     Err(error) if may_be_damaged && error.kind() == ErrorKind::DataLost => Ok(None),
                     read => read.map(Some).map_err(|it| it.to_string()),
@@ -95,17 +91,10 @@ impl DamagedCluster {
         }
     }
 
-    /// Restarts the victim if it has exited, as a service manager would.
-    fn revive(&mut self) {
-        if self.cluster.has_exited(Role::Server(VICTIM)) {
-            self.cluster.start_server(VICTIM).expect("the binary starts");
-        }
-    }
-
     fn until(&mut self, what: &str, condition: impl Fn(&Status) -> bool) -> Status {
         wait::until(what, RECOVERY_TIMEOUT, || {
-            self.revive();
-            let status = block_on(status::fetch(&self.client)).map_err(|it| format!("{it:#}"))?;
+            self.cluster.restart_if_exited(VICTIM);
+            let status = fetch_status(&self.client)?;
             if condition(&status) { Ok(status) } else { Err(format!("{status:?}")) }
         })
     }

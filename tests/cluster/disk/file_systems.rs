@@ -8,27 +8,24 @@
 use std::time::Duration;
 
 use tandem::client::{Client, Session, block_on};
-use tandem_local::{ClusterSpec, Role};
+use tandem_local::ClusterSpec;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, unspawned, wait};
 
 const SERVER: ServerId = ServerId(1);
 
 fn create() -> TestCluster {
     run("ip", "link set lo up");
-    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan =
-        ClusterSpec { servers: 1, replicas: 1, spawn: false, settings, ..ClusterSpec::default() };
-    TestCluster::create(&plan)
+    let plan = unspawned(1, 16, &["checkpoint_log = \"1MiB\""]);
+    TestCluster::create(&ClusterSpec { replicas: 1, ..plan })
 }
 
 /// Restarts the server, and reads its data.
 fn restart(cluster: &mut TestCluster, session: &Session) {
-    cluster.kill(Role::Server(SERVER)).expect("a running server");
-    cluster.start_server(SERVER).expect("the binary starts");
+    cluster.crash_and_restart(SERVER);
     wait::until("a value after a start", RECOVERY_TIMEOUT, || {
         let read = block_on(session.get("kept")).map_err(|error| error.to_string())?;
         let value = read.item.map(|it| it.value);
@@ -37,7 +34,6 @@ fn restart(cluster: &mut TestCluster, session: &Session) {
 }
 
 fn put(client: &Client) -> Session {
-    until_healthy(client);
     let session = client.session();
     block_on(session.put("kept", "value")).expect("there is free space");
     session
@@ -50,8 +46,7 @@ fn a_server_runs_on_a_file_system_without_preallocation() {
         let state = cluster.config().servers()[0].state.clone();
         std::fs::create_dir_all(&state).expect("the cluster's directory can be written");
         run("mount", &format!("-t ramfs ramfs {}", state.display()));
-        cluster.start_all().expect("the binary starts");
-        let client = client(&cluster);
+        let client = cluster.start_until_healthy();
         let session = put(&client);
         restart(&mut cluster, &session);
         let log = state.join("worker-0/log/next.log.new");
@@ -65,8 +60,7 @@ fn a_server_starts_on_a_completely_full_disk() {
     isolated(|| {
         let mut cluster = create();
         let mut disk = Disk::mount(&cluster.config().servers()[0].state, "48m");
-        cluster.start_all().expect("the binary starts");
-        let client = client(&cluster);
+        let client = cluster.start_until_healthy();
         let session = put(&client);
         for _ in 0..5 {
             disk.take(100);

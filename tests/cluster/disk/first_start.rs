@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tandem_local::{ClusterSpec, Role};
 
 use crate::cluster::harness::network::{isolated, run};
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, preload, wait};
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, preload, unspawned, wait};
 
 const SERVERS: u16 = 8;
 
@@ -101,11 +101,8 @@ fn victim(cluster: &TestCluster, role: &[&str], state: &Path, started: &'static 
 }
 
 fn create() -> TestCluster {
-    let settings = vec!["checkpoint_log = \"64KiB\"".to_owned()];
-    let servers = SERVERS;
-    let plan =
-        ClusterSpec { servers, replicas: 1, spawn: false, settings, ..ClusterSpec::default() };
-    TestCluster::create(&plan)
+    let plan = unspawned(SERVERS, 16, &["checkpoint_log = \"64KiB\""]);
+    TestCluster::create(&ClusterSpec { replicas: 1, ..plan })
 }
 
 #[test]
@@ -133,8 +130,6 @@ fn a_server_starts_after_every_crash_point() {
 fn a_metaserver_starts_after_every_crash_point() {
     let cluster = create();
     let state = cluster.config().meta().state.clone();
-    check_every_crash_point(
-        &cluster,
-        &[victim(&cluster, &["--role", "meta"], &state, "metaserver starts")],
-    );
+    let meta = victim(&cluster, &["--role", "meta"], &state, "metaserver starts");
+    check_every_crash_point(&cluster, &[meta]);
 }

@@ -10,10 +10,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem::client::NotDone;
-use tandem::client::Refusal;
-use tandem::client::{Client, Error, Operation, Session, block_on};
-use tandem_local::{CLIENT, ClusterSpec, Load, Role, status};
+use tandem::client::{Client, Error, NotDone, Operation, Refusal, Session, block_on};
+use tandem_local::{CLIENT, ClusterSpec, Role, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::types::{Incarnation, ServerId};
@@ -21,11 +19,12 @@ use tandem_protocol::types::{Incarnation, ServerId};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, client, fetch_status, noise, start_load, stored_value,
+    unspawned, until_healthy, until_progress, wait,
 };
 
 /// The server on the small disk.
-const SMALL: ServerId = ServerId(2);
+pub(super) const SMALL: ServerId = ServerId(2);
 
 /// The value size and the key count.
 const VALUE_BYTES: usize = 64 << 10;
@@ -36,18 +35,6 @@ const SOON: Duration = Duration::from_secs(5);
 
 fn key(number: u32) -> Bytes {
     Bytes::from(format!("large-{number:04}"))
-}
-
-/// A value that does not compress.
-fn value(seed: u32, bytes: usize) -> Bytes {
-    let mut state = u64::from(seed) << 32 | 0x9e37_79b9;
-    let words = (0..bytes.div_ceil(8)).flat_map(|_| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    });
-    words.take(bytes).collect()
 }
 
 fn space(client: &Client) -> Option<SpaceUsage> {
@@ -68,7 +55,25 @@ fn until_level(client: &Client, wanted: impl Fn(SpaceLevel) -> bool) {
 
 /// Whether a write of a new key is rejected because the small server is full.
 fn is_refused(session: &Session, name: &str) -> bool {
-    match block_on(session.put(Bytes::from(name.to_owned()), Bytes::from_static(b"value"))) {
+    is_put_refused(session, Bytes::from(name.to_owned()), Bytes::from_static(b"value"))
+}
+
+/// Whether the large value with this number is rejected because the small server is full.
+pub(super) fn is_large_refused(session: &Session, number: u32) -> bool {
+    is_put_refused(session, key(number), noise(number, VALUE_BYTES))
+}
+
+/// Asserts that the first `count` large keys have their values.
+pub(super) fn assert_large_values(session: &Session, count: u32) {
+    for number in 0..count {
+        let found = stored_value(session, key(number)).unwrap_or_default();
+        assert!(found == noise(number, VALUE_BYTES), "key {number} has {} bytes", found.len());
+    }
+}
+
+/// Panics if the write fails for any other reason than the small server being full.
+fn is_put_refused(session: &Session, key: Bytes, value: Bytes) -> bool {
+    match block_on(session.put(key, value)) {
         Ok(_) => false,
         Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { server }), .. }) => {
             assert_eq!(server, SMALL);
@@ -91,29 +96,26 @@ fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
     status.servers.iter().map(|it| (it.process, it.incarnation)).collect()
 }
 
-/// A cluster of two servers, the second on a disk of `size`, with a value under every large key.
-fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
+/// A healthy cluster of two servers, the second on a disk of `size`.
+fn start(size: &str, settings: &[&str]) -> (TestCluster, Disk, Client) {
     run("ip", "link set lo up");
+    let mut cluster = TestCluster::create(&unspawned(2, 16, settings));
+    let disk = Disk::mount(&cluster.config().servers()[1].state, size);
+    let client = cluster.start_until_healthy();
+    (cluster, disk, client)
+}
+
+/// Like `start`, with a value under every large key.
+fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     // A false suspicion would change the epochs. `grace` keeps its default, because it sets the
     // limit for a stalled disk.
-    let settings = vec!["suspect = \"2s\"".to_owned()];
-    let plan = ClusterSpec { spawn: false, servers: 2, settings, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::create(&plan);
-    let disk = Disk::mount(&cluster.config().servers()[1].state, size);
-    cluster.start_all().expect("the binary starts");
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, disk, client) = start(size, &["suspect = \"2s\""]);
     let session = client.session().with_timeout(SOON);
     for number in 0..KEYS {
-        let stored = block_on(session.put(key(number), value(number, VALUE_BYTES)));
+        let stored = block_on(session.put(key(number), noise(number, VALUE_BYTES)));
         stored.unwrap_or_else(|error| panic!("while there is space: {error}"));
     }
     (cluster, disk, client, session)
-}
-
-fn log_of_small(cluster: &TestCluster) -> String {
-    let path = cluster.directory().join("logs/server-2.log");
-    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 #[test]
@@ -140,31 +142,23 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
             let refused = (0..16).all(|it| is_refused(&session, &format!("new-{round}-{it}")));
             refused.then_some(()).ok_or_else(|| "it is stored".to_owned())
         });
-        let longer = value(1, VALUE_BYTES + 1);
+        let longer = noise(1, VALUE_BYTES + 1);
         assert!(block_on(session.put(key(1), longer)).is_err(), "it grows");
-        block_on(session.put(key(1), value(2, VALUE_BYTES))).expect("it does not grow");
-        block_on(session.put(key(2), value(2, 10))).expect("it shrinks");
+        block_on(session.put(key(1), noise(2, VALUE_BYTES))).expect("it does not grow");
+        block_on(session.put(key(2), noise(2, 10))).expect("it shrinks");
         let deleted = block_on(session.delete(key(3))).expect("deletes continue");
         assert!(deleted.existed);
-        let read = block_on(session.get(key(2))).expect("reads continue");
-        assert_eq!(read.item.map(|it| it.value), Some(value(2, 10)));
-        let ask = |arguments: &[&str]| {
-            let run = cluster.client(CLIENT).args(arguments).output();
-            let run = run.expect("the binary runs");
-            let printed = [run.stdout, run.stderr].concat();
-            (run.status.code(), String::from_utf8_lossy(&printed).into_owned())
-        };
+        assert_eq!(stored_value(&session, key(2)), Some(noise(2, 10)), "reads continue");
         wait::until("a refusal that names the server", RECOVERY_TIMEOUT, || {
             disk.take(96);
             round += 1;
-            let (code, printed) = ask(&["put", &format!("other-{round}"), "value"]);
-            let refused = code == Some(5) && printed.contains("server 2 is full");
-            refused.then_some(()).ok_or_else(|| format!("{code:?}: {printed}"))
+            let put = cluster.run(CLIENT, &["put", &format!("other-{round}"), "value"]);
+            let refused = put.code == Some(5) && put.text().contains("server 2 is full");
+            refused.then_some(()).ok_or_else(|| format!("{put:?}"))
         });
-        wait::until("a full disk in the status", RECOVERY_TIMEOUT, || {
+        wait::until_contains("disk, FULL", || {
             disk.take(96);
-            let (_, printed) = ask(&["status"]);
-            printed.contains("disk, FULL").then_some(()).ok_or(printed)
+            cluster.run(CLIENT, &["status"]).text()
         });
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
@@ -178,19 +172,12 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
 #[test]
 fn a_burst_of_large_writes_leaves_the_reserve() {
     isolated(|| {
-        run("ip", "link set lo up");
-        let settings = vec!["suspect = \"2s\"".to_owned(), "grace = \"2s\"".to_owned()];
-        let plan = ClusterSpec { spawn: false, servers: 2, settings, ..ClusterSpec::default() };
-        let mut cluster = TestCluster::create(&plan);
-        let mut disk = Disk::mount(&cluster.config().servers()[1].state, "200m");
-        cluster.start_all().expect("the binary starts");
-        let client = client(&cluster);
-        until_healthy(&client);
+        let (cluster, mut disk, client) = start("200m", &["suspect = \"2s\"", "grace = \"2s\""]);
         disk.take(86);
         until_level(&client, |level| level == SpaceLevel::Soft);
 
         let (session, large) =
-            (client.session().with_timeout(RECOVERY_TIMEOUT), value(1, 1_000_000));
+            (client.session().with_timeout(RECOVERY_TIMEOUT), noise(1, 1_000_000));
         let puts = (0..60).map(|number| session.put(key(number), large.clone()));
         for result in block_on(futures_util::future::join_all(puts)) {
             match result {
@@ -202,7 +189,7 @@ fn a_burst_of_large_writes_leaves_the_reserve() {
         let found = rustix::fs::statvfs(&disk.at).expect("the small disk is mounted");
         let free_per_mille = found.f_bfree * 1_000 / found.f_blocks;
         assert!(free_per_mille >= 10, "{free_per_mille} thousandths of the disk are free");
-        let log = log_of_small(&cluster);
+        let log = cluster.log("server-2");
         assert!(
             !log.contains("the disk is full") && !log.contains("checkpoint postponed"),
             "{log}"
@@ -216,12 +203,10 @@ fn a_completely_full_disk_loses_no_write() {
     isolated(|| {
         let (mut cluster, mut disk, client, session) = filled("320m");
         let before = epochs(&client);
-        let mut load = Load::new();
-        load.join(&client, "a", 2);
-        until_progress(&load, 100);
+        let load = start_load(&client, 2, 100);
         // Overwrites of small values are accepted until the log's space is used up.
         let put_small_values = |session: &Session| {
-            let put = |seed| Operation::Put { key: value(seed, 1_000), value: value(seed, 1_000) };
+            let put = |seed| Operation::Put { key: noise(seed, 1_000), value: noise(seed, 1_000) };
             block_on(session.batch(Vec::from_iter((0..128).map(put)))).iter().all(Result::is_ok)
         };
         assert!(put_small_values(&session));
@@ -231,7 +216,7 @@ fn a_completely_full_disk_loses_no_write() {
         wait::until("a log without space for its next file", RECOVERY_TIMEOUT, || {
             let _ = overwrite();
             disk.take(100);
-            let stalls = log_of_small(&cluster).contains("the disk is full: writes are blocked");
+            let stalls = cluster.log("server-2").contains("the disk is full: writes are blocked");
             stalls.then_some(()).ok_or_else(|| "writes go on".to_owned())
         });
         let read = block_on(session.get(key(KEYS - 1))).expect("reads continue");
@@ -244,18 +229,17 @@ fn a_completely_full_disk_loses_no_write() {
                 return Err("writes are blocked".to_owned());
             }
             disk.take(100);
-            let put_off = log_of_small(&cluster).contains("checkpoint postponed");
+            let put_off = cluster.log("server-2").contains("checkpoint postponed");
             put_off.then_some(()).ok_or_else(|| format!("{} bytes are foreign", disk.taken))
         });
         assert_eq!(epochs(&client), before, "a full server is not a failed one");
         // A new process finds the reserved space.
         let previous = incarnations(&client);
         disk.take(100);
-        cluster.kill(Role::Server(SMALL)).expect("a running server");
-        cluster.start_server(SMALL).expect("the binary starts");
+        cluster.crash_and_restart(SMALL);
         // If a failover precedes the restart, the server regains its replicas only with free space.
         wait::until("the new process, and no closed key set", RECOVERY_TIMEOUT, || {
-            let status = block_on(status::fetch(&client)).map_err(|error| error.to_string())?;
+            let status = fetch_status(&client)?;
             let is_back =
                 status.servers.iter().any(|it| !previous.contains(&(it.process, it.incarnation)));
             let is_open = status.sets.iter().all(|it| it.open);
@@ -267,7 +251,7 @@ fn a_completely_full_disk_loses_no_write() {
         });
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
-            let stored = block_on(session.put(key(KEYS), value(KEYS, VALUE_BYTES)));
+            let stored = block_on(session.put(key(KEYS), noise(KEYS, VALUE_BYTES)));
             stored.map_err(|error| error.to_string())
         });
         until_healthy(&client);
@@ -276,14 +260,9 @@ fn a_completely_full_disk_loses_no_write() {
         for server in [1, 2] {
             cluster.kill(Role::Server(ServerId(server))).expect("a running server");
         }
-        cluster.start_server(ServerId(1)).expect("the binary starts");
-        cluster.start_server(SMALL).expect("the binary starts");
+        cluster.start_each_server([1, 2]);
         until_healthy(&client);
-        for number in 0..KEYS {
-            let read = block_on(session.get(key(number))).expect("a read");
-            let found = read.item.map(|it| it.value).unwrap_or_default();
-            assert!(found == value(number, VALUE_BYTES), "key {number} has {} bytes", found.len());
-        }
+        assert_large_values(&session, KEYS);
         load.finish(&client).expect("no guarantee is violated");
     });
 }
@@ -298,8 +277,7 @@ fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
         disk.resize("28m");
         cluster.start_server(SMALL).expect("the binary starts");
         until_level(&client, |level| level == SpaceLevel::Hard);
-        let read = block_on(session.get(key(0))).expect("reads continue");
-        assert_eq!(read.item.map(|it| it.value), Some(value(0, VALUE_BYTES)));
+        assert_eq!(stored_value(&session, key(0)), Some(noise(0, VALUE_BYTES)), "reads continue");
         assert!(!status::is_healthy(&block_on(status::fetch(&client)).expect("a status")));
         disk.resize("320m");
         until_healthy(&client);
@@ -308,34 +286,19 @@ fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
             let read = wait::until("the copy, as the only one", RECOVERY_TIMEOUT, || {
                 block_on(session.get(key(number))).map_err(|error| error.to_string())
             });
-            assert_eq!(read.item.map(|it| it.value), Some(value(number, VALUE_BYTES)));
+            assert_eq!(read.item.map(|it| it.value), Some(noise(number, VALUE_BYTES)));
         }
     });
 }
 
 #[test]
 fn deletes_alone_free_enough_space() {
-    let of_servers = vec![(SMALL.0, "disk_capacity = \"64MiB\"".to_owned())];
-    let plan = ClusterSpec {
-        spawn: false,
-        servers: 2,
-        server_settings: of_servers,
-        ..ClusterSpec::default()
-    };
-    let cluster = TestCluster::start(&plan);
+    let server_settings = vec![(SMALL.0, "disk_capacity = \"64MiB\"".to_owned())];
+    let cluster = TestCluster::start(&ClusterSpec { server_settings, ..unspawned(2, 16, &[]) });
     let client = client(&cluster);
     let before = incarnations(&client);
     let session = client.session().with_timeout(SOON);
-    let full = (0..4_000).find(|&number| {
-        match block_on(session.put(key(number), value(number, VALUE_BYTES))) {
-            Ok(_) => false,
-            Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { server }), .. }) => {
-                assert_eq!(server, SMALL);
-                true
-            }
-            Err(other) => panic!("{other}"),
-        }
-    });
+    let full = (0..4_000).find(|&number| is_large_refused(&session, number));
     let stored = full.expect("a server with a capacity fills up");
     // A few values remain, in addition to the log and its reserve.
     let kept = 40;
@@ -350,8 +313,5 @@ fn deletes_alone_free_enough_space() {
     until_level(&client, |level| level < SpaceLevel::Soft);
     // Epochs may grow: on a shared disk a sync may take longer than the limit for a stalled disk.
     assert_eq!(incarnations(&client), before, "no server had to start again");
-    for number in 0..kept {
-        let read = block_on(session.get(key(number))).expect("a read");
-        assert_eq!(read.item.map(|it| it.value), Some(value(number, VALUE_BYTES)));
-    }
+    assert_large_values(&session, kept);
 }

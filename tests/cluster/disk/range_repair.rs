@@ -10,11 +10,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use tandem::client::{ErrorKind, Operation, Session, block_on};
-use tandem_local::{ClusterSpec, Role, status};
+use tandem_local::Role;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, preload, until_healthy, wait,
+    RECOVERY_TIMEOUT, TestCluster, fetch_status, preload, run_batch, stored_value, unspawned,
+    until_healthy, wait,
 };
 
 const SERVERS: [ServerId; 2] = [ServerId(1), ServerId(2)];
@@ -28,30 +29,18 @@ fn value(number: usize) -> String {
     format!("value of {number};").repeat(80)
 }
 
-/// The tables of `server` that have the value of this key, each with the value's offset.
-fn find_all(cluster: &TestCluster, server: ServerId, number: usize) -> Vec<(PathBuf, usize)> {
-    let tables = format!("state/server-{}/worker-0/store/keyspaces/1/tables", server.0);
-    let tables = std::fs::read_dir(cluster.directory().join(tables)).into_iter().flatten();
-    let text = value(number);
-    let find_in = |path: PathBuf| {
-        let bytes = std::fs::read(&path).ok()?;
-        Some((path, bytes.windows(text.len()).position(|it| it == text.as_bytes())?))
-    };
-    tables.flatten().filter_map(|entry| find_in(entry.path())).collect()
-}
-
-/// The only such table. During a compaction, two tables have the key.
+/// The only table with the value of this key. During a compaction, two tables have it.
 fn find(
     cluster: &TestCluster,
     server: ServerId,
     number: usize,
 ) -> Result<(PathBuf, usize), String> {
-    let mut found = find_all(cluster, server, number);
+    let mut found = cluster.tables_with(server.0, &value(number));
     if found.len() == 1 { Ok(found.remove(0)) } else { Err(format!("found in {found:?}")) }
 }
 
 fn flip_bit(cluster: &TestCluster, server: ServerId, number: usize) {
-    let tables = find_all(cluster, server, number);
+    let tables = cluster.tables_with(server.0, &value(number));
     assert!(!tables.is_empty(), "no table has the key");
     for (table, at) in tables {
         let mut bytes = std::fs::read(&table).expect("a table");
@@ -62,19 +51,14 @@ fn flip_bit(cluster: &TestCluster, server: ServerId, number: usize) {
 
 fn assert_all_readable(session: &Session) {
     for number in 0..KEYS {
-        let found = block_on(session.get(key(number))).expect("the key has an intact copy").item;
-        assert_eq!(found.map(|it| it.value), Some(value(number).into()), "{}", key(number));
+        assert_eq!(stored_value(session, key(number)), Some(value(number).into()), "key {number}");
     }
 }
 
 #[test]
 fn different_damage_on_both_replicas_loses_nothing() {
-    let settings = vec!["checkpoint_log = \"16KiB\"".to_owned()];
-    let plan =
-        ClusterSpec { servers: 2, key_sets: 1, spawn: false, settings, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let plan = unspawned(2, 1, &["checkpoint_log = \"16KiB\""]);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let session = client.session();
     for number in 0..KEYS {
         block_on(session.put(key(number), value(number))).expect("the write succeeds");
@@ -101,11 +85,7 @@ fn different_damage_on_both_replicas_loses_nothing() {
 
     // The secondary finds its damage when it measures its size.
     for server in SERVERS {
-        let log = cluster.directory().join(format!("logs/server-{}.log", server.0));
-        wait::until("the repair", RECOVERY_TIMEOUT, || {
-            let log = std::fs::read_to_string(&log).expect("the server's log");
-            if log.contains("repaired a range of keys") { Ok(()) } else { Err(log) }
-        });
+        cluster.until_logged(&format!("server-{}", server.0), &["repaired a range of keys"]);
     }
     for server in SERVERS {
         assert!(!cluster.has_exited(Role::Server(server)));
@@ -119,18 +99,14 @@ fn different_damage_on_both_replicas_loses_nothing() {
 #[test]
 fn a_replica_that_has_missed_many_writes_repairs_the_members() {
     for servers in [2, 3] {
-        let settings = ["checkpoint_log = \"16KiB\"", "replace_after = \"1s\""].map(str::to_owned);
-        let (settings, spawn) = (settings.to_vec(), false);
-        let plan = ClusterSpec { servers, key_sets: 1, spawn, settings, ..ClusterSpec::default() };
-        let mut cluster = TestCluster::start(&plan);
-        let client = client(&cluster);
-        until_healthy(&client);
+        let plan = unspawned(servers, 1, &["checkpoint_log = \"16KiB\"", "replace_after = \"1s\""]);
+        let (mut cluster, client) = TestCluster::start_with_client(&plan);
         let session = client.session();
         for number in 0..KEYS {
             block_on(session.put(key(number), value(number))).expect("the write succeeds");
         }
         let members = || {
-            let status = block_on(status::fetch(&client)).map_err(|it| format!("{it:#}"))?;
+            let status = fetch_status(&client)?;
             let members = status.sets[0].configuration.iter().flat_map(|it| it.members());
             Ok::<_, String>(Vec::from_iter(members.map(|it| it.server)))
         };
@@ -145,9 +121,7 @@ fn a_replica_that_has_missed_many_writes_repairs_the_members() {
         let missed = |number| format!("missed-{number:0400}");
         let puts =
             (0..1_500).map(|it| Operation::Put { key: missed(it).into(), value: "v".into() });
-        for written in block_on(session.batch(puts.collect::<Vec<_>>())) {
-            written.expect("the write succeeds");
-        }
+        run_batch(&session, puts.collect());
         wait::until("a checkpoint", RECOVERY_TIMEOUT, || find(&cluster, damaged, KEYS / 2));
         cluster.kill(Role::Server(damaged)).expect("the server ends");
         flip_bit(&cluster, damaged, 5);

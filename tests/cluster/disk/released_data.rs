@@ -16,9 +16,12 @@ use tandem_local::resp::OwnedFrame;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
+use crate::cluster::backup::archive::{archiving_until, stop_cleanly, verified_ranges};
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    TestCluster, client, one_server, path_text, served, small_cluster, unspawned, until_healthy,
+    wait,
+};
 
 const D42ED80_SETTINGS: &[&str] = &["checkpoint_log = \"256KiB\"", "hash_tags = true"];
 
@@ -62,18 +65,14 @@ fn scan(cluster: &TestCluster) -> Vec<Value> {
 /// Starts server 3 only after the others serve.
 fn start_with_a_server_down(cluster: &mut TestCluster) {
     cluster.start_meta().expect("the binary starts");
-    for server in [1, 2] {
-        cluster.start_server(ServerId(server)).expect("the binary starts");
-    }
-    output(cluster.client(CLIENT).args(["--timeout", "2m", "count", ""]));
+    cluster.start_each_server([1, 2]);
+    cluster.run_ok(CLIENT, &["--timeout", "2m", "count", ""]);
     cluster.start_server(ServerId(3)).expect("the binary starts");
 }
 
 /// Starts a cluster on the state of `version`, and verifies the version's backup.
 fn open(version: &str, settings: &[&str]) -> TestCluster {
-    let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let plan =
-        ClusterSpec { name: "kept".to_owned(), settings, spawn: false, ..ClusterSpec::default() };
+    let plan = ClusterSpec { name: "kept".to_owned(), ..unspawned(3, 16, settings) };
     let mut cluster = TestCluster::create(&plan);
     let directory = cluster.directory().to_owned();
     unpack(version, &directory, &["state", "backup"]);
@@ -94,7 +93,7 @@ fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
 fn ttl_days(cluster: &TestCluster, keys: &[&str]) -> Vec<Option<u64>> {
     let session = client(cluster).session();
     let days = |key: &&str| {
-        let stat = block_on(session.stat(key.to_string())).expect("the cluster serves");
+        let stat = served(session.stat(key.to_string()));
         stat.expires_in.map(|it| it.as_secs() / 86_400)
     };
     keys.iter().map(days).collect()
@@ -112,29 +111,26 @@ fn write_and_verify(cluster: &mut TestCluster, expiring: &[&str]) {
     let mut transaction = session.transaction();
     for number in 0..200 {
         let put = transaction.put(format!("~new/{number}"), "1", Ttl::Milliseconds(3_600_000));
-        block_on(put).expect("the cluster serves");
+        served(put);
     }
-    let commit = block_on(transaction.commit()).expect("the cluster serves");
+    let commit = served(transaction.commit());
     assert!(matches!(commit, Commit::Done { .. }), "{commit:?}");
 
     cluster.kill_all().expect("the processes run");
-    cluster.start_all().expect("the binary starts");
-    until_healthy(&client(cluster));
+    cluster.start_until_healthy();
     let is_new = |it: &Value| it["key"].as_str().is_some_and(|key| key.starts_with("~new/"));
     let (new, old): (Vec<Value>, Vec<Value>) = scan(cluster).into_iter().partition(is_new);
     assert_same(&old, &keys);
     assert_eq!(new.len(), 200);
     for (after, before) in ttl_days(cluster, expiring).into_iter().zip(before) {
-        assert!(
-            after.zip(before).is_some_and(|(it, before)| before.abs_diff(it) <= 1),
-            "{after:?}"
-        );
+        let is_kept = after.zip(before).is_some_and(|(after, before)| before.abs_diff(after) <= 1);
+        assert!(is_kept, "{after:?}");
     }
 }
 
 /// Restores `source` into an empty cluster, and compares its keys and values with `expected`.
 fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
-    let target = small_cluster();
+    let target = small_cluster(4);
     output(target.client(ADMIN).args(["admin", "restore"]).arg(source).args(options));
     let content = |records: &[Value]| -> Vec<Value> {
         records.iter().map(|it| json!([it["key"], it["value"]])).collect()
@@ -142,10 +138,7 @@ fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
     assert_same(&content(&scan(&target)), &content(expected));
     let session = client(&target).session();
     for key in ["year/1", "lease/worker", "leased/a"] {
-        assert!(
-            block_on(session.measure(key)).expect("the cluster serves").expires_in.is_some(),
-            "{key}"
-        );
+        assert!(served(session.measure(key)).expires_in.is_some(), "{key}");
     }
 }
 
@@ -163,11 +156,11 @@ fn state_stored_by_d42ed80_takes_new_writes_without_loss() {
     let mut cluster = open_and_verify("d42ed80", D42ED80_SETTINGS);
     write_and_verify(&mut cluster, &["year/1", "lease/worker", "leased/a", "leased/b"]);
     let session = client(&cluster).session();
-    let lease = block_on(session.lease("worker")).expect("the cluster serves");
+    let lease = served(session.lease("worker"));
     let mut lease = lease.expect("the lease exists");
     assert!(lease.keys().eq(["leased/a", "leased/b"]));
-    assert!(block_on(lease.keep_alive()).expect("the cluster serves"));
-    block_on(lease.revoke()).expect("the cluster serves");
+    assert!(served(lease.keep_alive()));
+    served(lease.revoke());
     assert!(output(cluster.client(CLIENT).args(["scan", "lease"])).is_empty());
 }
 
@@ -188,13 +181,9 @@ fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     let archive = cluster.directory().join("archive");
     // A segment of format 1 has no room for system rows, so a new one starts.
     let archiver = archiving_until(&cluster, &archive, "000002");
-    let verify = || {
-        let mut command = cluster.client(ADMIN);
-        json_lines(&output(command.args(["admin", "verify-backup", "-o", "json"]).arg(&archive)))
-    };
-    output(cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
-    let (code, log) = stop(archiver);
-    assert_eq!(code, Some(0), "{log}");
+    let verify = || verified_ranges(&cluster, &archive);
+    cluster.run_ok(CLIENT, &["put", "after the upgrade", "1"]);
+    stop_cleanly(archiver);
     let [old, new] = &verify()[..] else { panic!("two ranges") };
     assert_eq!(old["from"], "2026-12-26T06:08:32.146Z");
     assert_eq!((&old["changes"], &old["to"]), (&json!(891), &json!(LAST_MOMENT)));
@@ -207,13 +196,9 @@ fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
 fn export(cluster: &TestCluster) -> Vec<Value> {
     const FIELDS: [&str; 9] =
         ["key", "key_hex", "value", "value_hex", "type", "elements", "part", "more", "revision"];
-    let mut records = json_lines(&output(cluster.client(CLIENT).args([
-        "--timeout",
-        "60s",
-        "export",
-        "-o",
-        "json",
-    ])));
+    let mut records = json_lines(
+        cluster.run_ok(CLIENT, &["--timeout", "60s", "export", "-o", "json"]).as_bytes(),
+    );
     let objects = records.iter_mut().filter_map(Value::as_object_mut);
     objects.for_each(|it| it.retain(|field, _| FIELDS.contains(&field.as_str())));
     records
@@ -245,12 +230,12 @@ fn content(parts: Vec<Value>) -> Vec<Value> {
 /// The keys with a TTL have it, and the lease has its key.
 fn assert_expirations_of_43ec37f3(cluster: &TestCluster) {
     assert!(ttl_days(cluster, &["ttl:0", "ttl:16"]).iter().all(|it| it > &Some(365)));
-    let lease = block_on(client(cluster).session().lease("worker")).expect("the cluster serves");
+    let lease = served(client(cluster).session().lease("worker"));
     assert!(lease.expect("the lease exists").keys().eq(["svc/1"]));
 }
 
 fn assert_restores_43ec37f3(source: &Path, options: &[&str], expected: Vec<Value>) {
-    let target = small_cluster();
+    let target = small_cluster(4);
     output(target.client(ADMIN).args(["admin", "restore"]).arg(source).args(options));
     assert_same(&content(export(&target)), &content(expected));
     assert_expirations_of_43ec37f3(&target);
@@ -272,10 +257,7 @@ fn state_stored_by_43ec37f3_opens_without_loss_and_its_archive_continues() {
     assert_expirations_of_43ec37f3(&cluster);
     unpack("43ec37f3", cluster.directory(), &["archive"]);
     let archive = cluster.directory().join("archive");
-    let verify = || {
-        let mut command = cluster.client(ADMIN);
-        json_lines(&output(command.args(["admin", "verify-backup", "-o", "json"]).arg(&archive)))
-    };
+    let verify = || verified_ranges(&cluster, &archive);
     let before = verify().remove(0);
     // Nothing was written since its last checkpoint, so the segment continues without a gap.
     let archiver = archiving_until(&cluster, &archive, "000001");
@@ -283,9 +265,8 @@ fn state_stored_by_43ec37f3_opens_without_loss_and_its_archive_continues() {
         let ranges = verify();
         if ranges[0]["to"] != before["to"] { Ok(()) } else { Err(format!("{ranges:?}")) }
     });
-    output(cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
-    let (code, log) = stop(archiver);
-    assert_eq!(code, Some(0), "{log}");
+    cluster.run_ok(CLIENT, &["put", "after the upgrade", "1"]);
+    stop_cleanly(archiver);
     let ranges = verify();
     assert_eq!((ranges.len(), &ranges[0]["from"]), (1, &before["from"]));
     assert_restores_43ec37f3(&archive, &[], export(&cluster));
@@ -307,7 +288,7 @@ fn assert_has_86ef5544(cluster: &TestCluster, normalize: fn(Vec<Value>) -> Vec<V
     let mut export = cluster.client(CLIENT);
     let found = json_lines(&output(export.args(["--timeout", "120s", "export", "-o", "json"])));
     assert_same(&without_time(found), &without_time(expected("86ef5544")));
-    let lease = block_on(client(cluster).session().lease("worker")).expect("the cluster serves");
+    let lease = served(client(cluster).session().lease("worker"));
     assert!(lease.expect("the lease exists").keys().eq(["svc/1"]));
     let sidecar = Sidecar::start(cluster, &["--timeout", "60s"]);
     assert_eq!(sidecar.connect().ask(&["FCALL", "twice", "0", "21"]), OwnedFrame::Integer(42));
@@ -319,9 +300,7 @@ fn state_stored_by_86ef5544_opens_without_loss() {
                  [access]\napp = { write = [''], stored = '1GiB' }\n\
                  [[cache]]\nprefix = 'page:'\nsize = '100MiB'";
     let settings = [D42ED80_SETTINGS, &[LIMITS_OF_86EF5544, rules]].concat();
-    let settings = settings.into_iter().map(str::to_owned).collect();
-    let name = "kept".to_owned();
-    let plan = ClusterSpec { name, settings, spawn: false, standbys: 2, ..ClusterSpec::default() };
+    let plan = ClusterSpec { name: "kept".to_owned(), standbys: 2, ..unspawned(3, 16, &settings) };
     let mut cluster = TestCluster::create(&plan);
     unpack("86ef5544", cluster.directory(), &["state"]);
     cluster.start_all().expect("the binary starts");
@@ -334,17 +313,12 @@ fn state_stored_by_86ef5544_opens_without_loss() {
 
 fn assert_restores_86ef5544(source: &str) {
     let settings = vec![LIMITS_OF_86EF5544.to_owned()];
-    let plan =
-        ClusterSpec { servers: 1, replicas: 1, key_sets: 4, settings, ..ClusterSpec::default() };
+    let plan = ClusterSpec { settings, ..one_server(4) };
     let target = TestCluster::start(&plan);
     unpack("86ef5544", target.directory(), &[source]);
     until_healthy(&client(&target));
-    let mut restore = target.client(ADMIN);
-    output(
-        restore
-            .args(["--timeout", "120s", "admin", "restore"])
-            .arg(target.directory().join(source)),
-    );
+    let source = target.directory().join(source);
+    target.run_ok(ADMIN, &["--timeout", "120s", "admin", "restore", path_text(&source)]);
     assert_has_86ef5544(&target, content);
 }
 

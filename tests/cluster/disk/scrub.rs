@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::Value;
@@ -19,7 +18,10 @@ use tandem_protocol::types::ServerId;
 use crate::cluster::harness::background::Background;
 use crate::cluster::harness::metrics::{self, metric};
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    BINARY, RECOVERY_TIMEOUT, TestCluster, client, path_text, run_batch, unspawned, until_healthy,
+    wait,
+};
 
 const KEYS: usize = 200;
 const VICTIM: &str = "key-100";
@@ -29,8 +31,7 @@ const IN_VICTIM: &str = "QWERTYUIOP";
 const IN_LIST: &str = "ASDFGHJKLZ";
 
 fn plan(setting: &str) -> ClusterSpec {
-    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned(), setting.to_owned()];
-    ClusterSpec { servers: 2, key_sets: 1, spawn: false, settings, ..ClusterSpec::default() }
+    unspawned(2, 1, &["checkpoint_log = \"1MiB\"", setting])
 }
 
 /// About 400 bytes that do not compress.
@@ -53,8 +54,7 @@ fn put_keys(session: &Session) {
         let value = noise(number) + if key == VICTIM { IN_VICTIM } else { "" };
         Operation::Put { key: key.into(), value: value.into() }
     };
-    let puts = block_on(session.batch((0..KEYS).map(put).collect::<Vec<_>>()));
-    assert!(puts.iter().all(Result::is_ok), "{puts:?}");
+    run_batch(session, (0..KEYS).map(put).collect());
 }
 
 fn until_in_tables(cluster: &TestCluster, session: &Session) {
@@ -62,25 +62,15 @@ fn until_in_tables(cluster: &TestCluster, session: &Session) {
     for marker in ["MNBVCX", "POLKIJ"] {
         wait::until("a checkpoint", RECOVERY_TIMEOUT, || {
             block_on(session.put("zz", marker.repeat(40_000))).expect("it is stored");
-            let is_stored = [1, 2].iter().all(|server| !find(cluster, *server, marker).is_empty());
+            let is_stored =
+                [1, 2].iter().all(|server| !cluster.tables_with(*server, marker).is_empty());
             is_stored.then_some(()).ok_or_else(|| format!("{marker} is in no table"))
         });
     }
 }
 
-/// The tables of a server that contain `marker`, with its offset.
-fn find(cluster: &TestCluster, server: u16, marker: &str) -> Vec<(PathBuf, usize)> {
-    let tables = format!("state/server-{server}/worker-0/store/keyspaces/1/tables");
-    let files = std::fs::read_dir(cluster.directory().join(tables)).into_iter().flatten().flatten();
-    let search = |path: PathBuf| {
-        let content = std::fs::read(&path).ok()?;
-        Some((path, content.windows(marker.len()).position(|it| it == marker.as_bytes())?))
-    };
-    files.map(|file| file.path()).filter_map(search).collect()
-}
-
 fn flip_bit(cluster: &TestCluster, server: u16, marker: &str) {
-    for (path, at) in find(cluster, server, marker) {
+    for (path, at) in cluster.tables_with(server, marker) {
         // A compaction may have removed the table.
         if let Ok(file) = File::options().write(true).open(path) {
             file.write_all_at(&[marker.as_bytes()[0] ^ 1], at as u64).expect("it is writable");
@@ -144,34 +134,27 @@ fn a_scrub_repairs_one_replica_and_is_remembered() {
 fn the_in_memory_engine_is_scrubbed_periodically() {
     let plan =
         ClusterSpec { durable: false, workers: 2, key_sets: 4, ..plan("scrub_interval = \"1s\"") };
-    let cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let cluster = TestCluster::start_healthy(&plan);
     let first = until_status(&cluster, "a scrub", |status| status["last_scrub"].is_string());
     until_status(&cluster, "another scrub", |it| it["last_scrub"] != first["last_scrub"]);
 }
 
 #[test]
 fn the_status_does_not_wait_for_a_running_server_that_has_lost_writes() {
-    let mut cluster = TestCluster::start(&plan(""));
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan(""));
     run(&cluster, CLIENT, "put key value", 0);
     cluster.kill_all().expect("all are killed");
     std::fs::remove_dir_all(cluster.directory().join("state/server-1/worker-0"))
         .expect("it exists");
     cluster.start_meta().expect("it starts");
     cluster.start_server(ServerId(1)).expect("it starts");
-    wait::until("the cause of the outage", RECOVERY_TIMEOUT, || {
-        let output = cluster.client(ADMIN).arg("status").output().expect("the binary runs");
-        let status = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = "server 1: 1 key set unavailable until another replica returns";
-        status.contains(line).then_some(()).ok_or(status)
-    });
+    let line = "server 1: 1 key set unavailable until another replica returns";
+    wait::until_contains(line, || cluster.run(ADMIN, &["status"]).stdout);
 }
 
 #[test]
 fn damage_that_a_start_finds_in_the_log_counts_as_a_repair() {
-    let mut cluster = TestCluster::start(&plan(""));
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan(""));
     run(&cluster, CLIENT, "put key value", 0);
     cluster.kill_all().expect("all are killed");
     let logs = std::fs::read_dir(cluster.directory().join("state/server-1/worker-0/log"));
@@ -189,8 +172,7 @@ fn damage_that_a_start_finds_in_the_log_counts_as_a_repair() {
 
 #[test]
 fn a_scrub_without_a_server_is_incomplete() {
-    let mut cluster = TestCluster::start(&plan(""));
-    until_healthy(&client(&cluster));
+    let mut cluster = TestCluster::start_healthy(&plan(""));
     cluster.kill(Role::Server(ServerId(2))).expect("it is killed");
     until_status(&cluster, "the removal of the server", |status| {
         ["primary_of", "secondary_of"].iter().all(|field| status["servers"][1][field] == 0)
@@ -205,16 +187,13 @@ fn damage_every_replica(cluster: &mut TestCluster) {
         flip_bit(cluster, server, IN_VICTIM);
         flip_bit(cluster, server, IN_LIST);
     }
-    cluster.start_all().expect("all start");
-    until_healthy(&client(cluster));
+    cluster.start_until_healthy();
     assert!(run(cluster, ADMIN, "admin scrub", 7).contains("DAMAGED on every replica"));
 }
 
 #[test]
 fn the_recovery_steps_restore_only_the_damaged_keys() {
-    let mut cluster = TestCluster::start(&plan(""));
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan(""));
     fill(&cluster, &client.session());
     run(&cluster, ADMIN, "admin backup earlier", 0);
     run(&cluster, CLIENT, "put key-000 newer", 0);
@@ -303,10 +282,7 @@ fn check_sidecar(cluster: &TestCluster) {
         assert!(failed.starts_with("Error(\"ERR ") && failed.contains("damaged"), "{failed}");
     }
     assert_eq!(replies[6], "Integer(3)");
-    wait::until("an estimate of the keys", RECOVERY_TIMEOUT, || {
-        let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "keyspace"])).into_owned();
-        info.contains("db0:keys=").then_some(()).ok_or(info)
-    });
+    wait::until_contains("db0:keys=", || redis.ask_text(&["INFO", "keyspace"]));
     redis.send(&["SYNC"]);
     let mut lines = BufReader::new(redis.stream()).lines().map_while(Result::ok);
     let reply = lines.find(|line| !line.is_empty()).expect("the sidecar replies");
@@ -340,10 +316,8 @@ fn check_last_copies(cluster: &TestCluster) {
     });
     let failure = run(cluster, ADMIN, &format!("export --to redis://{address} --replace"), 5);
     assert!(failure.contains("--replace could delete their last copy"), "{failure}");
-    let cutover = cluster.client(ADMIN).args(["cutover", &format!("redis://{address}")]).output();
-    let cutover = cutover.expect("the binary runs");
-    let failure = String::from_utf8_lossy(&cutover.stderr);
-    assert!(!cutover.status.success() && failure.contains("keys are damaged"), "{failure}");
+    let cutover = cluster.run(ADMIN, &["cutover", &format!("redis://{address}")]);
+    assert!(!cutover.is_success() && cutover.stderr.contains("keys are damaged"), "{cutover:?}");
 }
 
 fn check_archiver(cluster: &TestCluster) {
@@ -351,12 +325,9 @@ fn check_archiver(cluster: &TestCluster) {
     let mut archiver =
         Background::start(cluster.client(ADMIN).args(["admin", "archive"]).arg(&archive));
     archiver.stderr.until("the base backup is incomplete");
-    wait::until("a recovery point", RECOVERY_TIMEOUT, || {
-        let output = cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(&archive).output();
-        let output = output.expect("the binary runs");
-        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(5), "{errors}");
-        errors.contains("omits the key list").then_some(()).ok_or(errors)
+    let verify = ["admin", "verify-backup", path_text(&archive)];
+    wait::until_contains("omits the key list", || {
+        cluster.run(ADMIN, &verify).assert_code(5).stderr
     });
 }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::json;
 use tandem::client::block_on;
 use tandem_disk::durable::files;
 use tandem_local::{CLIENT, ClusterSpec, Role};
@@ -17,17 +17,12 @@ use tandem_protocol::types::ServerId;
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, metrics, until_healthy, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, metrics, unspawned, until_healthy, wait,
 };
 
 fn until_size(cluster: &TestCluster, keys: u64, bytes: u64) {
     let expected = json!({ "keys": keys, "bytes": bytes, "key_sets_unknown": 0 });
-    wait::until("the size in the status", RECOVERY_TIMEOUT, || {
-        let run = cluster.client(CLIENT).args(["status", "-o", "json"]).output();
-        let status: Value = serde_json::from_slice(&run.expect("the binary runs").stdout)
-            .map_err(|error| error.to_string())?;
-        (status["data"] == expected).then_some(()).ok_or_else(|| status["data"].to_string())
-    });
+    cluster.until_json_status(CLIENT, "the size", |status| status["data"] == expected);
 }
 
 /// The row that records a key set's storage format. The first write with a TTL creates it.
@@ -49,8 +44,7 @@ fn write_delete_and_expire(cluster: &TestCluster) {
     for key in 30..39 {
         block_on(session.delete(format!("key {key:02}"))).expect("a delete");
     }
-    let put = cluster.client(CLIENT).args(["put", "key 39", "v", "--ttl", "100ms"]).output();
-    assert!(put.expect("the binary runs").status.success());
+    cluster.run_ok(CLIENT, &["put", "key 39", "v", "--ttl", "100ms"]);
     until_size(cluster, 30, BYTES);
 }
 
@@ -69,9 +63,7 @@ fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
 
 #[test]
 fn the_durable_engine_recounts_its_store_after_a_restart() {
-    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan = ClusterSpec { spawn: false, servers: 2, key_sets: 4, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&ClusterSpec { settings, ..plan });
+    let mut cluster = TestCluster::start(&unspawned(2, 4, &["checkpoint_log = \"1MiB\""]));
     write_delete_and_expire(&cluster);
     // Enough for several checkpoints, so that the restart finds most keys in the store alone.
     let (client, value) = (client(&cluster), Bytes::from(vec![7; 99_995]));
@@ -88,9 +80,8 @@ fn the_durable_engine_recounts_its_store_after_a_restart() {
 fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
     isolated(|| {
         run("ip", "link set lo up");
-        let settings = ["replace_after = \"1s\"", "checkpoint_log = \"1MiB\""].map(str::to_owned);
-        let plan = ClusterSpec { spawn: false, servers: 3, key_sets: 1, ..ClusterSpec::default() };
-        let mut cluster = TestCluster::create(&ClusterSpec { settings: settings.into(), ..plan });
+        let plan = unspawned(3, 1, &["replace_after = \"1s\"", "checkpoint_log = \"1MiB\""]);
+        let mut cluster = TestCluster::create(&plan);
         let state = &cluster.config().servers()[0].state;
         let mut disk = Disk::mount(state.parent().expect("the directory of all states"), "256m");
         disk.take(55);
@@ -113,14 +104,11 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
 fn deleted_data_leaves_the_disk_without_further_writes() {
     isolated(|| {
         run("ip", "link set lo up");
-        let settings = vec!["checkpoint_log = \"4MiB\"".to_owned()];
-        let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
-        let mut cluster = TestCluster::create(&ClusterSpec { settings, spawn: false, ..plan });
+        let plan = unspawned(1, 4, &["checkpoint_log = \"4MiB\""]);
+        let mut cluster = TestCluster::create(&ClusterSpec { replicas: 1, ..plan });
         let state = cluster.config().servers()[0].state.clone();
         let mut disk = Disk::mount(&state, "320m");
-        cluster.start_all().expect("the binary starts");
-        let client = client(&cluster);
-        until_healthy(&client);
+        let client = cluster.start_until_healthy();
         let session = client.session().with_timeout(RECOVERY_TIMEOUT);
         let store = state.join("worker-0/store");
         let until_stored = |megabytes: std::ops::Range<u64>| {

@@ -5,44 +5,22 @@
 //! rejected, and only while a server is full. This holds for both engines.
 //! Method: configure a capacity for each server, and write enough to fill the small one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tandem::client::NotDone;
-use tandem::client::Refusal;
-use tandem::client::{Client, Error, Session, block_on};
+use tandem::client::{Client, Session, block_on};
 use tandem_local::{ClusterSpec, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
-use tandem_protocol::status::Status;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
-
-/// The server with the small capacity.
-const SMALL: ServerId = ServerId(2);
-
-const VALUE_BYTES: usize = 64 << 10;
+use super::full_disk::{SMALL, assert_large_values, is_large_refused};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, fetch_status, key_sets_of, unspawned, until_healthy,
+    wait,
+};
 
 /// The timeout for a server to move its surplus key sets and free their space.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
-
-fn key(number: u32) -> Bytes {
-    Bytes::from(format!("large-{number:04}"))
-}
-
-/// A value that does not compress.
-fn value(seed: u32) -> Bytes {
-    let mut state = u64::from(seed) << 32 | 0x9e37_79b9;
-    let words = (0..VALUE_BYTES / 8).flat_map(|_| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    });
-    words.collect()
-}
 
 fn spaces(client: &Client) -> Vec<(ServerId, SpaceUsage)> {
     match block_on(client.request(ClusterRequest::Space, RECOVERY_TIMEOUT)) {
@@ -54,23 +32,8 @@ fn spaces(client: &Client) -> Vec<(ServerId, SpaceUsage)> {
 /// Stores a value once the small server is not full.
 fn store(session: &Session, number: u32) {
     wait::until("space for a value", MOVE_TIMEOUT, || {
-        match block_on(session.put(key(number), value(number))) {
-            Ok(_) => Ok(()),
-            Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { server }), .. }) => {
-                assert_eq!(server, SMALL);
-                Err("it is full".to_owned())
-            }
-            Err(other) => panic!("only writes that grow the data are refused: {other}"),
-        }
+        if is_large_refused(session, number) { Err("it is full".to_owned()) } else { Ok(()) }
     });
-}
-
-fn held(status: &Status, server: ServerId) -> BTreeSet<KeySet> {
-    let named = |it: &&tandem_protocol::status::SetStatus| {
-        let mut members = it.configuration.iter().flat_map(|it| it.members());
-        members.any(|it| it.server == server)
-    };
-    status.sets.iter().filter(named).map(|it| it.set).collect()
 }
 
 /// Writes `keys` values to four servers, and waits until no server is nearly full. One server has
@@ -78,43 +41,33 @@ fn held(status: &Status, server: ServerId) -> BTreeSet<KeySet> {
 fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     let of = if durable { "disk_capacity" } else { "memory_capacity" };
     let capacity = |it: u16| if ServerId(it) == SMALL { small } else { large };
-    let of_servers = (1..=4).map(|it| (it, format!("{of} = \"{}\"", capacity(it)))).collect();
-    let plan = ClusterSpec {
-        durable,
-        servers: 4,
-        spawn: false,
-        server_settings: of_servers,
-        ..ClusterSpec::default()
-    };
+    let server_settings = (1..=4).map(|it| (it, format!("{of} = \"{}\"", capacity(it)))).collect();
+    let plan = ClusterSpec { durable, server_settings, ..unspawned(4, 16, &[]) };
     let cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
-    let before = held(&until_healthy(&client), SMALL);
+    let before = key_sets_of(&until_healthy(&client), SMALL);
     let session = client.session();
     for number in 0..keys {
         store(&session, number);
     }
     wait::until("free space on the small server, and all replicas", MOVE_TIMEOUT, || {
-        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = fetch_status(&client)?;
         let spaces = spaces(&client);
         let has_space = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < SpaceLevel::High);
         let two = |it: &tandem_protocol::status::SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.copies() == 2)
         };
         let healthy = status::is_healthy(&status) && status.sets.iter().all(two);
-        let fewer = held(&status, SMALL).len() < before.len();
-        let report = || format!("{spaces:?}, holds {:?}", held(&status, SMALL));
+        let fewer = key_sets_of(&status, SMALL).len() < before.len();
+        let report = || format!("{spaces:?}, holds {:?}", key_sets_of(&status, SMALL));
         if has_space && healthy && fewer { Ok(()) } else { Err(report()) }
     });
-    for number in 0..keys {
-        let read = block_on(session.get(key(number))).expect("a read");
-        assert_eq!(read.item.map(|it| it.value), Some(value(number)), "key {number}");
-    }
-    let log = std::fs::read_to_string(cluster.directory().join("logs/meta.log"));
-    let log = log.expect("the metaserver's log");
+    assert_large_values(&session, keys);
+    let log = cluster.log("meta");
     let given = format!("moving replicas from {SMALL} ");
     let moved = log.lines().filter(|it| it.contains(&given) && it.contains(" set="));
     let moved = moved.count();
-    let after = held(&until_healthy(&client), SMALL);
+    let after = key_sets_of(&until_healthy(&client), SMALL);
     assert!(after.is_subset(&before), "nothing comes back: {before:?}, {after:?}");
     assert_eq!(moved, before.len() - after.len(), "as many as it takes, each once");
 }

@@ -6,53 +6,24 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
-use serde_json::Value;
-use tandem::client::{Client, block_on};
-use tandem_local::{ADMIN, ClusterSpec, Role};
+use tandem::client::Client;
+use tandem_local::Role;
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, assert_keys, copy_directory, fill_keys, unspawned,
+    until_healthy, wait,
+};
 
 const KEYS: u32 = 40;
 
-fn pair() -> TestCluster {
-    TestCluster::start(&ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() })
+fn pair() -> (TestCluster, Client) {
+    TestCluster::start_with_client(&unspawned(2, 16, &[]))
 }
 
 fn directory(cluster: &TestCluster, server: ServerId) -> PathBuf {
     cluster.config().server(server).expect("a planned server").state.clone()
-}
-
-fn write(client: &Client, value: &str) {
-    let session = client.session();
-    for number in 0..KEYS {
-        block_on(session.put(format!("key-{number}"), value.to_owned()))
-            .expect("the write succeeds");
-    }
-}
-
-fn holds(client: &Client, value: &str) {
-    let session = client.session();
-    for number in 0..KEYS {
-        let read = block_on(session.get(format!("key-{number}"))).expect("a read");
-        let found = read.item.map(|item| item.value);
-        assert_eq!(found.as_deref(), Some(value.as_bytes()), "key {number}");
-    }
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a directory");
-    for entry in fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("an entry");
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        if entry.file_type().expect("a type").is_dir() {
-            copy(&from, &to);
-        } else {
-            fs::copy(&from, &to).expect("a file can be copied");
-        }
-    }
 }
 
 fn age(directory: &Path) -> String {
@@ -62,16 +33,15 @@ fn age(directory: &Path) -> String {
 /// Returns server 1's state directory and a copy of it that has the values "old". The cluster has
 /// since stored "new".
 fn with_stale_directory(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) {
-    until_healthy(client);
-    write(client, "old");
+    fill_keys(&client.session(), KEYS, "old");
     let first = ServerId(1);
     let (state, night) = (directory(cluster, first), cluster.directory().join("night"));
     cluster.kill(Role::Server(first)).expect("a running server");
-    copy(&state, &night);
+    copy_directory(&state, &night);
     cluster.start_server(first).expect("the binary starts");
     until_healthy(client);
     wait::until("a newer age on the disk", RECOVERY_TIMEOUT, || {
-        write(client, "new");
+        fill_keys(&client.session(), KEYS, "new");
         let (now, then) = (age(&state), age(&night));
         if now == then { Err(format!("still {now}")) } else { Ok(()) }
     });
@@ -80,26 +50,23 @@ fn with_stale_directory(cluster: &mut TestCluster, client: &Client) -> (PathBuf,
 
 #[test]
 fn a_server_on_an_old_disk_snapshot_serves_no_stale_value() {
-    let mut cluster = pair();
-    let client = client(&cluster);
+    let (mut cluster, client) = pair();
     let (state, night) = with_stale_directory(&mut cluster, &client);
     cluster.kill_all().expect("the processes run");
     fs::remove_dir_all(&state).expect("the directory can be removed");
     fs::rename(&night, &state).expect("the directory can be put back");
     cluster.start_all().expect("the binary starts");
     until_healthy(&client);
-    holds(&client, "new");
+    assert_keys(&client.session(), KEYS, "new");
     // Both replicas are equal, so either server may fail.
     cluster.kill(Role::Server(ServerId(2))).expect("a running server");
-    holds(&client, "new");
+    assert_keys(&client.session(), KEYS, "new");
 }
 
 #[test]
 fn swapped_directories_are_rejected_and_lose_nothing() {
-    let mut cluster = pair();
-    let client = client(&cluster);
-    until_healthy(&client);
-    write(&client, "value");
+    let (mut cluster, client) = pair();
+    fill_keys(&client.session(), KEYS, "value");
     cluster.kill_all().expect("the processes run");
     let [first, second] = [1, 2].map(|id| directory(&cluster, ServerId(id)));
     let aside = cluster.directory().join("aside");
@@ -111,36 +78,19 @@ fn swapped_directories_are_rejected_and_lose_nothing() {
     exchange();
     cluster.start_all().expect("the binary starts");
     for server in [1, 2].map(ServerId) {
-        wait::until("the exit of a server on another server's directory", RECOVERY_TIMEOUT, || {
-            let ended = cluster.has_exited(Role::Server(server));
-            ended.then_some(()).ok_or_else(|| "it runs".to_owned())
-        });
-        let log = cluster.directory().join("logs").join(format!("server-{}.log", server.0));
-        let text = fs::read_to_string(log).expect("its log");
+        cluster.until_exited(Role::Server(server));
+        let text = cluster.log(&format!("server-{}", server.0));
         assert!(text.contains("is the state directory of server"), "{text}");
     }
     exchange();
-    for server in [1, 2].map(ServerId) {
-        cluster.start_server(server).expect("the binary starts");
-    }
+    cluster.start_each_server([1, 2]);
     until_healthy(&client);
-    holds(&client, "value");
-}
-
-/// Runs an administrator's command; returns exit code, JSON document and error text.
-fn admin(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value, String) {
-    let mut command = cluster.client(ADMIN);
-    let Output { status, stdout, stderr } =
-        command.args(["-o", "json"]).args(arguments).output().expect("the binary starts");
-    let (printed, arguments) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{arguments}{printed}");
-    (status.code(), serde_json::from_str(&printed).unwrap_or(Value::Null), arguments.into_owned())
+    assert_keys(&client.session(), KEYS, "value");
 }
 
 #[test]
 fn a_lost_cluster_is_restored_from_an_old_disk_snapshot() {
-    let mut cluster = pair();
-    let client = client(&cluster);
+    let (mut cluster, client) = pair();
     let (state, night) = with_stale_directory(&mut cluster, &client);
     let [first, second] = [1, 2].map(ServerId);
     let status = until_healthy(&client);
@@ -149,35 +99,28 @@ fn a_lost_cluster_is_restored_from_an_old_disk_snapshot() {
         fs::remove_dir_all(gone).expect("the directory can be removed");
     }
     fs::rename(&night, &state).expect("the directory can be put back");
-    for server in [first, second] {
-        cluster.start_server(server).expect("the binary starts");
-    }
+    cluster.start_each_server([1, 2]);
     for it in &status.servers {
         let member = format!("s{}.{}", it.id.0, it.incarnation.0);
-        wait::until("the fencing of a silent server", RECOVERY_TIMEOUT, || {
-            let (code, _, message) = admin(&cluster, &["admin", "fence", &member]);
-            if code == Some(0) { Ok(()) } else { Err(message) }
-        });
+        let fence = ["-o", "json", "admin", "fence", &member];
+        cluster.until_success("the fencing of a silent server", &fence);
     }
     let recover = ["admin", "recover", "--all", "--from", "1"];
     let sets = status.sets.len();
-    wait::until("the old copy of every key set", RECOVERY_TIMEOUT, || {
-        let (code, printed, message) = admin(&cluster, &recover);
-        let known = printed["sets"].as_array().map_or(0, Vec::len);
-        if (code, known) == (Some(5), sets) { Ok(()) } else { Err(format!("{known}: {message}")) }
-    });
+    let until_reported = |cluster: &TestCluster, what: &str, arguments: &[&str], code: i32| {
+        wait::until(what, RECOVERY_TIMEOUT, || {
+            let output = cluster.run_json(arguments);
+            let known = output.json()["sets"].as_array().map_or(0, Vec::len);
+            if (output.code, known) == (Some(code), sets) { Ok(()) } else { Err(output.text()) }
+        });
+    };
+    until_reported(&cluster, "the old copy of every key set", &recover, 5);
     // A restart of the server that holds the stale directory changes nothing.
-    cluster.kill(Role::Server(first)).expect("a running server");
-    cluster.start_server(first).expect("the binary starts");
-    wait::until("the way back", RECOVERY_TIMEOUT, || {
-        let (code, printed, message) =
-            admin(&cluster, &[&recover[..], &["--accept-loss"]].concat());
-        let known = printed["sets"].as_array().map_or(0, Vec::len);
-        if (code, known) == (Some(0), sets) { Ok(()) } else { Err(format!("{known}: {message}")) }
-    });
+    cluster.crash_and_restart(first);
+    until_reported(&cluster, "the way back", &[&recover[..], &["--accept-loss"]].concat(), 0);
     until_healthy(&client);
-    holds(&client, "old");
-    write(&client, "newest");
+    assert_keys(&client.session(), KEYS, "old");
+    fill_keys(&client.session(), KEYS, "newest");
     cluster.kill(Role::Server(first)).expect("a running server");
-    holds(&client, "newest");
+    assert_keys(&client.session(), KEYS, "newest");
 }

@@ -6,11 +6,19 @@
 //! Method: send SIGKILL to every process under a load whose ledger checks every read.
 
 use tandem_local::{ClusterSpec, Load, Role};
+use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, client, start_load, until_healthy, until_progress, wait,
 };
+
+/// Asserts that every key set exists, and has never lost data.
+#[track_caller]
+pub fn assert_no_loss(status: &Status) {
+    let mut configurations = status.sets.iter().map(|set| set.configuration.as_ref());
+    assert!(configurations.all(|it| it.is_some_and(|it| it.loss_epoch.0 == 0)), "{status:?}");
+}
 
 fn check_crash_and_restart(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
@@ -28,13 +36,7 @@ fn check_crash_and_restart(plan: &ClusterSpec) {
         load.finish(&client).expect("no guarantee is violated");
         // A key set pauses while its primary role returns to the preferred server.
         let status = until_healthy(&client);
-        assert!(
-            status
-                .sets
-                .iter()
-                .all(|it| it.configuration.as_ref().is_some_and(|it| it.loss_epoch.0 == 0)),
-            "{status:?}"
-        );
+        assert_no_loss(&status);
     }
 }
 
@@ -56,12 +58,9 @@ fn a_cluster_without_spawned_servers_survives_a_crash_of_all_processes() {
 
 #[test]
 fn a_server_with_a_corrupt_log_resyncs() {
-    let mut cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    let mut load = Load::new();
-    until_healthy(&client);
-    load.join(&client, "a", 4);
-    until_progress(&load, 200);
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
+    let load = start_load(&client, 4, 200);
     cluster.kill(Role::Server(ServerId(1))).expect("a running server");
     let log = cluster.directory().join("state/server-1/worker-0/log");
     let mut files: Vec<_> = std::fs::read_dir(&log).expect("its log").flatten().collect();
@@ -76,8 +75,7 @@ fn a_server_with_a_corrupt_log_resyncs() {
     cluster.start_server(ServerId(1)).expect("the binary starts");
     until_progress(&load, 200);
     until_healthy(&client);
-    let reported = std::fs::read_to_string(cluster.directory().join("logs/server-1.log"));
-    assert!(reported.expect("the server's log").contains("damaged beyond repair"));
+    assert!(cluster.log("server-1").contains("damaged beyond repair"));
     wait::until("the removal of the damaged file", RECOVERY_TIMEOUT, || {
         let names = std::fs::read_dir(&log).expect("its log").flatten().map(|it| it.file_name());
         let kept: Vec<_> = names.filter(|it| it.to_string_lossy().contains(".cut-")).collect();

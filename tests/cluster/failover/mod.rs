@@ -1,6 +1,6 @@
 //! Crashes and partitions, and the recovery from them.
 
-mod cluster_crash;
+pub mod cluster_crash;
 mod partitions;
 mod process_failures;
 mod recovery_steps;

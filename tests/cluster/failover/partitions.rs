@@ -11,19 +11,32 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{ClusterSpec, Hosts, Load, status};
+use tandem_local::{ClusterSpec, Hosts, Load};
 use tandem_protocol::placement;
 use tandem_protocol::status::{ServerState, Status};
 use tandem_protocol::types::ServerId;
 
+use self::End::{Metaserver, NearClient, Primary, Secondary};
 use crate::cluster::harness::network::{Network, Node, isolated};
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress, wait};
+use crate::cluster::harness::{
+    TestCluster, busiest, client, fetch_status, until_healthy, until_progress, wait,
+};
 
 const META: Node = 1;
 const CLIENTS: [Node; 2] = [5, 6];
 
 /// The timeout for the cluster or a client to detect a partition.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// One end of a link.
+#[derive(Clone, Copy)]
+enum End {
+    Primary,
+    Secondary,
+    Metaserver,
+    /// The first client.
+    NearClient,
+}
 
 /// A running cluster with a primary, its secondary in some key set, and two clients.
 struct Harness {
@@ -34,16 +47,17 @@ struct Harness {
 }
 
 impl Harness {
-    fn primary(&self) -> Node {
-        node(self.primary)
-    }
-
-    fn secondary(&self) -> Node {
-        node(self.secondary)
+    fn node(&self, end: End) -> Node {
+        match end {
+            Primary => node(self.primary),
+            Secondary => node(self.secondary),
+            Metaserver => META,
+            NearClient => CLIENTS[0],
+        }
     }
 
     fn status(&self) -> Result<Status, String> {
-        block_on(status::fetch(&self.clients[1])).map_err(|error| format!("{error:#}"))
+        fetch_status(&self.clients[1])
     }
 
     /// No key set has both ends of the cut as members.
@@ -90,9 +104,9 @@ fn node(server: ServerId) -> Node {
     META + Node::try_from(server.0).expect("three servers")
 }
 
-/// Runs a cluster under load, applies `cut`, waits until it is `noticed`, heals it, and checks
-/// every read.
-fn survives(cut: impl FnOnce(&Harness), noticed: impl Fn(&Harness) -> Result<(), String>) {
+/// Runs a cluster under load, drops the packets of each `(from, to)` in `cuts`, waits until that is
+/// `noticed`, heals the network, and checks every read.
+fn survives(cuts: &[(End, End)], noticed: impl Fn(&Harness) -> Result<(), String>) {
     isolated(|| {
         let network = Network::new(6);
         let hosts = (META..=4).map(|it| network.address(it)).collect();
@@ -120,7 +134,9 @@ fn survives(cut: impl FnOnce(&Harness), noticed: impl Fn(&Harness) -> Result<(),
         load.join(&harness.clients[0], "near", 2);
         load.join(&harness.clients[1], "far", 2);
         until_progress(&load, 100);
-        cut(&harness);
+        for &(from, to) in cuts {
+            harness.network.cut_one_way(harness.node(from), harness.node(to));
+        }
         wait::until("the cut to be noticed", DETECTION_TIMEOUT, || noticed(&harness));
         until_progress(&load, 200);
         harness.network.heal();
@@ -133,69 +149,45 @@ fn survives(cut: impl FnOnce(&Harness), noticed: impl Fn(&Harness) -> Result<(),
 
 #[test]
 fn primary_and_secondary_both_ways() {
-    survives(
-        |harness| harness.network.cut(harness.primary(), harness.secondary()),
-        Harness::pair_is_separated,
-    );
+    survives(&[(Primary, Secondary), (Secondary, Primary)], Harness::pair_is_separated);
 }
 
 #[test]
 fn primary_to_secondary() {
-    survives(
-        |harness| harness.network.cut_one_way(harness.primary(), harness.secondary()),
-        Harness::pair_is_separated,
-    );
+    survives(&[(Primary, Secondary)], Harness::pair_is_separated);
 }
 
 #[test]
 fn secondary_to_primary() {
-    survives(
-        |harness| harness.network.cut_one_way(harness.secondary(), harness.primary()),
-        Harness::pair_is_separated,
-    );
+    survives(&[(Secondary, Primary)], Harness::pair_is_separated);
 }
 
 #[test]
 fn primary_and_metaserver_both_ways() {
-    survives(|harness| harness.network.cut(harness.primary(), META), Harness::primary_is_suspected);
+    survives(&[(Primary, Metaserver), (Metaserver, Primary)], Harness::primary_is_suspected);
 }
 
 #[test]
 fn primary_to_metaserver() {
-    survives(
-        |harness| harness.network.cut_one_way(harness.primary(), META),
-        Harness::primary_is_suspected,
-    );
+    survives(&[(Primary, Metaserver)], Harness::primary_is_suspected);
 }
 
 #[test]
 fn metaserver_to_primary() {
-    survives(
-        |harness| harness.network.cut_one_way(META, harness.primary()),
-        Harness::primary_is_suspected,
-    );
+    survives(&[(Metaserver, Primary)], Harness::primary_is_suspected);
 }
 
 #[test]
 fn client_and_primary_both_ways() {
-    survives(
-        |harness| harness.network.cut(CLIENTS[0], harness.primary()),
-        Harness::client_is_partitioned,
-    );
+    survives(&[(NearClient, Primary), (Primary, NearClient)], Harness::client_is_partitioned);
 }
 
 #[test]
 fn client_to_primary() {
-    survives(
-        |harness| harness.network.cut_one_way(CLIENTS[0], harness.primary()),
-        Harness::client_is_partitioned,
-    );
+    survives(&[(NearClient, Primary)], Harness::client_is_partitioned);
 }
 
 #[test]
 fn primary_to_client() {
-    survives(
-        |harness| harness.network.cut_one_way(harness.primary(), CLIENTS[0]),
-        Harness::client_is_partitioned,
-    );
+    survives(&[(Primary, NearClient)], Harness::client_is_partitioned);
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem::client::{Client, block_on};
+use tandem::client::Client;
 use tandem_local::testbed::member;
 use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_protocol::placement;
@@ -16,17 +16,13 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
-    until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, start_load,
+    until_healthy, until_progress, until_status, wait,
 };
 
 /// Waits until the cluster is healthy and `condition` holds.
 fn until_healthy_and(client: &Client, what: &str, condition: impl Fn(&Status) -> bool) -> Status {
-    wait::until(what, RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
-        let holds = status::is_healthy(&status) && condition(&status);
-        if holds { Ok(status) } else { Err(format!("{status:?}")) }
-    })
+    until_status(client, what, |status| status::is_healthy(status) && condition(status))
 }
 
 /// Waits until all `workers` of `server` are primaries. Primary roles may return to their preferred
@@ -86,9 +82,7 @@ fn a_planned_stop_fails_no_request() {
         let mut cluster = TestCluster::start(&plan);
         let client = client(&cluster);
         let leaving = busiest(&until_healthy(&client));
-        let mut load = Load::new();
-        load.join(&client, "a", 4);
-        until_progress(&load, 100);
+        let load = start_load(&client, 4, 100);
         cluster.terminate(Role::Server(leaving), RECOVERY_TIMEOUT).expect("a graceful stop");
         until_progress(&load, 100);
         // One case reads all keys while the server is still down, and one after its return.
@@ -103,13 +97,10 @@ fn a_planned_stop_fails_no_request() {
 #[test]
 fn reads_and_writes_continue_without_the_metaserver() {
     for workers in [1, 2] {
-        let mut cluster = TestCluster::start(&ClusterSpec { workers, ..ClusterSpec::default() });
-        let first = client(&cluster);
-        until_healthy(&first);
+        let plan = ClusterSpec { workers, ..ClusterSpec::default() };
+        let (mut cluster, first) = TestCluster::start_with_client(&plan);
         let servers = cluster.processes().expect("a list").split_off(1);
-        let mut load = Load::new();
-        load.join(&first, "first", 2);
-        until_progress(&load, 100);
+        let mut load = start_load(&first, 2, 100);
         cluster.kill(Role::Meta).expect("a running metaserver");
         let second = client(&cluster);
         load.join(&second, "second", 2);
@@ -148,9 +139,7 @@ fn control_link_close_reasons(cluster: &TestCluster, count: usize) -> Vec<Vec<St
 fn a_metaserver_restart_is_detected_immediately() {
     /// On a busy machine a metaserver may take longer to start than the idle timeout.
     const RESTARTS_MAX: usize = 10;
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     for restart in 1..=RESTARTS_MAX {
         cluster.kill(Role::Meta).expect("a running metaserver");
         cluster.start_meta().expect("the binary starts");

@@ -4,14 +4,13 @@
 //! Method: kill a server under load. A test hook makes the metaserver exit abruptly in the chosen
 //! step, and a new metaserver takes over.
 
-use tandem::client::block_on;
-use tandem_local::{ClusterSpec, Load, Role, status};
+use tandem_local::testbed::member;
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::types::Member;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
-    until_progress, wait,
+    TestCluster, busiest, client, finish_without_failures, start_load, until_healthy,
+    until_progress, until_status,
 };
 
 fn survives_death_in(step: &str) {
@@ -25,22 +24,16 @@ fn survives_death_in(step: &str) {
     let client = client(&cluster);
     let status = until_healthy(&client);
     let server = busiest(&status);
-    let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
-    let victim = Member { server, incarnation: victim.incarnation };
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 100);
+    let victim = member(status.servers.iter().find(|it| it.id == server).expect("listed"));
+    let load = start_load(&client, 4, 100);
     cluster.arm_meta_failpoint().expect("a mark for the metaserver");
     cluster.kill(Role::Server(server)).expect("a running server");
-    wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
-        if cluster.has_exited(Role::Meta) { Ok(()) } else { Err("it still runs".to_owned()) }
-    });
+    cluster.until_exited(Role::Meta);
     cluster.start_meta().expect("the binary starts");
-    wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+    until_status(&client, "the end of the recovery", |status| {
         let recovery = status.recoveries.iter().find(|it| it.failed == victim);
         let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
-        if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        over && status::is_healthy(status)
     });
     until_progress(&load, 100);
     finish_without_failures(load, &client);

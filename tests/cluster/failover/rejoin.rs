@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tandem::client::{Client, Operation, block_on};
-use tandem_local::{ClusterSpec, Role, status};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, key_sets_of, run_batch, until_healthy, until_status,
+};
 
 const KEYS: u32 = 6_000;
 const VICTIM: ServerId = ServerId(1);
@@ -28,9 +30,7 @@ fn write(client: &Client, held: &mut Expected, operations: Vec<Operation>) {
             other => panic!("{other:?} is not a write of this test"),
         };
     }
-    for answer in block_on(client.session().batch(operations)) {
-        answer.unwrap_or_else(|error| panic!("{error}"));
-    }
+    run_batch(&client.session(), operations);
 }
 
 fn put(number: u32, text: &str) -> Operation {
@@ -89,14 +89,8 @@ fn miss_writes(
     let gone = (0..20).map(|it| Operation::Delete { key: format!("key {}", it * 11 + 5).into() });
     write(client, held, missed.chain(gone).collect());
     // Only a removed server is resynced. A server that returns earlier recovers from its disk.
-    wait::until("the removal of the dead server", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
-        let named = |it: &tandem_protocol::types::Configuration| {
-            it.members().any(|member| member.server == VICTIM)
-        };
-        let left = status.sets.iter().filter(|it| it.configuration.as_ref().is_some_and(named));
-        let left = left.count();
-        if left == 0 { Ok(()) } else { Err(format!("{left} key sets name it")) }
+    until_status(client, "the removal of the dead server", |status| {
+        key_sets_of(status, VICTIM).is_empty()
     });
     if forget {
         let state = cluster.directory().join(format!("state/server-{}", VICTIM.0));
@@ -110,10 +104,8 @@ fn miss_writes(
 
 #[test]
 fn a_returning_server_receives_only_the_missed_writes() {
-    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let plan = ClusterSpec { spawn: false, logs_each_key_set: true, ..ClusterSpec::default() };
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let mut held = Expected::new();
     for part in 0..KEYS / 500 {
         let keys = part * 500..(part + 1) * 500;
@@ -136,10 +128,8 @@ fn a_returning_server_receives_only_the_missed_writes() {
 
 #[test]
 fn a_server_without_data_gets_a_full_resync() {
-    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let plan = ClusterSpec { spawn: false, logs_each_key_set: true, ..ClusterSpec::default() };
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let mut held = Expected::new();
     write(&client, &mut held, (0..500).map(|it| put(it, "first")).collect());
     let (incremental, full, _) = miss_writes(&mut cluster, &client, &mut held, true);

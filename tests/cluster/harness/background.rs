@@ -44,7 +44,11 @@ impl Background {
     }
 
     pub fn write(&mut self, text: &str) {
-        self.child.stdin.as_mut().expect("a pipe").write_all(text.as_bytes()).expect("it reads");
+        self.write_bytes(text.as_bytes());
+    }
+
+    pub fn write_bytes(&mut self, bytes: &[u8]) {
+        self.child.stdin.as_mut().expect("a pipe").write_all(bytes).expect("it reads");
     }
 
     /// Waits for the exit code; none if a signal killed the process.

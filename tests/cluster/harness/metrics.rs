@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 
 use tandem_local::{ClusterSpec, ports};
 
-use super::{RECOVERY_TIMEOUT, TestCluster};
+use super::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 /// Starts a cluster with metrics, and returns the metaserver's HTTP port. Server N listens on that
 /// port plus N.
@@ -55,6 +55,14 @@ pub fn metric(port: u16, name: &str) -> Result<f64, String> {
     let series = labelled(name);
     let line = text.lines().find_map(|it| it.strip_prefix(&series)?.strip_prefix(' '));
     line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {series} in\n{text}"))
+}
+
+/// Waits until the time series `name` has the value `expected`.
+pub fn until_metric(port: u16, name: &str, expected: f64) {
+    wait::until(name, RECOVERY_TIMEOUT, || match metric(port, name)? {
+        found if found == expected => Ok(()),
+        found => Err(format!("{found} instead of {expected}")),
+    });
 }
 
 /// Checks that every metric of a process is in the manual, and has the label `cluster` if the

@@ -4,9 +4,13 @@
 //! so that links can be cut. Tests [`wait`] for conditions with a timeout, never for a fixed time.
 
 pub mod background;
+mod command;
 mod conditions;
+mod data;
 pub mod disk;
 pub mod etcd;
+mod files;
+mod lifecycle;
 pub mod metrics;
 pub mod network;
 pub mod preload;
@@ -14,8 +18,15 @@ pub mod sidecar;
 mod test_cluster;
 pub mod wait;
 
+pub use command::Finished;
 pub use conditions::{
-    RECOVERY_TIMEOUT, busiest, client, finish_without_failures, pause, until_healthy,
-    until_progress,
+    RECOVERY_TIMEOUT, busiest, client, fetch_status, finish_without_failures, key_sets_of, pause,
+    start_load, until_healthy, until_progress, until_status,
 };
-pub use test_cluster::{BINARY, TestCluster};
+pub use data::{
+    StopOnDrop, assert_keys, count_keys, fill_keys, keys_in_set, noise, read_number, run_batch,
+    served, stored_value,
+};
+pub use files::{copy_directory, path_text};
+pub use lifecycle::unspawned;
+pub use test_cluster::{BINARY, TestCluster, meta_role, one_server, small_cluster};

@@ -92,6 +92,16 @@ impl Redis {
         self.receive()
     }
 
+    /// Sends a command, and returns its raw reply as text.
+    pub fn ask_text(&mut self, arguments: &[&str]) -> String {
+        String::from_utf8_lossy(&self.ask_raw(arguments)).into_owned()
+    }
+
+    /// Sends a command whose arguments are separated by single spaces.
+    pub fn ask_line(&mut self, line: &str) -> OwnedFrame {
+        self.ask(&Vec::from_iter(line.split(' ')))
+    }
+
     /// Sends inline commands in one write, and returns their replies.
     pub fn pipeline(&mut self, commands: &[&str]) -> Vec<OwnedFrame> {
         let lines = commands.join("\r\n") + "\r\n";

@@ -2,10 +2,14 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use tandem::client::Client;
 use tandem_local::{Cluster, ClusterSpec, Role};
+
+use super::{RECOVERY_TIMEOUT, client, until_healthy, wait};
 
 /// The binary under test, which cargo built for this run.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_tandem");
@@ -42,6 +46,27 @@ impl TestCluster {
         cluster
     }
 
+    /// Starts a cluster, and waits until it is healthy.
+    pub fn start_healthy(plan: &ClusterSpec) -> TestCluster {
+        TestCluster::start_with_client(plan).0
+    }
+
+    /// Like `start_healthy`, and also returns a client.
+    pub fn start_with_client(plan: &ClusterSpec) -> (TestCluster, Client) {
+        let cluster = TestCluster::start(plan);
+        let client = client(&cluster);
+        until_healthy(&client);
+        (cluster, client)
+    }
+
+    /// Waits until the child process with `role` has exited, and returns its exit status.
+    pub fn until_exited(&mut self, role: Role) -> ExitStatus {
+        wait::until(&format!("the exit of {role:?}"), RECOVERY_TIMEOUT, || {
+            let status = if self.has_exited(role) { self.exit_status(role) } else { None };
+            status.ok_or_else(|| "it still runs".to_owned())
+        })
+    }
+
     /// `Cluster::kill`, after which `until_healthy` waits for the process to be replaced.
     pub fn kill(&mut self, role: Role) -> anyhow::Result<()> {
         let pid = self.cluster.process(role)?.pid;
@@ -56,6 +81,21 @@ impl TestCluster {
         KILLED.lock().expect("no thread panics with the lock").extend(pids);
         self.cluster.kill_matching(filter)
     }
+}
+
+/// The plan of a single-server cluster, for tests that need no failover.
+pub fn one_server(key_sets: u16) -> ClusterSpec {
+    ClusterSpec { servers: 1, replicas: 1, key_sets, ..ClusterSpec::default() }
+}
+
+/// A healthy cluster with the plan `one_server`.
+pub fn small_cluster(key_sets: u16) -> TestCluster {
+    TestCluster::start_healthy(&one_server(key_sets))
+}
+
+/// The role of metaserver `number`. All but the first are standbys.
+pub fn meta_role(number: u16) -> Role {
+    if number == 1 { Role::Meta } else { Role::Standby(number) }
 }
 
 /// The processes that `TestCluster::kill` and `kill_matching` have killed, in all tests.

@@ -12,18 +12,13 @@ use tandem::client::{
     Client, Error, ErrorKind, KeySet, ScanOptions, Session, ValueKind, WatchEvent, WatchFrom,
     block_on,
 };
-use tandem_local::{CLIENT, ClusterSpec};
+use tandem_local::CLIENT;
 use tandem_protocol::message::FEATURE_COMMANDS;
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use crate::cluster::harness::{Finished, RECOVERY_TIMEOUT, TestCluster, one_server};
 
 fn start() -> (TestCluster, Client) {
-    let spec =
-        ClusterSpec { servers: 1, workers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec);
-    let client = client(&cluster);
-    until_healthy(&client);
-    (cluster, client)
+    TestCluster::start_with_client(&one_server(1))
 }
 
 fn run(future: impl Future<Output = anyhow::Result<()>> + Send) {
@@ -115,9 +110,8 @@ fn the_library_and_the_command_line_use_every_type() {
     ] {
         let mut command = cluster.client(CLIENT);
         command.args(["--timeout", "30s"]).args(line.split(' '));
-        let output = command.output().expect("it starts");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.code() == Some(code) && text.contains(expected), "{line}: {text}");
+        let text = Finished::run(&mut command).assert_code(code).text();
+        assert!(text.contains(expected), "{line}: {text}");
     }
 }
 

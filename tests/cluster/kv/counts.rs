@@ -11,7 +11,7 @@ use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::database::{Database, KeyCounts};
 use tandem_protocol::types::{Key, ServerId};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, until_healthy, wait};
 
 const STRINGS: u64 = 12;
 
@@ -76,9 +76,7 @@ fn assert_counts(session: &Session, expected: u64) {
 
 fn count_despite_failures(durable: bool) {
     let spec = ClusterSpec { spawn: false, durable, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&spec);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&spec);
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     block_on(write_round(&session, 0)).expect("the writes succeed");
     assert_counts(&session, KEYS_PER_ROUND);
@@ -111,8 +109,7 @@ fn count_despite_failures(durable: bool) {
         until_healthy(&client);
         assert_counts(&session, expected);
     }
-    let output = cluster.client(CLIENT).arg("count").output().expect("the binary runs");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{expected}\n"));
+    assert_eq!(cluster.run(CLIENT, &["count"]).stdout, format!("{expected}\n"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use tandem::client::{
     Action, Client, Commit, ErrorKind, Only, ScanOptions, Session, Ttl, Update, UpdateAnswer,
     WatchEvent, WatchFrom, WriteTo, block_on,
 };
-use tandem_local::{CLIENT, ClusterSpec, on_this_thread};
+use tandem_local::{CLIENT, on_this_thread};
 use tandem_net::{
     CloseReason, EndpointOptions, FrameHandler, QuicEndpoint, StreamLane, TlsCredentials,
 };
@@ -25,15 +25,12 @@ use tandem_protocol::wire::compat;
 use tandem_protocol::wire::{self, Frame, FrameBuf};
 use tokio::sync::mpsc;
 
-use crate::cluster::harness::metrics::{metric, start};
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::metrics::metric;
+use crate::cluster::harness::{TestCluster, one_server};
+use crate::cluster::monitoring::start_monitored;
 
 const TTL: Duration = Duration::from_secs(3_600);
 const APPEND: Update = Update { only: Only::Always, action: Action::Append };
-
-fn one_server() -> ClusterSpec {
-    ClusterSpec { servers: 1, workers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() }
-}
 
 /// Runs each operation that the old encoding represents as another.
 async fn run_operations(session: &Session, prefix: &'static str) -> anyhow::Result<()> {
@@ -72,8 +69,7 @@ async fn run_operations(session: &Session, prefix: &'static str) -> anyhow::Resu
 
 #[test]
 fn each_operation_has_its_own_result_and_metric_in_both_encodings() {
-    let (cluster, port) = start(one_server());
-    until_healthy(&client(&cluster));
+    let (cluster, _, port) = start_monitored(one_server(1));
     let count = |name: &str| {
         let series = format!("tandem_requests_total{{operation=\"{name}\"}}");
         metric(port + 1, &series).expect("the server exports every label")
@@ -143,9 +139,7 @@ async fn attempt(cluster: &TestCluster, features: u64, request: &Request) -> any
 
 #[test]
 fn a_retry_in_the_other_encoding_is_deduplicated() {
-    let cluster = TestCluster::start(&one_server());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&one_server(1));
     let (session, old) = (client.session(), FEATURES & !FEATURE_COMMANDS);
     block_on(session.put("key", "")).expect("the server is up");
     for (number, first, second) in [(1, old, FEATURES), (2, FEATURES, old)] {

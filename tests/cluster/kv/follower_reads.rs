@@ -81,9 +81,8 @@ fn secondaries_serve_reads_before_and_after_a_failover() {
 
 #[test]
 fn a_session_with_stale_reads_sees_its_own_writes() {
-    let cluster = TestCluster::start(&ClusterSpec { replicas: 3, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (_cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { replicas: 3, ..ClusterSpec::default() });
     let sessions = readers(&client, Duration::from_secs(60));
     for round in 0..100_u32 {
         let session = &sessions[round as usize % READERS];

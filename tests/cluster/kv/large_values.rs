@@ -12,10 +12,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem::client::{Client, Operation, ScanOptions, block_on};
-use tandem_local::{ClusterSpec, Load, Role, status};
+use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress, wait};
+use crate::cluster::harness::{
+    TestCluster, busiest, client, fetch_status, finish_without_failures, run_batch, start_load,
+    until_healthy, until_progress, wait,
+};
 
 const LARGEST: usize = 64 << 20;
 
@@ -49,9 +52,7 @@ impl Harness {
         let cluster = TestCluster::start(&plan);
         let (client, others) = (client(&cluster), client(&cluster));
         until_healthy(&client);
-        let mut load = Load::new();
-        load.join(&others, "small", 2);
-        until_progress(&load, 50);
+        let load = start_load(&others, 2, 50);
         let status = until_healthy(&client);
         let epochs = status.sets.iter().map(|it| Some(it.configuration.as_ref()?.epoch)).collect();
         let victim = busiest(&status);
@@ -62,9 +63,7 @@ impl Harness {
     fn write(&self, numbers: Range<u8>) {
         let session = self.client.session().with_timeout(TIMEOUT);
         let put = |number| Operation::Put { key: key(number).into(), value: value(number).into() };
-        for answer in block_on(session.batch(numbers.map(put).collect())) {
-            answer.unwrap_or_else(|error| panic!("{error}"));
-        }
+        run_batch(&session, numbers.map(put).collect());
     }
 
     /// Asserts that a scan returns exactly these values.
@@ -82,11 +81,7 @@ impl Harness {
 
     fn run(&self, command: &[&str]) {
         let timeout = format!("{}s", TIMEOUT.as_secs());
-        let output =
-            self.cluster.client("ops").args(["--timeout", &timeout]).args(command).output();
-        let output = output.expect("the binary runs");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{command:?}: {errors}");
+        self.cluster.run_ok(ADMIN, &[&["--timeout", &timeout], command].concat());
     }
 
     /// Asserts that the load continues, and that no key set has a new epoch.
@@ -107,7 +102,7 @@ impl Harness {
         self.cluster.kill(role).expect("a running server");
         until_progress(&self.load, 50);
         wait::until("the resync of the killed server", RESYNC_TIMEOUT, || {
-            let status = block_on(status::fetch(&self.client)).map_err(|it| format!("{it:#}"))?;
+            let status = fetch_status(&self.client)?;
             let is_replaced = status.servers.iter().all(|it| it.process != pid);
             let is_done = is_replaced && status::is_healthy(&status);
             if is_done { Ok(()) } else { Err(format!("{status:?}")) }
@@ -116,8 +111,7 @@ impl Harness {
 
     /// Stops the load, and asserts that no write was lost and no request failed.
     fn end(self) -> Harness {
-        let tally = self.load.finish(&self.others).expect("no guarantee is violated");
-        assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
+        finish_without_failures(self.load, &self.others);
         Harness { load: Load::new(), ..self }
     }
 }

@@ -54,12 +54,9 @@ fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
 
 #[test]
 fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
-    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    let rule = "\n[[keys]]\nprefix = 'cache/'\nack = 'primary'\non_pending = 'refuse'\n";
-    cluster.rewrite(&(text + rule)).expect("a valid configuration");
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
+    cluster.append_config("[[keys]]\nprefix = 'cache/'\nack = 'primary'\non_pending = 'refuse'");
     let session = client.session();
     let refusals = |key: &'static str| {
         let puts = vec![Operation::Put { key: key.into(), value: "v".into() }; 50];
@@ -79,8 +76,7 @@ fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
     cluster.kill(Role::Server(primary)).expect("a running server");
     wait::until("the count in the status", RECOVERY_TIMEOUT, || {
         let fate = block_on(session.fate("cache/a", lost));
-        let status = cluster.client(CLIENT).arg("status").output().expect("the process runs");
-        let status = String::from_utf8_lossy(&status.stdout);
+        let status = cluster.run(CLIENT, &["status"]).stdout;
         let is_reported = status.contains("at least 1 acknowledged write lost");
         if is_reported { Ok(()) } else { Err(format!("{fate:?}: {status}")) }
     });

@@ -27,7 +27,7 @@ use tandem_session::session::SessionCallOutcome;
 
 use super::transactions::{keys_in, values};
 use crate::cluster::harness::metrics::{self, metric};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
 
 fn key_in(session: &Session, prefix: &str, set: KeySet) -> Key {
     keys_in(session, prefix, set).next().expect("there is no end")
@@ -97,9 +97,7 @@ fn assert_resolved(session: &Session, keys: &[Key], is_committed: bool) {
 #[test]
 fn a_coordinator_that_dies_at_any_step_leaves_no_lock() {
     let plan = ClusterSpec { workers: 2, durable: false, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (_cluster, client) = TestCluster::start_with_client(&plan);
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     // With a participant in every key set, calls go to the same worker, to another worker of the
     // same server, and to other servers. The requests are 15 prepares, the commit, and resolutions.
@@ -151,22 +149,13 @@ fn the_status_names_the_key_set_that_blocks_a_transaction() {
     block_on(session.engine().execute(prepare.expect("the first request")))
         .expect("the participant is up");
 
-    let status = |cluster: &TestCluster, format: &str| {
-        let output = cluster.client(CLIENT).args(["status", "-o", format]).output();
-        String::from_utf8(output.expect("the process runs").stdout).expect("valid UTF-8")
-    };
     let until = |cluster: &TestCluster, field: &str, expected: serde_json::Value| {
-        wait::until(field, RECOVERY_TIMEOUT, || {
-            let json: serde_json::Value =
-                serde_json::from_str(&status(cluster, "json")).map_err(|it| it.to_string())?;
-            let shown = &json["transactions"];
-            (shown[field] == expected).then_some(()).ok_or(shown.to_string())
-        });
+        cluster
+            .until_json_status(CLIENT, field, |status| status["transactions"][field] == expected);
     };
     until(&cluster, "blocked", json!([{ "key_set": 15, "intents": 1 }]));
-    assert!(
-        status(&cluster, "table").contains("BLOCKED: 1 intent with locks, waiting for key set 15")
-    );
+    let table = cluster.run(CLIENT, &["status", "-o", "table"]).stdout;
+    assert!(table.contains("BLOCKED: 1 intent with locks, waiting for key set 15"), "{table}");
     assert_eq!(metric(port, "tandem_transaction_intents_blocked{key_set=\"15\"}"), Ok(1.0));
     // The intent is visible to a backup, but that does not authorize its resolution.
     let nonce = stored_intent(&session, sets[0]).expect("it is blocked").id.nonce;

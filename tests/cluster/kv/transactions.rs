@@ -19,7 +19,7 @@ use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::Revision;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
+    Finished, RECOVERY_TIMEOUT, StopOnDrop, TestCluster, busiest, until_healthy, wait,
 };
 
 fn start() -> (TestCluster, Client, Session) {
@@ -27,9 +27,7 @@ fn start() -> (TestCluster, Client, Session) {
 }
 
 fn start_with(spec: ClusterSpec) -> (TestCluster, Client, Session) {
-    let cluster = TestCluster::start(&ClusterSpec { durable: false, ..spec });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&ClusterSpec { durable: false, ..spec });
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     (cluster, client, session)
 }
@@ -88,15 +86,6 @@ async fn audit(session: &Session, accounts: &[Key]) -> anyhow::Result<()> {
 /// Applications spawn these futures on multi-threaded runtimes.
 fn sendable<F: Future + Send>(future: F) -> F {
     future
-}
-
-/// Sets a flag when it is dropped, so that a failed test stops its threads.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 #[test]
@@ -278,9 +267,8 @@ fn access_rules_apply_to_every_key_of_a_transaction() {
     assert!(refused.is_err_and(|it| it.is_forbidden()), "even without [access]");
 
     let (own, shared): ([Key; 16], [Key; 16]) = (keys(&session, "app/"), keys(&session, "shared/"));
-    let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rules = format!("[access]\n{CLIENT} = {{ read = [\"shared/\"], write = [\"app/\"] }}");
-    cluster.rewrite(&format!("{text}\n{rules}\n")).expect("a valid configuration");
+    cluster.append_config(&rules);
     let others: [Key; 16] = keys(&session, "other/");
     wait::until("the rules on all servers", RECOVERY_TIMEOUT, || {
         let allowed = others.iter().find(|it| block_on(session.get((*it).clone())).is_ok());
@@ -304,9 +292,8 @@ fn the_cli_commits_one_branch_on_any_keys() {
     let keys: [Key; 3] = keys(&session, "key");
     let [a, b, c] = keys.each_ref().map(|it| String::from_utf8_lossy(it).into_owned());
     let txn = |steps: &str| {
-        let output = cluster.client(CLIENT).arg("txn").args(steps.split(", ")).output();
-        let output = output.expect("the process runs");
-        (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
+        let output = Finished::run(cluster.client(CLIENT).arg("txn").args(steps.split(", ")));
+        (output.code, output.stdout)
     };
     let steps = format!("incr {b} 5, absent {a}, put {a} x");
     let branches = format!("{steps}, else, get {a}, incr {c}");

@@ -13,27 +13,20 @@ use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, count_keys, until_healthy, wait,
+};
 
 /// A TTL that outlasts every test.
 const LONG: Duration = Duration::from_secs(3_600);
 /// A TTL that usually elapses after the kills. The tests also pass if it elapses before them.
 const SHORT: Duration = Duration::from_millis(1_500);
-const KEYS: u32 = 200;
+const KEYS: usize = 200;
 const ATTEMPTS_MAX: u32 = 20;
 
 fn key_exists(client: &Client, key: &str) -> bool {
     let read = block_on(client.session().get(key.to_owned()));
     read.unwrap_or_else(|error| panic!("{error}")).item.is_some()
-}
-
-fn count(client: &Client, prefix: &str) -> u32 {
-    let mut scan = client.session().scan(prefix.to_owned(), Default::default());
-    let mut count = 0;
-    while block_on(scan.next()).unwrap_or_else(|error| panic!("{error}")).is_some() {
-        count += 1;
-    }
-    count
 }
 
 fn fill(client: &Client) {
@@ -57,23 +50,31 @@ fn fill(client: &Client) {
     .unwrap_or_else(|error: Error| panic!("{error}"));
 }
 
-fn until_gone(client: &Client) {
+/// Waits until no key starts with `prefix`.
+pub(super) fn until_prefix_expired(client: &Client, prefix: &str) {
+    wait::until("the expiry of the keys", RECOVERY_TIMEOUT, || match count_keys(client, prefix) {
+        0 => Ok(()),
+        left => Err(format!("{left} left")),
+    });
+}
+
+fn until_expired(client: &Client, keys: &[&str]) {
     wait::until("the expiry of the keys", RECOVERY_TIMEOUT, || {
-        let left = count(client, "soon ");
-        if left == 0 { Ok(()) } else { Err(format!("{left} left")) }
+        let left = keys.iter().find(|key| key_exists(client, key));
+        left.map_or(Ok(()), |key| Err(format!("{key} still exists")))
     });
-    wait::until("the expiry of the counter", RECOVERY_TIMEOUT, || {
-        if key_exists(client, "counter") { Err(String::from("it still exists")) } else { Ok(()) }
-    });
-    assert_eq!((count(client, "long "), count(client, "kept ")), (KEYS, KEYS));
+}
+
+fn until_gone(client: &Client) {
+    until_prefix_expired(client, "soon ");
+    until_expired(client, &["counter"]);
+    assert_eq!((count_keys(client, "long "), count_keys(client, "kept ")), (KEYS, KEYS));
 }
 
 #[test]
 fn keys_expire_despite_server_failures() {
     let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     fill(&client);
     // After a false suspicion, the victim may have the only replica of a key set.
     until_healthy(&client);
@@ -109,9 +110,7 @@ fn keys_expire_despite_server_failures() {
 
 #[test]
 fn a_lock_that_is_not_renewed_expires() {
-    let cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (_cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let session = client.session();
     let lock = |who: &'static str, ttl| session.cas_for("lock", Expect::Absent, who, ttl);
     let taken = block_on(lock("first", SHORT)).unwrap_or_else(|error| panic!("{error}"));
@@ -128,16 +127,9 @@ fn a_lock_that_is_not_renewed_expires() {
 fn a_restored_lock_expires() {
     // The lock must not expire before the backup has read it.
     const UNTIL_SAVED: Duration = Duration::from_secs(4);
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     let session = client.session();
-    let admin = |arguments: &[&str]| {
-        let output = cluster.client(ADMIN).arg("admin").args(arguments).output();
-        let output = output.expect("the binary runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
     let directory = cluster.directory().join("backup");
     let directory = directory.to_str().expect("test directories have plain names");
     std::thread::scope(|scope| {
@@ -159,17 +151,12 @@ fn a_restored_lock_expires() {
             session.put("freed", "you").await
         })
         .unwrap_or_else(|error| panic!("{error}"));
-        admin(&["backup", directory]);
+        cluster.run_ok(ADMIN, &["admin", "backup", directory]);
     });
-    let until_expired = || {
-        wait::until("the expiry of the locks", RECOVERY_TIMEOUT, || {
-            let left = ["lock", "renewed"].iter().filter(|key| key_exists(&client, key)).count();
-            if left == 0 { Ok(()) } else { Err(format!("{left} left")) }
-        });
-    };
-    until_expired();
-    assert!(admin(&["restore", "--over", directory]).starts_with("5 keys restored"));
-    until_expired();
+    until_expired(&client, &["lock", "renewed"]);
+    let printed = cluster.run_ok(ADMIN, &["admin", "restore", "--over", directory]);
+    assert!(printed.starts_with("5 keys restored"));
+    until_expired(&client, &["lock", "renewed"]);
     assert!(["long", "freed", "count"].iter().all(|key| key_exists(&client, key)));
 }
 

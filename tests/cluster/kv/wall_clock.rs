@@ -10,17 +10,11 @@ use tandem::client::{Client, block_on};
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, preload, until_healthy, wait,
-};
+use super::ttl::until_prefix_expired;
+use crate::cluster::harness::{TestCluster, count_keys, preload, until_healthy};
 
 const KEYS: usize = 32;
 const HOUR: Duration = Duration::from_secs(3_600);
-
-fn count(client: &Client, prefix: &str) -> usize {
-    let mut scan = client.session().scan(prefix.to_owned(), Default::default());
-    std::iter::from_fn(|| block_on(scan.next()).expect("a scan")).count()
-}
 
 fn put_all(client: &Client, prefix: &str, ttl: Duration) {
     for number in 0..KEYS {
@@ -40,9 +34,7 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
         settings: vec![r#"grace = "5s""#.to_owned()],
         ..ClusterSpec::default()
     };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     put_all(&client, "lock/", HOUR);
     let shift = cluster.directory().join("shift");
     std::fs::write(&shift, "7200 7200").expect("the write succeeds");
@@ -67,12 +59,7 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
         until_healthy(&client);
         // Once these have expired, every primary has deleted all keys that it considers due.
         put_all(&client, "probe/", Duration::from_millis(1));
-        wait::until("the expiry of the probes", RECOVERY_TIMEOUT, || {
-            match count(&client, "probe/") {
-                0 => Ok(()),
-                left => Err(format!("{left} left")),
-            }
-        });
-        assert_eq!(count(&client, "lock/"), KEYS, "after a restart of {victims:?}");
+        until_prefix_expired(&client, "probe/");
+        assert_eq!(count_keys(&client, "lock/"), KEYS, "after a restart of {victims:?}");
     }
 }

@@ -14,7 +14,9 @@ use tandem::client::{Client, Session, WatchEvent, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
+use crate::cluster::harness::{
+    TestCluster, busiest, one_server, read_number, small_cluster, until_healthy, wait,
+};
 
 const WRITERS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,8 +66,7 @@ fn follow(client: &Client, seen: Arc<DeliveredNumbers>) -> JoinHandle<()> {
 /// new replica gets the older watch history only in the background, so a watch that lags behind at
 /// a second failure may be restarted (rule 24).
 fn until_caught_up(session: &Session, seen: &DeliveredNumbers, key: &str) {
-    let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
-    let stored = item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"));
+    let stored = read_number(session, key);
     wait::until("the watch to catch up", TIMEOUT, || {
         let seen = seen.lock().expect("no panic");
         let later = seen.get(key).into_iter().flatten().filter(|it| **it > stored).count();
@@ -75,9 +76,7 @@ fn until_caught_up(session: &Session, seen: &DeliveredNumbers, key: &str) {
 
 #[test]
 fn a_watch_delivers_every_change_once_and_in_order() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let session = client.session().with_timeout(TIMEOUT);
     let seen = Arc::new(DeliveredNumbers::default());
     let following = follow(&client, seen.clone());
@@ -95,13 +94,8 @@ fn a_watch_delivers_every_change_once_and_in_order() {
         cluster.kill(Role::Server(busiest(&until_steady()))).expect("a running server");
     }
     until_steady();
-    let move_away = |arguments: [&str; 2]| {
-        let mut command = cluster.client(ADMIN);
-        let output = command.arg("admin").args(arguments).output().expect("the process runs");
-        assert!(output.status.success(), "{output:?}");
-    };
-    move_away(["drain", "1"]);
-    move_away(["undrain", "1"]);
+    cluster.run_ok(ADMIN, &["admin", "drain", "1"]);
+    cluster.run_ok(ADMIN, &["admin", "undrain", "1"]);
     stop.store(true, Ordering::Relaxed);
     let written: Vec<_> = writers.into_iter().map(|it| it.join().expect("it counts")).collect();
     for writer in 0..WRITERS {
@@ -120,21 +114,15 @@ fn a_watch_delivers_every_change_once_and_in_order() {
 
 #[test]
 fn a_watch_resumes_from_a_position() {
-    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&one_server(4));
     let session = client.session();
     let put = |key: &str, value: &str| {
         block_on(session.put(key.to_owned(), value.to_owned())).expect("the cluster serves");
     };
     let watch = |arguments: &[&str]| {
-        let mut command = cluster.client(CLIENT);
-        let output = command.arg("watch").args(arguments).output().expect("the process runs");
-        let message = String::from_utf8(output.stderr).expect("valid UTF-8");
-        assert!(output.status.success(), "{message}");
-        let (_, position) = message.split_once("--from ").expect("a position");
-        (String::from_utf8(output.stdout).expect("valid UTF-8"), position.trim().to_owned())
+        let output = cluster.run(CLIENT, &[&["watch"], arguments].concat()).assert_code(0);
+        let (_, position) = output.stderr.split_once("--from ").expect("a position");
+        (output.stdout, position.trim().to_owned())
     };
     put("config/a", "1");
     put("other", "x");
@@ -165,18 +153,15 @@ fn a_watch_resumes_from_a_position() {
     cluster.kill_all().expect("the processes run");
     cluster.start_all().expect("the processes start");
     until_healthy(&client);
-    let mut command = cluster.client(CLIENT);
-    let command = command.args(["watch", "--prefix", "config/", "--limit", "2"]);
-    let output = command.args(["--from", &position]).output().expect("the process runs");
-    let reported = String::from_utf8(output.stdout).expect("valid UTF-8");
+    let watch = ["watch", "--prefix", "config/", "--limit", "2", "--from", &position];
+    let reported = cluster.run(CLIENT, &watch).stdout;
     assert_eq!(reported, "restart\npresent\tconfig/b\t3\n");
 }
 
 #[test]
 fn a_watch_resumes_after_every_server_has_restarted() {
-    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     let session = client.session();
     let put =
         |value: u64| block_on(session.put("a", value.to_string())).expect("the cluster serves");
@@ -204,17 +189,10 @@ fn a_watch_resumes_after_every_server_has_restarted() {
 
 #[test]
 fn a_limit_truncates_neither_a_listing_nor_a_transaction() {
-    let cluster = TestCluster::start(&ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        key_sets: 1,
-        ..ClusterSpec::default()
-    });
-    until_healthy(&client(&cluster));
+    let cluster = small_cluster(1);
     let run = |arguments: &[&str]| {
-        let output = cluster.client(CLIENT).args(arguments).output().expect("the process runs");
-        assert!(output.status.success(), "{output:?}");
-        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("valid UTF-8"))
+        let output = cluster.run(CLIENT, arguments).assert_code(0);
+        [output.stdout, output.stderr]
     };
     let watch = |start: &[&str]| {
         let [events, notes] = run(&[&["watch", "--prefix", "", "--limit", "1"], start].concat());

@@ -5,6 +5,7 @@
 //! Method: run `EtcdRows` in this process, against a fake etcd that injects the faults.
 
 use std::net::TcpListener;
+use std::ops::RangeBounds;
 use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
@@ -16,8 +17,8 @@ use tandem_protocol::records::{DrainRow, MetaRecord};
 use tandem_protocol::types::ServerId;
 use tandem_server::etcd::{ElectionStatus, EtcdRows};
 
+use crate::cluster::harness::etcd::PASSWORD;
 use crate::cluster::harness::etcd::fake::{Failure, FakeEtcd};
-use crate::cluster::harness::etcd::{PASSWORD, USER};
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 const OVERLOADED: Failure = Failure { code: 8, message: "etcdserver: too many requests" };
@@ -32,10 +33,7 @@ pub(super) struct Setup {
 fn create_cluster(endpoints: Vec<String>) -> TestCluster {
     let plan = ClusterSpec { spawn: false, standbys: 1, etcd: endpoints, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
-    let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
-    cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a valid configuration");
-    std::fs::write(cluster.directory().join("password"), PASSWORD).expect("a password file");
+    cluster.add_etcd_user();
     cluster
 }
 
@@ -67,6 +65,14 @@ impl Setup {
     fn stored(&self, rows: &EtcdRows) -> Vec<MetaRecord> {
         rows.term().resign();
         self.open().records()
+    }
+
+    /// Waits until the first metaserver has logged `words` a number of `times`.
+    fn until_logged(&self, words: &str, times: impl RangeBounds<usize>) {
+        wait::until(words, RECOVERY_TIMEOUT, || {
+            let log = self.cluster.log("meta");
+            if times.contains(&log.matches(words).count()) { Ok(()) } else { Err(log) }
+        });
     }
 
     fn until_renewed(&self) {
@@ -174,18 +180,11 @@ fn a_standby_survives_sighup() {
     let active = setup.open();
     let cluster = &mut setup.cluster;
     cluster.start_metaserver(2, None).expect("the process starts");
-    let log = cluster.directory().join("logs/meta-2.log");
-    let until_logged = |message: &str| {
-        wait::until(message, RECOVERY_TIMEOUT, || {
-            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            if text.contains(message) { Ok(()) } else { Err(text) }
-        });
-    };
-    until_logged("standing by");
+    cluster.until_logged("meta-2", &["standing by"]);
     let standby = cluster.process(Role::Standby(2)).expect("the process runs");
     standby.send_sighup(cluster.config().path()).expect("the process runs");
     active.term().resign();
-    until_logged("metaserver starts");
+    cluster.until_logged("meta-2", &["metaserver starts"]);
 }
 
 #[test]
@@ -204,29 +203,21 @@ fn a_standby_feeds_the_watchdog_while_etcd_is_silent() {
         let length = manager.recv(&mut message).expect("a message");
         assert_eq!(&message[..length], b"WATCHDOG=1");
     }
-    let log = std::fs::read_to_string(cluster.directory().join("logs/meta-2.log"));
-    assert!(!log.expect("a log").contains("retrying"), "it was fed only between calls");
+    assert!(!cluster.log("meta-2").contains("retrying"), "it was fed only between calls");
 }
 
 #[test]
 fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
     let mut setup = Setup::new();
-    let log = setup.cluster.directory().join("logs/meta.log");
-    let until_logged = |message: &str, times: usize| {
-        wait::until(message, RECOVERY_TIMEOUT, || {
-            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            if text.matches(message).count() >= times { Ok(()) } else { Err(text) }
-        });
-    };
     setup.cluster.start_metaserver(1, None).expect("the process starts");
-    until_logged("metaserver starts", 1);
+    setup.until_logged("metaserver starts", 1..);
     // The running process has a token, but the restarted one has to authenticate.
     let password = setup.cluster.directory().join("password");
     std::fs::remove_file(&password).expect("a password file");
     setup.etcd().end_leases();
-    until_logged("cannot use etcd yet", 1);
+    setup.until_logged("cannot use etcd yet", 1..);
     std::fs::write(&password, PASSWORD).expect("a password file");
-    until_logged("metaserver starts", 2);
+    setup.until_logged("metaserver starts", 2..);
 }
 
 #[test]
@@ -264,25 +255,18 @@ fn an_idle_term_ends_when_its_key_is_deleted() {
 #[test]
 fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
     let mut setup = Setup::new();
-    let log = setup.cluster.directory().join("logs/meta.log");
-    let until_logged = |words: &str, times: usize| {
-        wait::until(words, RECOVERY_TIMEOUT, || {
-            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            if text.matches(words).count() == times { Ok(()) } else { Err(text) }
-        });
-    };
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("notify");
     let environment = vec![("NOTIFY_SOCKET".to_owned(), socket.clone().into())];
     setup.cluster.set_environment(environment);
     setup.cluster.start_metaserver(1, None).expect("the process starts");
-    until_logged("metaserver starts", 1);
+    setup.until_logged("metaserver starts", 1..=1);
     let path = setup.cluster.config().path().to_owned();
-    let valid = std::fs::read_to_string(&path).expect("the file is readable");
+    let valid = setup.cluster.config_text();
     let error = format!("waiting for a valid configuration: {}", path.display());
     std::fs::write(&path, format!("{valid}\n[acces]\n")).expect("the file is readable");
     setup.etcd().end_leases();
-    until_logged(&error, 1);
+    setup.until_logged(&error, 1..=1);
 
     let manager = UnixDatagram::bind(&socket).expect("a socket");
     manager.set_read_timeout(Some(RECOVERY_TIMEOUT)).expect("a timeout");
@@ -293,7 +277,7 @@ fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
             break;
         }
     }
-    until_logged(&error, 1);
+    setup.until_logged(&error, 1..=1);
     // The file is repaired while a certificate renewal is half done.
     let config = setup.cluster.config();
     let key = config.credential_files(&config.meta_identity()).key;
@@ -304,7 +288,7 @@ fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
         .and_then(|()| std::fs::rename(next, &path))
         .expect("the file is readable");
     // A failed notification of the service manager logs the same words as a warning.
-    until_logged("ERROR waiting for a valid configuration", 2);
+    setup.until_logged("ERROR waiting for a valid configuration", 2..=2);
     std::fs::write(&key, valid_key).expect("the key");
-    until_logged("metaserver starts", 2);
+    setup.until_logged("metaserver starts", 2..=2);
 }

@@ -9,7 +9,6 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Output;
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -25,7 +24,8 @@ use tandem_protocol::types::{Epoch, ServerId};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::isolated;
 use crate::cluster::harness::{
-    TestCluster, busiest, client, finish_without_failures, pause, until_progress, wait,
+    Finished, TestCluster, busiest, client, fetch_status, finish_without_failures, key_sets_of,
+    pause, start_load, until_progress, wait,
 };
 
 /// Enough key sets that a failover needs more pages than the journal can reuse.
@@ -88,20 +88,12 @@ fn fill(cluster: &TestCluster, disk: &mut Disk) {
     assert!(probe.is_err(), "the disk is not full");
 }
 
-fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Output {
-    let output = cluster.client(name).args(["--timeout", "1m"]).args(arguments).output();
-    output.expect("the binary runs")
+fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Finished {
+    cluster.run(name, &[&["--timeout", "1m"], arguments].concat())
 }
 
 fn shown(cluster: &TestCluster) -> Value {
-    let run = run(cluster, CLIENT, &["-o", "json", "status"]);
-    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
-    serde_json::from_slice(&run.stdout).expect("a document")
-}
-
-fn log_of_meta(cluster: &TestCluster) -> String {
-    let path = cluster.directory().join("logs/meta.log");
-    std::fs::read_to_string(path).unwrap_or_default()
+    run(cluster, CLIENT, &["-o", "json", "status"]).assert_code(0).json()
 }
 
 /// A key whose key set has no replica on `server`.
@@ -116,9 +108,7 @@ fn healthy_key(status: &Status, server: ServerId) -> String {
 }
 
 fn status_of(client: &Client) -> Status {
-    wait::until("the status", TIMEOUT, || {
-        block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))
-    })
+    wait::until("the status", TIMEOUT, || fetch_status(client))
 }
 
 fn until_healthy(client: &Client) -> Status {
@@ -131,11 +121,6 @@ fn until_healthy(client: &Client) -> Status {
             Err(format!("{lacking} key sets lack"))
         }
     })
-}
-
-fn has_replicas(status: &Status, server: ServerId) -> bool {
-    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
-    configurations.flat_map(|it| it.members()).any(|it| it.server == server)
 }
 
 /// Runs `work` while the metaserver is paused.
@@ -166,8 +151,8 @@ struct Reports {
     status: Status,
     durable_epochs: Vec<Epoch>,
     json: Value,
-    table: Output,
-    fence: Output,
+    table: Finished,
+    fence: Finished,
 }
 
 /// Takes all space from the metaserver, kills `victim`, and uses a healthy key set. Returns none
@@ -183,7 +168,7 @@ fn kill_without_space(
     compact(&state);
     cluster.start_meta().expect("the binary starts");
     until_healthy(client);
-    let log_start = log_of_meta(cluster).len();
+    let log_start = cluster.log("meta").len();
     // A running metaserver would reserve the space again.
     while_paused(cluster, || {
         std::fs::remove_file(state.join("meta.reserve")).expect("space is reserved");
@@ -192,14 +177,14 @@ fn kill_without_space(
     });
     cluster.kill(Role::Server(victim)).expect("a running server");
     let waits = |cluster: &TestCluster| {
-        let log = log_of_meta(cluster).split_off(log_start);
+        let log = cluster.log("meta").split_off(log_start);
         log.matches(WAITS).count() > log.matches(CONTINUES).count()
     };
     wait::until("a full journal, or the removal of the dead server", TIMEOUT, || {
-        let is_decided = waits(cluster) || !has_replicas(&status_of(client), victim);
+        let is_decided = waits(cluster) || key_sets_of(&status_of(client), victim).is_empty();
         is_decided.then_some(()).ok_or_else(|| "the server still has replicas".to_owned())
     });
-    let resumed = log_of_meta(cluster).matches(CONTINUES).count();
+    let resumed = cluster.log("meta").matches(CONTINUES).count();
     if !waits(cluster) {
         return None;
     }
@@ -216,7 +201,7 @@ fn kill_without_space(
         status: status_of(client),
         durable_epochs: durable_epochs(cluster),
     };
-    (log_of_meta(cluster).matches(CONTINUES).count() == resumed).then_some(reports)
+    (cluster.log("meta").matches(CONTINUES).count() == resumed).then_some(reports)
 }
 
 #[test]
@@ -224,18 +209,11 @@ fn a_full_metaserver_disk_does_not_block_a_recovery() {
     isolated(|| {
         let (mut cluster, mut disk, client) = start();
         let victim = busiest(&until_healthy(&client));
-        let mut load = Load::new();
-        load.join(&client, "a", 4);
-        until_progress(&load, 50);
+        let load = start_load(&client, 4, 50);
         fill(&cluster, &mut disk);
         cluster.kill(Role::Server(victim)).expect("a running server");
         wait::until("the removal of the dead server", TIMEOUT, || {
-            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
-            let names = status.sets.iter().filter(|it| {
-                let configuration = it.configuration.as_ref();
-                configuration.is_some_and(|it| it.members().any(|it| it.server == victim))
-            });
-            let left = names.count();
+            let left = key_sets_of(&fetch_status(&client)?, victim).len();
             if left == 0 { Ok(()) } else { Err(format!("{left} key sets name it")) }
         });
         cluster.start_server(victim).expect("the binary starts");
@@ -270,16 +248,16 @@ fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
         let state = cluster.config().meta().state.display().to_string();
         assert_eq!(json["metaserver"]["waits_for_room"], true, "{json}");
         assert_eq!(json["metaserver"]["directory"], state, "{json}");
-        let table = String::from_utf8_lossy(&table.stdout);
+        let table = table.stdout;
         assert!(
             table.contains("metaserver: disk is FULL") && table.contains("/state/meta"),
             "{table}"
         );
-        assert_eq!(fence.status.code(), Some(5), "{}", String::from_utf8_lossy(&fence.stderr));
+        fence.assert_code(5);
         let announced = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch));
         assert!(announced.eq(durable_epochs), "a decision was announced that is not durable");
         assert_eq!(shown(&cluster)["metaserver"]["waits_for_room"], false);
-        assert!(log_of_meta(&cluster).contains(CONTINUES));
+        assert!(cluster.log("meta").contains(CONTINUES));
         load.finish(&client).expect("no guarantee is violated");
     });
 }

@@ -15,10 +15,10 @@ use tandem_local::{ADMIN, ClusterSpec, Load, Role, ports};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::background::Background;
-use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
+use crate::cluster::harness::etcd::Etcd;
 use crate::cluster::harness::{
-    BINARY, RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy,
-    until_progress, wait,
+    BINARY, Finished, RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, meta_role,
+    path_text, start_load, until_healthy, until_progress, wait,
 };
 
 const MAJORITY: &str = "store = \"majority\"\n";
@@ -26,14 +26,6 @@ const HOSTS: [u16; 3] = [1, 2, 3];
 
 fn plan() -> ClusterSpec {
     ClusterSpec { spawn: false, standbys: 2, ..ClusterSpec::default() }
-}
-
-fn role(metaserver: u16) -> Role {
-    if metaserver == 1 { Role::Meta } else { Role::Standby(metaserver) }
-}
-
-fn file_text(cluster: &TestCluster) -> String {
-    fs::read_to_string(cluster.config().path()).expect("the file is readable")
 }
 
 /// The same file with only metaserver 1, and a journal.
@@ -48,8 +40,14 @@ fn start_host(cluster: &mut TestCluster, host: u16) {
     cluster.start_server(ServerId(host)).expect("the process starts");
 }
 
+fn start_metaservers(cluster: &mut TestCluster, ids: &[u16]) {
+    for &id in ids {
+        cluster.start_metaserver(id, None).expect("the process starts");
+    }
+}
+
 fn restart_metaserver(cluster: &mut TestCluster, id: u16) {
-    cluster.terminate(role(id), RECOVERY_TIMEOUT).expect("it stops gracefully");
+    cluster.terminate(meta_role(id), RECOVERY_TIMEOUT).expect("it stops gracefully");
     cluster.start_metaserver(id, None).expect("the process starts");
 }
 
@@ -59,8 +57,8 @@ fn state_directory(cluster: &TestCluster, id: u16) -> std::path::PathBuf {
 }
 
 fn status(cluster: &TestCluster) -> Result<Value, String> {
-    let output = cluster.client(ADMIN).args(["status", "-o", "json"]).output();
-    serde_json::from_slice(&output.expect("the binary starts").stdout).map_err(|it| it.to_string())
+    let output = cluster.run(ADMIN, &["status", "-o", "json"]);
+    serde_json::from_str(&output.stdout).map_err(|it| it.to_string())
 }
 
 /// Waits until the hosts' metaservers are the voters and up to date, and returns the active one.
@@ -75,19 +73,19 @@ fn until_all_vote(cluster: &TestCluster) -> u16 {
     })
 }
 
-fn start_load(client: &Client) -> Load {
-    until_healthy(client);
-    let mut load = Load::new();
-    load.join(client, "a", 4);
-    until_progress(&load, 100);
-    load
+/// Waits until the cluster is healthy, and starts a load on a new client.
+fn start_load_when_healthy(cluster: &TestCluster) -> (Client, Load) {
+    let client = client(cluster);
+    until_healthy(&client);
+    let load = start_load(&client, 4, 100);
+    (client, load)
 }
 
 /// Destroys the host with the active metaserver, and replaces it by one with empty disks.
 fn replace_active_host(cluster: &mut TestCluster, client: &Client, load: &Load) -> u16 {
     until_healthy(client);
     let host = until_all_vote(cluster);
-    let is_on_host = |it| it == role(host) || it == Role::Server(ServerId(host));
+    let is_on_host = |it| it == meta_role(host) || it == Role::Server(ServerId(host));
     cluster.kill_matching(is_on_host).expect("the processes run");
     until_progress(load, 100);
     let server = cluster.config().server(ServerId(host)).expect("it is listed").state.clone();
@@ -99,32 +97,21 @@ fn replace_active_host(cluster: &mut TestCluster, client: &Client, load: &Load) 
     until_all_vote(cluster)
 }
 
-fn until_logged(cluster: &TestCluster, process: &str, text: &str) {
-    let log = cluster.directory().join(format!("logs/{process}.log"));
-    wait::until(text, RECOVERY_TIMEOUT, || {
-        let logged = fs::read_to_string(&log).map_err(|error| error.to_string())?;
-        if logged.contains(text) { Ok(()) } else { Err(logged) }
-    });
-}
-
 #[test]
 fn lost_hosts_are_replaced_and_the_cluster_stops_with_its_standbys() {
     let mut cluster = TestCluster::create(&plan());
-    let text = file_text(&cluster).replace("id = 3\nlisten", "id = 3\nwitness = true\nlisten");
+    let text = cluster.config_text().replace("id = 3\nlisten", "id = 3\nwitness = true\nlisten");
     cluster.rewrite(&text).expect("a valid configuration");
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
-    let client = client(&cluster);
-    let load = start_load(&client);
+    let (client, load) = start_load_when_healthy(&cluster);
     for _ in 0..2 {
         assert_ne!(replace_active_host(&mut cluster, &client, &load), 3, "a witness is active");
     }
     load.finish(&client).expect("no guarantee is violated");
 
-    let output = cluster.client(ADMIN).args(["admin", "stop-cluster"]).output();
-    let output = output.expect("the binary starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.run_ok(ADMIN, &["admin", "stop-cluster"]);
     wait::until("the exit of all metaservers", RECOVERY_TIMEOUT, || {
-        let running = HOSTS.into_iter().find(|&host| !cluster.has_exited(role(host)));
+        let running = HOSTS.into_iter().find(|&host| !cluster.has_exited(meta_role(host)));
         running.map_or(Ok(()), |host| Err(format!("metaserver {host} runs")))
     });
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
@@ -134,40 +121,34 @@ fn lost_hosts_are_replaced_and_the_cluster_stops_with_its_standbys() {
 #[test]
 fn a_journal_migrates_online_and_its_copy_gets_no_server() {
     let mut cluster = TestCluster::create(&plan());
-    let text = file_text(&cluster);
+    let text = cluster.config_text();
     cluster.rewrite(&with_journal(&text)).expect("a valid configuration");
     cluster.start_all().expect("the processes start");
-    let client = client(&cluster);
-    let load = start_load(&client);
+    let (client, load) = start_load_when_healthy(&cluster);
     let before = until_healthy(&client).cluster;
 
     cluster.rewrite(&text).expect("a valid configuration");
     cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("it stops gracefully");
     let directory = state_directory(&cluster, 1);
     let journal = fs::read(directory.join("meta.redb")).expect("it exists");
-    for id in HOSTS {
-        cluster.start_metaserver(id, None).expect("the process starts");
-    }
+    start_metaservers(&mut cluster, &HOSTS);
     until_all_vote(&cluster);
     assert_eq!(until_healthy(&client).cluster, before);
     until_progress(&load, 100);
 
-    cluster.kill_matching(|it| HOSTS.map(role).contains(&it)).expect("the processes run");
+    cluster.kill_matching(|it| HOSTS.map(meta_role).contains(&it)).expect("the processes run");
     cluster.rewrite(&with_journal(&text)).expect("a valid configuration");
     cluster.start_meta().expect("the process starts");
-    until_logged(&cluster, "meta", "the metaserver's state is in the majority store");
+    cluster.until_logged("meta", &["the metaserver's state is in the majority store"]);
     fs::remove_dir_all(&directory).expect("it exists");
     fs::create_dir(&directory).expect("it can be created");
     fs::write(directory.join("meta.redb"), journal).expect("it can be written");
-    wait::until("its exit", RECOVERY_TIMEOUT, || {
-        cluster.has_exited(Role::Meta).then_some(()).ok_or("it runs".to_owned())
-    });
+    cluster.until_exited(Role::Meta);
     cluster.start_meta().expect("the process starts");
-    until_logged(&cluster, "meta", "the server has followed a later majority");
+    cluster.until_logged("meta", &["the server has followed a later majority"]);
 
     cluster.rewrite(&text).expect("a valid configuration");
-    cluster.start_metaserver(2, None).expect("the process starts");
-    cluster.start_metaserver(3, None).expect("the process starts");
+    start_metaservers(&mut cluster, &[2, 3]);
     restart_metaserver(&mut cluster, 1);
     until_all_vote(&cluster);
     until_healthy(&client);
@@ -178,13 +159,10 @@ fn a_journal_migrates_online_and_its_copy_gets_no_server() {
 fn etcd_migrates_online_and_is_then_not_needed() {
     let etcd = Etcd::start();
     let mut cluster = TestCluster::create(&ClusterSpec { etcd: etcd.endpoints.clone(), ..plan() });
-    let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
-    let text = file_text(&cluster).replace("[etcd]\n", &user);
-    cluster.rewrite(&text).expect("a valid configuration");
-    fs::write(cluster.directory().join("password"), PASSWORD).expect("it can be written");
+    cluster.add_etcd_user();
+    let text = cluster.config_text();
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
-    let client = client(&cluster);
-    let load = start_load(&client);
+    let (client, load) = start_load_when_healthy(&cluster);
     let before = until_healthy(&client).cluster;
 
     let text = text.replace("store = \"etcd\"\n", MAJORITY);
@@ -209,20 +187,16 @@ fn etcd_migrates_online_and_is_then_not_needed() {
 fn the_state_is_rebuilt_after_the_loss_of_all_metaservers() {
     let mut cluster = TestCluster::create(&plan());
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
-    let client = client(&cluster);
-    let load = start_load(&client);
-    cluster.kill_matching(|it| HOSTS.map(role).contains(&it)).expect("the processes run");
-    let rebuild = |cluster: &TestCluster| cluster.rebuild(&[]).output().expect("the binary starts");
-    let refusal = String::from_utf8_lossy(&rebuild(&cluster).stderr).into_owned();
+    let (client, load) = start_load_when_healthy(&cluster);
+    cluster.kill_matching(|it| HOSTS.map(meta_role).contains(&it)).expect("the processes run");
+    let rebuild = |cluster: &TestCluster| Finished::run(&mut cluster.rebuild(&[]));
+    let refusal = rebuild(&cluster).stderr;
     assert!(refusal.contains("empty their state directories"), "{refusal}");
     for id in HOSTS {
         fs::remove_dir_all(state_directory(&cluster, id)).expect("it exists");
     }
-    let output = rebuild(&cluster);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    for id in HOSTS {
-        cluster.start_metaserver(id, None).expect("the process starts");
-    }
+    rebuild(&cluster).assert_code(0);
+    start_metaservers(&mut cluster, &HOSTS);
     replace_active_host(&mut cluster, &client, &load);
     load.finish(&client).expect("no guarantee is violated");
 }
@@ -236,14 +210,10 @@ fn start_in_zones(cluster: &mut TestCluster, zones: [&str; 3]) {
     }
 }
 
-fn until_status(cluster: &TestCluster, tolerated: &Value, risks: &[&str]) {
-    wait::until("the tolerated failures and the risks", RECOVERY_TIMEOUT, || {
-        let status = status(cluster)?;
+fn until_tolerance(cluster: &TestCluster, tolerated: &Value, risks: &[&str]) {
+    cluster.until_json_status(ADMIN, "the tolerated failures and the risks", |status| {
         let found = status["risks"].as_array().into_iter().flatten().map(|it| &it["risk"]);
-        let is_expected = status["tolerated_failures"] == *tolerated && found.eq(risks);
-        is_expected
-            .then_some(())
-            .ok_or(format!("{} {}", status["tolerated_failures"], status["risks"]))
+        status["tolerated_failures"] == *tolerated && found.eq(risks)
     });
 }
 
@@ -253,16 +223,15 @@ fn reported_zones_separate_the_replicas_and_status_counts_the_tolerated_failures
     start_in_zones(&mut cluster, ["a", "a", "b"]);
     // Every key set has a replica in zone b, so only the metaservers share a zone.
     let risks = ["metaservers-share-zone", "no-backup"];
-    until_status(&cluster, &json!({ "hosts": 1, "zones": 0 }), &risks);
+    until_tolerance(&cluster, &json!({ "hosts": 1, "zones": 0 }), &risks);
 
     cluster.kill_matching(|_| true).expect("the processes run");
     start_in_zones(&mut cluster, ["a", "b", "c"]);
-    until_status(&cluster, &json!({ "hosts": 1, "zones": 1 }), &["no-backup"]);
+    until_tolerance(&cluster, &json!({ "hosts": 1, "zones": 1 }), &["no-backup"]);
 
-    cluster.kill(role(until_all_vote(&cluster))).expect("it runs");
-    until_status(&cluster, &json!({ "hosts": 0, "zones": 0 }), &["no-backup"]);
-    let output = cluster.client(ADMIN).args(["admin", "restart", "--rolling"]).output();
-    let refusal = String::from_utf8(output.expect("the binary starts").stderr).expect("text");
+    cluster.kill(meta_role(until_all_vote(&cluster))).expect("it runs");
+    until_tolerance(&cluster, &json!({ "hosts": 0, "zones": 0 }), &["no-backup"]);
+    let refusal = cluster.run(ADMIN, &["admin", "restart", "--rolling"]).stderr;
     assert!(refusal.contains("only 2 of 3 metaservers can vote"), "{refusal}");
 }
 
@@ -270,14 +239,11 @@ fn reported_zones_separate_the_replicas_and_status_counts_the_tolerated_failures
 fn a_rolling_restart_includes_the_standbys_and_fails_no_request() {
     let mut cluster = TestCluster::create(&plan());
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
-    let client = client(&cluster);
-    let load = start_load(&client);
+    let (client, load) = start_load_when_healthy(&cluster);
     until_all_vote(&cluster);
-    let output = cluster.client(ADMIN).args(["admin", "restart", "--rolling"]).output();
-    let output = output.expect("the binary starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.run_ok(ADMIN, &["admin", "restart", "--rolling"]);
     for process in ["meta", "meta-2", "meta-3"] {
-        until_logged(&cluster, process, "restart requested");
+        cluster.until_logged(process, &["restart requested"]);
     }
     until_all_vote(&cluster);
     finish_without_failures(load, &client);
@@ -287,9 +253,7 @@ fn a_rolling_restart_includes_the_standbys_and_fails_no_request() {
 fn a_rolling_restart_names_the_metaservers_that_it_restarts_and_skips() {
     let mut cluster = TestCluster::create(&ClusterSpec { standbys: 4, ..plan() });
     HOSTS.into_iter().for_each(|host| start_host(&mut cluster, host));
-    for id in [4, 5] {
-        cluster.start_metaserver(id, None).expect("the process starts");
-    }
+    start_metaservers(&mut cluster, &[4, 5]);
     until_healthy(&client(&cluster));
     let until_standbys = |cluster: &TestCluster, count| {
         wait::until("the standbys", RECOVERY_TIMEOUT, || {
@@ -302,13 +266,11 @@ fn a_rolling_restart_names_the_metaservers_that_it_restarts_and_skips() {
         })
     };
     let down = until_standbys(&cluster, 4)[0];
-    cluster.kill(role(down as u16)).expect("it runs");
+    cluster.kill(meta_role(down as u16)).expect("it runs");
     until_standbys(&cluster, 3);
 
-    let output = cluster.client(ADMIN).args(["admin", "restart", "--rolling"]).output();
-    let output = output.expect("the binary starts");
-    let [result, notes] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{notes}");
+    let output = cluster.run(ADMIN, &["admin", "restart", "--rolling"]).assert_code(0);
+    let Finished { stdout: result, stderr: notes, .. } = output;
     assert!(notes.contains(&format!("skipping metaserver {down}: ")), "{notes}");
     for id in 1..=5 {
         assert_eq!(result.contains(&format!("metaserver {id}")), id != down, "{result}");
@@ -325,7 +287,7 @@ fn start_hosts() -> (TestCluster, Client) {
 }
 
 fn restart_metaservers(cluster: &mut TestCluster, meanwhile: impl Fn(&Path)) {
-    cluster.kill_matching(|it| HOSTS.map(role).contains(&it)).expect("the processes run");
+    cluster.kill_matching(|it| HOSTS.map(meta_role).contains(&it)).expect("the processes run");
     for id in HOSTS {
         meanwhile(&state_directory(cluster, id));
         cluster.start_metaserver(id, None).expect("the process starts");
@@ -339,8 +301,7 @@ fn metaservers_that_start_once_without_their_volumes_fence_no_server() {
     let aside = |directory: &Path| directory.with_extension("aside");
     restart_metaservers(&mut cluster, |it| fs::rename(it, aside(it)).expect("it exists"));
     wait::until("the refusal of the servers", RECOVERY_TIMEOUT, || {
-        let output = cluster.client(ADMIN).arg("status").output().expect("the binary starts");
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = cluster.run(ADMIN, &["status"]).stdout;
         text.contains("its servers have data").then_some(()).ok_or(text)
     });
     restart_metaservers(&mut cluster, |directory| {
@@ -354,21 +315,23 @@ fn metaservers_that_start_once_without_their_volumes_fence_no_server() {
 fn a_copied_or_damaged_state_directory_votes_again_under_a_new_disk_id() {
     let (mut cluster, client) = start_hosts();
     let [original, copy] = [2, 3].map(|id| state_directory(&cluster, id));
-    cluster.kill_matching(|it| it == role(2) || it == role(3)).expect("the processes run");
+    cluster
+        .kill_matching(|it| it == meta_role(2) || it == meta_role(3))
+        .expect("the processes run");
     for entry in fs::read_dir(&original).expect("it exists") {
         let name = entry.expect("it can be read").file_name();
         fs::copy(original.join(&name), copy.join(&name)).expect("it can be copied");
     }
-    [2, 3].into_iter().try_for_each(|id| cluster.start_metaserver(id, None)).expect("they start");
-    until_logged(&cluster, "meta-3", "taking a new disk ID");
+    start_metaservers(&mut cluster, &[2, 3]);
+    cluster.until_logged("meta-3", &["taking a new disk ID"]);
     until_all_vote(&cluster);
 
-    cluster.kill(role(2)).expect("it runs");
+    cluster.kill(meta_role(2)).expect("it runs");
     for entry in fs::read_dir(&original).expect("it exists") {
         fs::write(entry.expect("it can be read").path(), [0; 512]).expect("it can be written");
     }
     cluster.start_metaserver(2, None).expect("the process starts");
-    until_logged(&cluster, "meta-2", "is corrupt");
+    cluster.until_logged("meta-2", &["is corrupt"]);
     until_all_vote(&cluster);
     until_healthy(&client);
     let status = status(&cluster).expect("a status");
@@ -379,7 +342,7 @@ fn a_copied_or_damaged_state_directory_votes_again_under_a_new_disk_id() {
 fn a_second_process_with_an_id_is_ignored() {
     let (cluster, _) = start_hosts();
     let standby = &cluster.config().standbys()[1].config;
-    let mut text = file_text(&cluster).replace("id = 3\nlisten", "id = 3\nstate = 'old'\nlisten");
+    let mut text = cluster.config_text().replace("id = 3\nlisten", "id = 3\nstate = 'old'\nlisten");
     let ports = ports::free(2).expect("free ports");
     for (address, port) in [standby.listen, standby.client_listen].into_iter().zip(ports) {
         text = text.replace(&format!("{address}\""), &format!("127.0.0.1:{port}\""));
@@ -390,11 +353,11 @@ fn a_second_process_with_an_id_is_ignored() {
     let _old =
         Background::start(command.args(["--role", "meta", "--id", "3", "--config"]).arg(file));
     for process in ["meta", "meta-2"] {
-        until_logged(&cluster, process, "ignoring a second metaserver 3");
+        cluster.until_logged(process, &["ignoring a second metaserver 3"]);
     }
     until_all_vote(&cluster);
     let status = status(&cluster).expect("a status");
-    let third = cluster.process(role(3)).expect("it runs");
+    let third = cluster.process(meta_role(3)).expect("it runs");
     assert_eq!(status["metaservers"][2]["process"], third.pid);
     assert!(status["metaservers"][2]["certificate"]["days_left"].is_number(), "{status}");
 }
@@ -402,7 +365,7 @@ fn a_second_process_with_an_id_is_ignored() {
 #[test]
 fn servers_find_an_active_metaserver_that_their_file_lacks() {
     let (mut cluster, client) = start_hosts();
-    let text = file_text(&cluster);
+    let text = cluster.config_text();
     let port = ports::free(1).expect("a free port")[0];
     let old = format!("{}\"", cluster.config().meta().listen);
     cluster.kill(Role::Meta).expect("it runs");
@@ -432,12 +395,10 @@ fn a_metaserver_with_a_revoked_certificate_gets_no_vote() {
         fs::copy(cluster.directory().join(name), old.join(name)).expect("it exists");
     }
     cluster.renew(&cluster.config().meta_identity(), Duration::from_hours(1)).expect("a CA");
-    cluster.kill_matching(|it| HOSTS.map(role).contains(&it)).expect("the processes run");
-    [1, 3].into_iter().try_for_each(|id| cluster.start_metaserver(id, None)).expect("they start");
+    cluster.kill_matching(|it| HOSTS.map(meta_role).contains(&it)).expect("the processes run");
+    start_metaservers(&mut cluster, &[1, 3]);
     until_healthy(&client);
-    let revoked =
-        cluster.client(ADMIN).args(["admin", "revoke"]).arg(old.join("certs/meta.pem")).output();
-    assert!(revoked.as_ref().is_ok_and(|it| it.status.success()), "{revoked:?}");
+    cluster.run_ok(ADMIN, &["admin", "revoke", path_text(&old.join("certs/meta.pem"))]);
     let mut command = Command::new(BINARY);
     command.args(["--role", "meta", "--id", "2", "--config"]).arg(old.join("cluster.toml"));
     let process = Background::start(command.arg("--state").arg(state_directory(&cluster, 2)));

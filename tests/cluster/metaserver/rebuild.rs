@@ -9,18 +9,18 @@
 //! Method: under load, kill the metaserver and remove its state directory.
 
 use std::path::PathBuf;
-use std::process::Output;
 
 use serde_json::Value;
 use tandem::client::block_on;
-use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_metaserver::rebuild::JUMP;
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
+use crate::cluster::failover::cluster_crash::assert_no_loss;
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, until_healthy,
-    until_progress, wait,
+    Finished, RECOVERY_TIMEOUT, TestCluster, busiest, finish_without_failures, start_load,
+    until_healthy, until_progress, wait,
 };
 
 fn meta_state(cluster: &TestCluster) -> PathBuf {
@@ -40,26 +40,15 @@ fn lose_meta(cluster: &mut TestCluster) {
 
 /// Runs the command; returns exit code and JSON document.
 fn rebuild(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value) {
-    let arguments = [&["-o", "json"], arguments].concat();
-    let Output { status, stdout, stderr } =
-        cluster.rebuild(&arguments).output().expect("the binary starts");
-    let printed = serde_json::from_slice(&stdout).unwrap_or(Value::Null);
-    println!("{printed}\n{}", String::from_utf8_lossy(&stderr));
-    (status.code(), printed)
-}
-
-/// The logs of all processes of the cluster.
-fn logs(cluster: &TestCluster) -> String {
-    let files = cluster.logs().into_iter().filter_map(|it| std::fs::read_dir(it).ok());
-    let logs = files.flatten().flatten().map(|it| it.path());
-    let logs = logs.filter(|it| it.extension().is_some_and(|it| it == "log"));
-    logs.map(|it| std::fs::read_to_string(it).unwrap_or_default()).collect()
+    let output = Finished::run(&mut cluster.rebuild(&[&["-o", "json"], arguments].concat()));
+    println!("{}", output.text());
+    (output.code, output.json())
 }
 
 /// Waits until at least `count` lines of the logs contain all of `arguments`.
 fn until_logged(cluster: &TestCluster, count: usize, arguments: &[&str]) {
     wait::until("a line of the log", RECOVERY_TIMEOUT, || {
-        let logs = logs(cluster);
+        let logs = cluster.all_logs();
         let found = logs.lines().filter(|line| arguments.iter().all(|word| line.contains(word)));
         let found = found.count();
         if found >= count { Ok(()) } else { Err(format!("{found} lines with {arguments:?}")) }
@@ -80,13 +69,9 @@ fn servers(cluster: &TestCluster) -> Vec<tandem_local::Process> {
 
 /// Loses the state under load, starts a metaserver without it, rebuilds, and recovers.
 fn check_rebuild(plan: &ClusterSpec) {
-    let mut cluster = TestCluster::start(plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(plan);
     let before = servers(&cluster);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 200);
+    let load = start_load(&client, 4, 200);
     lose_meta(&mut cluster);
     // Servers keep their key sets when a metaserver has an empty state.
     cluster.start_meta().expect("the binary starts");
@@ -136,12 +121,7 @@ fn check_rebuild(plan: &ClusterSpec) {
     until_logged(&cluster, 2, &["this metaserver's state has caught up"]);
     until_healthy(&client);
     finish_without_failures(load, &client);
-    let status = block_on(status::fetch(&client)).expect("the cluster is up");
-    let lossless = |it: &tandem_protocol::types::Configuration| it.loss_epoch.0 == 0;
-    assert!(
-        status.sets.iter().all(|it| it.configuration.as_ref().is_some_and(lossless)),
-        "{status:?}"
-    );
+    assert_no_loss(&block_on(status::fetch(&client)).expect("the cluster is up"));
 }
 
 #[test]
@@ -157,12 +137,8 @@ fn a_lost_state_is_rebuilt_without_spawned_or_durable_servers() {
 #[test]
 fn a_rebuild_writes_nothing_while_a_server_is_missing() {
     let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 2);
-    until_progress(&load, 100);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
+    let load = start_load(&client, 2, 100);
     lose_meta(&mut cluster);
     let (away, sets) = (ServerId(2), plan.key_sets);
     cluster.kill(Role::Server(away)).expect("a running server");
@@ -201,12 +177,9 @@ fn a_rebuild_writes_nothing_while_a_server_is_missing() {
 /// servers that the metaserver would spawn.
 #[test]
 fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
-    let mut cluster = TestCluster::start(&ClusterSpec { workers: 2, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 200);
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { workers: 2, ..ClusterSpec::default() });
+    let load = start_load(&client, 4, 200);
     cluster.kill_all().expect("the processes run");
     std::fs::remove_dir_all(meta_state(&cluster)).expect("the state directory exists");
     let (code, printed) = rebuild(&cluster, &[]);
@@ -223,12 +196,8 @@ fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
 #[test]
 fn a_rebuild_can_exclude_a_server_and_restore_its_replicas() {
     let plan = ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 2);
-    until_progress(&load, 100);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
+    let load = start_load(&client, 2, 100);
     cluster.kill_all().expect("the processes run");
     std::fs::remove_dir_all(meta_state(&cluster)).expect("the state directory exists");
     std::fs::remove_dir_all(cluster.directory().join("state/server-2"))
@@ -241,10 +210,7 @@ fn a_rebuild_can_exclude_a_server_and_restore_its_replicas() {
     cluster.start_meta().expect("the binary starts");
     cluster.start_server(ServerId(2)).expect("the binary starts");
     let arguments = ["admin", "recover", "--all", "--from", "1", "--accept-loss"];
-    wait::until("the replicas of server 1", RECOVERY_TIMEOUT, || {
-        let ended = cluster.client(ADMIN).args(arguments).output().expect("the binary runs");
-        if ended.status.success() { Ok(()) } else { Err(format!("{ended:?}")) }
-    });
+    cluster.until_success("the replicas of server 1", &arguments);
     until_progress(&load, 100);
     until_healthy(&client);
     load.finish(&client).expect("server 1 had everything");

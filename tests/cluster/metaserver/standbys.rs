@@ -6,42 +6,29 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
 use tandem::client::{Client, ClientOptions, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role, ports};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 
 use super::etcd_faults::Setup;
-use crate::cluster::harness::metrics::{http, metric};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, pause, wait};
+use crate::cluster::harness::metrics::{http, metric, until_metric};
+use crate::cluster::harness::pause;
+use crate::cluster::monitoring::until_probe;
 
 const ACTIVE: &str = "tandem_metaserver_active";
 
 /// Adds `[metrics]` to the file that both metaservers share, and returns the port.
 fn with_metrics(setup: &mut Setup) -> u16 {
     let port = ports::consecutive(ClusterSpec::default().servers + 1).expect("free ports");
-    let text =
-        std::fs::read_to_string(setup.cluster.config().path()).expect("the file is readable");
-    let text = format!("{text}\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n");
-    setup.cluster.rewrite(&text).expect("a valid configuration");
+    setup.cluster.append_config(&format!("[metrics]\nlisten = \"127.0.0.1:{port}\""));
     port
 }
 
-fn until_metric(port: u16, name: &str, wanted: f64) {
-    wait::until(name, RECOVERY_TIMEOUT, || {
-        let found = metric(port, name)?;
-        if found == wanted { Ok(()) } else { Err(found.to_string()) }
-    });
-}
-
 fn until_states(setup: &Setup, wanted: &[&str]) {
-    wait::until("the metaservers in the status", RECOVERY_TIMEOUT, || {
-        let output = setup.cluster.client(ADMIN).args(["status", "-o", "json"]).output();
-        let status: Value = serde_json::from_slice(&output.expect("the process runs").stdout)
-            .map_err(|error| error.to_string())?;
+    setup.cluster.until_json_status(ADMIN, "the metaservers in the status", |status| {
         let all = status["metaservers"].as_array().into_iter().flatten();
         let states: Vec<_> = all.filter_map(|it| it["state"].as_str()).collect();
-        if states == wanted { Ok(()) } else { Err(status.to_string()) }
+        states == wanted
     });
 }
 
@@ -57,10 +44,7 @@ fn a_standby_serves_probes_and_metrics() {
         http(port, "GET", "/readyz"),
         Ok((503, "this metaserver is a standby\n".to_owned()))
     );
-    wait::until("a standby that can take over", RECOVERY_TIMEOUT, || {
-        http(port, "GET", "/rollout-ready")
-            .and_then(|it| if it.0 == 200 { Ok(()) } else { Err(it.1) })
-    });
+    until_probe(port, "/rollout-ready", 200);
     active.term().resign();
     until_metric(port, ACTIVE, 1.0);
 }
@@ -109,8 +93,7 @@ fn a_takeover_keeps_the_backup_time_and_reports_the_missing_metaserver() {
     setup.cluster.start_metaserver(1, None).expect("the process starts");
     setup.cluster.kill(Role::Standby(2)).expect("the process runs");
     until_states(&setup, &["active", "missing"]);
-    let text =
-        std::fs::read_to_string(setup.cluster.config().path()).expect("the file is readable");
+    let text = setup.cluster.config_text();
     let [from, to] = ["[[standby]]", "[etcd]"].map(|it| text.find(it).expect("a section"));
     setup.cluster.rewrite(&[&text[..from], &text[to..]].concat()).expect("a valid configuration");
     until_states(&setup, &["active"]);
@@ -128,13 +111,10 @@ fn a_full_etcd_is_reported_before_a_write_fails() {
 
     let (code, reason) = http(port, "GET", "/safe-to-stop").expect("a response");
     assert!(code == 503 && reason.contains("alarm disarm"), "{code} {reason}");
-    let run =
-        |arguments: &[&str]| setup.cluster.client(ADMIN).args(arguments).output().expect("runs");
-    let table = String::from_utf8(run(&["status"]).stdout).expect("valid UTF-8");
+    let table = setup.cluster.run(ADMIN, &["status"]).stdout;
     assert!(table.contains("etcd is FULL") && !table.contains("disk is FULL"), "{table}");
-    let restart = run(&["admin", "restart", "--rolling"]);
-    let errors = String::from_utf8_lossy(&restart.stderr);
-    assert!(restart.status.code() == Some(5) && errors.contains("alarm disarm"), "{errors}");
+    let errors = setup.cluster.run(ADMIN, &["admin", "restart", "--rolling"]).assert_code(5).stderr;
+    assert!(errors.contains("alarm disarm"), "{errors}");
 
     setup.etcd().has_alarm = false;
     until_metric(port, FULL, 0.0);

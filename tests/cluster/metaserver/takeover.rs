@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
-use tandem::client::{Client, block_on};
-use tandem_local::{ClusterSpec, Load, Role, status};
+use tandem::client::Client;
+use tandem_local::testbed::member;
+use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_os::clock;
 use tandem_protocol::records::{Recovery, RecoveryStep};
-use tandem_protocol::types::Member;
 
-use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
+use crate::cluster::harness::etcd::{Etcd, PASSWORD};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, finish_without_failures, pause, until_healthy,
-    until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, fetch_status, finish_without_failures,
+    meta_role, pause, start_load, until_healthy, until_progress, until_status, wait,
 };
 
 /// Longer than every lease and timeout, including those of a real etcd.
@@ -40,19 +40,14 @@ fn create_cluster() -> (TestCluster, Etcd) {
         ..ClusterSpec::default()
     };
     let mut cluster = TestCluster::create(&plan);
-    let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
-    cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a valid configuration");
+    cluster.add_etcd_user();
+    // A password file may end with a newline.
     std::fs::write(cluster.directory().join("password"), format!("{PASSWORD}\n"))
         .expect("the write succeeds");
     for server in 1..=plan.servers {
         cluster.start_server(tandem_protocol::types::ServerId(server)).expect("the process starts");
     }
     (cluster, etcd)
-}
-
-fn role(metaserver: u16) -> Role {
-    if metaserver == 1 { Role::Meta } else { Role::Standby(metaserver) }
 }
 
 fn is_metaserver(role: Role) -> bool {
@@ -73,9 +68,7 @@ fn start_metaservers(cluster: &mut TestCluster, client: &Client, step: Option<&s
 /// Waits until a metaserver responds, and returns the elapsed time.
 fn until_responsive(client: &Client) -> Duration {
     let begun = clock::now();
-    wait::until("another metaserver", RECOVERY_TIMEOUT, || {
-        block_on(status::fetch(client)).map(drop).map_err(|error| format!("{error:#}"))
-    });
+    wait::until("another metaserver", RECOVERY_TIMEOUT, || fetch_status(client));
     clock::now().since(begun).into()
 }
 
@@ -104,8 +97,7 @@ fn a_standby_completes_an_interrupted_recovery() {
             if is_over { Ok(status) } else { Err(format!("{:?}", status.recoveries)) }
         });
         let server = busiest(&status);
-        let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
-        let victim = Member { server, incarnation: victim.incarnation };
+        let victim = member(status.servers.iter().find(|it| it.id == server).expect("listed"));
         // The restart of the metaserver may have caused an earlier recovery of the same process.
         let earlier = status.recoveries.last().map(|it| it.id);
         let is_expected = |it: &&Recovery| it.failed == victim && Some(it.id) > earlier;
@@ -113,24 +105,21 @@ fn a_standby_completes_an_interrupted_recovery() {
         cluster.kill(Role::Server(server)).expect("a running server");
         // A server that returns with its disk before it is suspected needs no recovery steps.
         wait::until("the start of the recovery", RECOVERY_TIMEOUT, || {
-            if cluster.has_exited(role(1)) {
+            if cluster.has_exited(meta_role(1)) {
                 return Ok(());
             }
-            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+            let status = fetch_status(&client)?;
             let has_started = status.recoveries.iter().any(|it| is_expected(&it));
             if has_started { Ok(()) } else { Err(format!("{status:?}")) }
         });
         cluster.start_server(server).expect("the process starts");
-        wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
-            if cluster.has_exited(role(1)) { Ok(()) } else { Err("it still runs".to_owned()) }
-        });
+        cluster.until_exited(meta_role(1));
         cluster.disarm_meta_failpoint().expect("the marker exists");
         waits.push(until_responsive(&client));
-        wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
-            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+        until_status(&client, "the end of the recovery", |status| {
             let recovery = status.recoveries.iter().find(is_expected);
             let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
-            if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+            over && status::is_healthy(status)
         });
     }
     finish_without_failures(load, &client);
@@ -145,10 +134,8 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
     let (mut cluster, mut etcd) = create_cluster();
     let client = client(&cluster);
     start_metaservers(&mut cluster, &client, None);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 100);
-    let paused = cluster.process(role(1)).expect("the process runs");
+    let load = start_load(&client, 4, 100);
+    let paused = cluster.process(meta_role(1)).expect("the process runs");
     let config = cluster.config().path().to_owned();
     pause(paused, &config);
     let begun = clock::now();
@@ -164,9 +151,8 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
         if !etcd.is_real || paused > PAUSE { Ok(()) } else { Err(format!("{paused:?}")) }
     });
     paused.resume(&config).expect("it is paused");
-    let log = cluster.directory().join("logs/meta.log");
     wait::until("the paused metaserver to stand by", RECOVERY_TIMEOUT, || {
-        let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        let text = cluster.log("meta");
         let late = text.split_once("restarting as a standby").map(|it| it.1).unwrap_or_default();
         if late.contains("standing by") { Ok(()) } else { Err(text) }
     });
@@ -179,7 +165,7 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
 #[test]
 fn the_state_moves_to_etcd_and_back() {
     let (mut cluster, _etcd) = create_cluster();
-    let text = std::fs::read_to_string(cluster.config().path()).expect("it exists");
+    let text = cluster.config_text();
     let in_files = text.replace("store = \"etcd\"\n", "");
     let (in_files, _) = in_files.split_once("\n[[standby]]").expect("one exists");
     let etcd = &text[text.find("\n[etcd]").expect("one exists")..];
@@ -188,13 +174,10 @@ fn the_state_moves_to_etcd_and_back() {
     cluster.start_meta().expect("the process starts");
     let client = client(&cluster);
     until_healthy(&client);
-    let id = |status: tandem_protocol::status::Status| status.cluster;
-    let before = id(until_healthy(&client));
+    let before = until_healthy(&client).cluster;
     let migrate = |cluster: &TestCluster, to: &str| {
-        let mut command = cluster.client(tandem_local::ADMIN);
-        let output = command.args(["admin", "meta", "migrate", "--to", to]).output();
-        let output = output.expect("the binary starts");
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+        let output = cluster.run(ADMIN, &["admin", "meta", "migrate", "--to", to]);
+        (output.code, output.stderr)
     };
     let (code, message) = migrate(&cluster, "etcd");
     assert!(code == Some(5) && message.contains("in use"), "{code:?}: {message}");
@@ -205,11 +188,9 @@ fn the_state_moves_to_etcd_and_back() {
         assert_eq!(migrate(&cluster, to), (Some(0), String::new()), "to {to}");
         // With the previous setting, the metaserver must not start without its state.
         cluster.start_meta().expect("the process starts");
-        wait::until("a refusal", RECOVERY_TIMEOUT, || {
-            if cluster.has_exited(Role::Meta) { Ok(()) } else { Err("it runs".to_owned()) }
-        });
+        cluster.until_exited(Role::Meta);
         cluster.rewrite(file).expect("a valid configuration");
         cluster.start_meta().expect("the process starts");
-        assert_eq!(id(until_healthy(&client)), before, "to {to}");
+        assert_eq!(until_healthy(&client).cluster, before, "to {to}");
     }
 }

@@ -7,7 +7,9 @@
 use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, ports};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{
+    Finished, RECOVERY_TIMEOUT, TestCluster, client, one_server, path_text, until_healthy, wait,
+};
 
 /// The request IDs in the log lines that contain `operation`.
 fn requests(log: &str, operation: &str) -> Vec<String> {
@@ -37,17 +39,13 @@ fn a_request_can_be_traced_through_a_debug_bundle() {
     until_healthy(&client(&cluster));
 
     let mut put = cluster.client(CLIENT);
-    let put = put.args(["put", "secret key", "secret value"]).envs(logs).output();
-    let put = put.expect("the process runs");
-    let reported = String::from_utf8(put.stderr).expect("valid UTF-8");
+    put.args(["put", "secret key", "secret value"]).envs(logs);
+    let reported = Finished::run(&mut put).stderr;
     let sent = requests(&reported, "\"operation\":\"put\"");
     assert_eq!(sent.len(), 1, "{reported}");
 
     let bundle = directory.join("bundle");
-    let mut command = cluster.client(ADMIN);
-    let made_bundle = command.args(["admin", "debug-bundle"]).arg(&bundle).output();
-    let made_bundle = made_bundle.expect("the process runs");
-    assert!(made_bundle.status.success(), "{made_bundle:?}");
+    cluster.run_ok(ADMIN, &["admin", "debug-bundle", path_text(&bundle)]);
     let read = |name: &str| std::fs::read_to_string(bundle.join(name)).expect(name);
     let heard: Vec<String> = (1..=3)
         .flat_map(|id| requests(&read(&format!("server-{id}.log")), "\"operation\":\"put\""))
@@ -66,14 +64,8 @@ fn a_request_can_be_traced_through_a_debug_bundle() {
 #[test]
 fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     let settings = vec![format!("\n[access]\n{CLIENT} = {{}}")];
-    let mut cluster = TestCluster::start(&ClusterSpec {
-        servers: 1,
-        replicas: 1,
-        settings,
-        ..ClusterSpec::default()
-    });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { settings, ..one_server(16) });
     let path = cluster.config().servers()[0].state.join("server.log");
     let denied = "permission denied by [access]";
     let log = wait::until("the denied request in the log", RECOVERY_TIMEOUT, || {
@@ -93,10 +85,7 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
         format!("{text} key=\"{long}\"\n{text} key=\"secret\"\n{json},\"key\":\"secret\"}}\nend\n");
     std::fs::write(&path, old).expect("the log is writable");
     let bundle = cluster.directory().join("bundle");
-    let mut command = cluster.client(ADMIN);
-    command.args(["--timeout", "100ms", "admin", "debug-bundle"]).arg(&bundle);
-    let output = command.output().expect("the process runs");
-    assert!(output.status.success(), "{output:?}");
+    cluster.run_ok(ADMIN, &["--timeout", "100ms", "admin", "debug-bundle", path_text(&bundle)]);
     let collected = std::fs::read_to_string(bundle.join("server-1.log")).expect("it is collected");
     assert!(collected == format!("{text}\n{json}}}\nend\n"), "{collected:.500}");
 }
@@ -111,9 +100,8 @@ fn a_failover_is_logged_as_one_line_for_all_key_sets() {
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let primaries = configurations.filter(|it| it.primary.server == victim).count();
     cluster.kill(tandem_local::Role::Server(victim)).expect("a running server");
-    let path = cluster.directory().join("logs/meta.log");
     let log = wait::until("summaries of all promotions", RECOVERY_TIMEOUT, || {
-        let log = std::fs::read_to_string(&path).expect("the metaserver has a log");
+        let log = cluster.log("meta");
         let words = log.lines().filter(|it| it.contains("promoted")).flat_map(|it| it.split(' '));
         let counts = words.filter_map(|it| it.strip_prefix("count=")?.parse::<usize>().ok());
         if counts.sum::<usize>() >= primaries { Ok(log) } else { Err(log) }

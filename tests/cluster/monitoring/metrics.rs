@@ -12,14 +12,12 @@ use tandem::client::block_on;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
+use super::until_probe;
 use crate::cluster::harness::metrics::{events, http, metric, start};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, busiest, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, busiest, client, one_server, until_healthy, wait};
 
 fn until_ready(port: u16) {
-    wait::until("a ready process", RECOVERY_TIMEOUT, || match http(port, "GET", "/readyz")? {
-        (200, _) => Ok(()),
-        (status, reason) => Err(format!("{status}: {reason}")),
-    });
+    until_probe(port, "/readyz", 200);
 }
 
 #[test]
@@ -63,7 +61,7 @@ fn processes_report_metrics_and_readiness() {
 
 #[test]
 fn the_console_is_served_and_events_reach_a_limited_number_of_viewers() {
-    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
+    let (_cluster, meta) = start(one_server(16));
     until_ready(meta);
     let (status, page) = http(meta, "GET", "/").expect("a response");
     assert_eq!(status, 200, "{page}");
@@ -87,7 +85,7 @@ fn the_console_is_served_and_events_reach_a_limited_number_of_viewers() {
 
 #[test]
 fn other_paths_and_methods_are_refused() {
-    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
+    let (_cluster, meta) = start(one_server(16));
     until_ready(meta);
     until_ready(meta + 1);
     assert_eq!(http(meta + 1, "GET", "/").expect("a response").0, 404, "a server has no page");
@@ -96,7 +94,7 @@ fn other_paths_and_methods_are_refused() {
 
 #[test]
 fn idle_connections_do_not_block_probes() {
-    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
+    let (_cluster, meta) = start(one_server(16));
     until_ready(meta);
     let connect = || {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, meta)).expect("it listens");
@@ -120,25 +118,17 @@ fn idle_connections_do_not_block_probes() {
 fn probes_hold_a_rolling_update_until_the_replicas_are_back() {
     let (mut cluster, meta) =
         start(ClusterSpec { servers: 2, spawn: false, ..ClusterSpec::default() });
-    let until_probe = |expected: u16| {
-        wait::until("the probe's answer", RECOVERY_TIMEOUT, || {
-            match http(meta, "GET", "/safe-to-stop")? {
-                (status, _) if status == expected => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        });
-    };
-    until_probe(200);
+    until_probe(meta, "/safe-to-stop", 200);
     until_ready(meta + 1);
     assert_eq!(http(meta + 1, "GET", "/safe-to-stop").expect("a response").0, 404);
     cluster
         .terminate(Role::Server(ServerId(2)), RECOVERY_TIMEOUT)
         .expect("the process stops gracefully");
-    until_probe(503);
+    until_probe(meta, "/safe-to-stop", 503);
     until_ready(meta);
     until_ready(meta + 1);
     cluster.start_server(ServerId(2)).expect("the binary starts");
     until_ready(meta + 2);
     assert_eq!(metric(meta, "tandem_key_sets_missing_copies"), Ok(0.0));
-    until_probe(200);
+    until_probe(meta, "/safe-to-stop", 200);
 }

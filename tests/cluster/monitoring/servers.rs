@@ -9,8 +9,9 @@ use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::metrics::{http, metric, start};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use super::start_monitored;
+use crate::cluster::harness::metrics::{http, metric};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 fn spec() -> ClusterSpec {
     // A test machine under load must not make a healthy server look silent.
@@ -18,16 +19,10 @@ fn spec() -> ClusterSpec {
     ClusterSpec { spawn: false, workers: 2, key_sets: 4, settings, ..ClusterSpec::default() }
 }
 
-fn run(cluster: &TestCluster, identity: &str, arguments: &[&str]) -> String {
-    let output = cluster.client(identity).args(arguments).output().expect("the binary runs");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("valid UTF-8")
-}
-
 /// Polls `status -o json` until `holds`.
 fn until(cluster: &TestCluster, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
     wait::until(what, RECOVERY_TIMEOUT, || {
-        let text = run(cluster, CLIENT, &["status", "-o", "json"]);
+        let text = cluster.run_ok(CLIENT, &["status", "-o", "json"]);
         let status: Value = serde_json::from_str(&text).expect("JSON");
         if holds(&status) { Ok(status) } else { Err(text) }
     })
@@ -41,9 +36,8 @@ fn sum(status: &Value, field: &str) -> Option<u64> {
 #[test]
 fn servers_are_listed_with_live_facts_without_a_metrics_section() {
     let server_settings = vec![(1, "zone = \"eu-west-1a\"".to_owned())];
-    let mut cluster = TestCluster::start(&ClusterSpec { server_settings, ..spec() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) =
+        TestCluster::start_with_client(&ClusterSpec { server_settings, ..spec() });
     let session = client.session();
     let busy = until(&cluster, "a request rate", |status| {
         block_on(session.put("key", "value")).expect("the cluster serves");
@@ -51,13 +45,13 @@ fn servers_are_listed_with_live_facts_without_a_metrics_section() {
     });
     assert_eq!((&busy["replicas"], &busy["last_backup"]), (&json!(2), &Value::Null));
     let backup = cluster.directory().join("first-backup");
-    run(&cluster, ADMIN, &["admin", "backup", backup.to_str().expect("valid UTF-8")]);
+    cluster.run_ok(ADMIN, &["admin", "backup", backup.to_str().expect("valid UTF-8")]);
     until(&cluster, "rates of zero, and both replicas of the key", |status| {
         let is_idle = sum(status, "requests_per_second") == Some(0);
         is_idle && status["hottest"] == json!([]) && sum(status, "keys") == Some(2)
     });
 
-    let listed = run(&cluster, CLIENT, &["admin", "servers", "list", "-o", "json"]);
+    let listed = cluster.run_ok(CLIENT, &["admin", "servers", "list", "-o", "json"]);
     let listed: Value = serde_json::from_str(&listed).expect("JSON");
     let (first, address) = (&listed["servers"][0], cluster.config().servers()[0].workers[0]);
     assert_eq!(first["address"], address.to_string());
@@ -70,7 +64,7 @@ fn servers_are_listed_with_live_facts_without_a_metrics_section() {
     assert_eq!(listed["metaservers"][0]["state"], "active");
     assert!(listed["last_backup"].as_str().is_some_and(|it| it.ends_with('Z')), "{listed}");
     for command in [&["status"][..], &["admin", "servers", "list"]] {
-        let table = run(&cluster, CLIENT, command);
+        let table = cluster.run_ok(CLIENT, command);
         for part in [&address.to_string(), "eu-west-1a", "active", "replicas: 2; last backup: 2"] {
             assert!(table.contains(part), "{part} in\n{table}");
         }
@@ -79,15 +73,13 @@ fn servers_are_listed_with_live_facts_without_a_metrics_section() {
     cluster.kill(Role::Server(ServerId(2))).expect("the process runs");
     let status = until(&cluster, "a dead server", |it| it["servers"][1]["health"] == "dead");
     assert_eq!(status["servers"][1]["uptime_seconds"], Value::Null);
-    let table = run(&cluster, CLIENT, &["status"]);
+    let table = cluster.run_ok(CLIENT, &["status"]);
     assert!(table.contains(" dead ") && !table.contains("suspected"), "{table}");
 }
 
 #[test]
 fn the_history_survives_a_restart_of_the_metaserver() {
-    let (mut cluster, port) = start(spec());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client, port) = start_monitored(spec());
     let session = client.session();
     for key in 0..50 {
         block_on(session.put(format!("key {key}"), "value")).expect("the cluster serves");

@@ -8,27 +8,20 @@ use tandem::client::{WatchFrom, block_on};
 use tandem_local::{CLIENT, ClusterSpec};
 use tandem_os::clock;
 
-use crate::cluster::harness::metrics::{assert_documented, metric, start};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, client, until_healthy, wait};
+use super::start_monitored;
+use crate::cluster::harness::metrics::{assert_documented, metric, until_metric};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, wait};
 
-fn one_server(settings: &[&str]) -> ClusterSpec {
+fn spec(settings: &[&str]) -> ClusterSpec {
     let settings = settings.iter().map(|it| (*it).to_owned()).collect();
     ClusterSpec { servers: 1, replicas: 1, key_sets: 4, settings, ..ClusterSpec::in_memory() }
-}
-
-fn until_metric(port: u16, name: &str, expected: f64) {
-    wait::until(name, RECOVERY_TIMEOUT, || match metric(port, name)? {
-        found if found == expected => Ok(()),
-        found => Err(format!("{found} instead of {expected}")),
-    });
 }
 
 #[test]
 fn usage_is_reported_by_client_server_and_process() {
     let access = format!("\n[access]\n{CLIENT} = {{ write = [\"k\"], stored = \"1MiB\" }}");
-    let (cluster, meta) = start(one_server(&["slow_request = \"off\"", &access]));
-    let (client, server) = (client(&cluster), meta + 1);
-    until_healthy(&client);
+    let (_cluster, client, meta) = start_monitored(spec(&["slow_request = \"off\"", &access]));
+    let server = meta + 1;
     let session = client.session();
     let mut watch = session.watch("k", WatchFrom::Now);
     block_on(watch.ready()).expect("the cluster serves");
@@ -67,13 +60,8 @@ fn usage_is_reported_by_client_server_and_process() {
 
 #[test]
 fn slow_requests_are_logged_without_keys_and_values() {
-    let (cluster, meta) = start(ClusterSpec {
-        durable: true,
-        spawn: true,
-        ..one_server(&["slow_request = \"1ms\""])
-    });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let plan = ClusterSpec { durable: true, spawn: true, ..spec(&["slow_request = \"1ms\""]) };
+    let (cluster, client, meta) = start_monitored(plan);
     let path = cluster.config().servers()[0].state.join("server.log");
     let value = "secret".repeat(170_000);
     let line = wait::until("a slow request in the log", RECOVERY_TIMEOUT, || {

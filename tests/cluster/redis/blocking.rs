@@ -9,23 +9,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tandem_protocol::placement::key_set;
 
 use super::*;
-use crate::cluster::harness::wait;
-
-fn texts(items: &[&str]) -> OwnedFrame {
-    OwnedFrame::Array(items.iter().copied().map(text).collect())
-}
 
 pub(super) fn until_blocked(redis: &mut Redis, count: usize) {
-    wait::until("the blocked clients", TIMEOUT, || {
-        let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "clients"])).into_owned();
-        if info.contains(&format!("\nblocked_clients:{count}\r")) { Ok(()) } else { Err(info) }
-    });
+    until_clients_info(redis, &format!("blocked_clients:{count}"));
 }
 
 #[test]
 fn blocked_clients_are_served_as_in_redis() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let [mut redis, mut first, mut second, mut gone] = [(); 4].map(|()| sidecar.connect());
     for connection in [&mut redis, &mut first, &mut second, &mut gone] {
         assert_eq!(connection.ask(&["SELECT", "1"]), ok());
@@ -57,7 +48,7 @@ fn blocked_clients_are_served_as_in_redis() {
         OwnedFrame::Array(vec![text("a"), texts(&["4", "3"])])
     );
 
-    let OwnedFrame::Integer(id) = first.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    let id = client_id(&mut first);
     first.send(&["BRPOP", "a", "0"]);
     until_blocked(&mut redis, 1);
     assert_eq!(redis.ask(&["CLIENT", "UNBLOCK", &id.to_string(), "ERROR"]), OwnedFrame::Integer(1));
@@ -66,8 +57,7 @@ fn blocked_clients_are_served_as_in_redis() {
 
 #[test]
 fn no_element_is_lost_when_a_client_or_the_sidecar_stops() {
-    let cluster = small_cluster(1);
-    let mut sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (cluster, mut sidecar) = start_sidecar(1, &["--timeout", "30s"]);
     let [mut redis, mut half_closed, mut gone] = [(); 3].map(|()| sidecar.connect());
     redis.pipeline(&["RPUSH a 1 2", "EXPIRE a 1000"]);
 
@@ -80,13 +70,10 @@ fn no_element_is_lost_when_a_client_or_the_sidecar_stops() {
     assert_eq!(replies, [OwnedFrame::Integer(1), texts(&["a", "1"]), OwnedFrame::Integer(2)]);
 
     // The pop deletes the key, and its reply cannot be written.
-    let OwnedFrame::Integer(id) = gone.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    let id = client_id(&mut gone);
     gone.stream().shutdown(Shutdown::Read).expect("the stream is open");
     gone.send(&["BLPOP", "a", "0"]);
-    wait::until("the end of the connection", TIMEOUT, || {
-        let list = redis.ask(&["CLIENT", "LIST", "ID", &id.to_string()]);
-        if list == text("") { Ok(()) } else { Err(format!("{list:?}")) }
-    });
+    until_reply(&mut redis, &format!("CLIENT LIST ID {id}"), &text(""));
     assert_eq!(redis.ask(&["LRANGE", "a", "0", "-1"]), texts(&["2"]));
     assert!(matches!(redis.ask(&["TTL", "a"]), OwnedFrame::Integer(1..)));
 

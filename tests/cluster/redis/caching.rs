@@ -4,15 +4,16 @@
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::Role;
 
-use super::{assert_error, small_cluster, text, texts};
+use super::{assert_error, client_id, start_sidecar, text, texts};
 use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
+use crate::cluster::harness::small_cluster;
 
 const CHANNEL: &str = "__redis__:invalidate";
 
 /// A connection that tracks with `options`, and the one that gets its invalidations.
 fn tracking(sidecar: &Sidecar, options: &str) -> (Redis, Redis) {
     let (mut reader, mut subscriber) = (sidecar.connect(), sidecar.connect());
-    let OwnedFrame::Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    let id = client_id(&mut subscriber);
     subscriber.ask(&["SUBSCRIBE", CHANNEL]);
     assert_eq!(reader.pipeline(&[&format!("CLIENT TRACKING ON REDIRECT {id} {options}")]), [ok()]);
     (reader, subscriber)
@@ -45,8 +46,7 @@ fn the_writes_of_other_sidecars_invalidate_what_was_read() {
 
 #[test]
 fn a_cache_is_cleared_while_the_cluster_does_not_answer() {
-    let mut cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (mut cluster, sidecar) = start_sidecar(1, &[]);
     let (_reader, mut subscriber) = tracking(&sidecar, "BCAST PREFIX user:");
     cluster.kill_matching(|role| role != Role::Client).expect("running processes");
     for _ in 0..3 {
@@ -56,8 +56,7 @@ fn a_cache_is_cleared_while_the_cluster_does_not_answer() {
 
 #[test]
 fn noloop_and_transactions_hide_no_change() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(1, &[]);
     let mut writer = sidecar.connect();
     assert_eq!(writer.ask(&["SET", "key", "0"]), ok());
     for (options, commands) in [

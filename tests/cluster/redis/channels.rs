@@ -6,13 +6,9 @@ use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::placement::key_set;
 
-use super::{TIMEOUT, small_cluster, text, texts};
+use super::{confirmation, start_sidecar, texts, until_reply};
 use crate::cluster::harness::sidecar::{Sidecar, ok};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
-
-fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
-    OwnedFrame::Array(vec![text(kind), text(name), OwnedFrame::Integer(count)])
-}
+use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
@@ -28,12 +24,7 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
     assert_eq!(publisher.ask(&["PUBLISH", "news", "early"]), OwnedFrame::Integer(0));
     assert_eq!(own.ask(&["SUBSCRIBE", "news"]), confirmation("subscribe", "news", 1));
     assert_eq!(other.ask(&["PSUBSCRIBE", "n*s"]), confirmation("psubscribe", "n*s", 1));
-    wait::until("the other sidecar's subscriber", TIMEOUT, || {
-        match publisher.ask(&["PUBSUB", "NUMPAT"]) {
-            OwnedFrame::Integer(1) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
+    until_reply(&mut publisher, "PUBSUB NUMPAT", &OwnedFrame::Integer(1));
     for round in 0..20 {
         if round == 10 {
             cluster.kill(Role::Server(victim)).expect("a running server");
@@ -64,8 +55,7 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
 
 #[test]
 fn unsubscribe_drops_no_message_and_notifications_name_their_causes() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let (mut writer, mut subscriber) = (sidecar.connect(), sidecar.connect());
     // Acknowledged messages precede the confirmation of UNSUBSCRIBE.
     for _ in 0..10 {

@@ -3,13 +3,12 @@
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use super::{assert_error, small_cluster, text};
-use crate::cluster::harness::sidecar::{Sidecar, ok};
+use super::{assert_error, start_sidecar, text};
+use crate::cluster::harness::sidecar::ok;
 
 #[test]
 fn databases_are_isolated() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--resp-flush", "--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(4, &["--resp-flush", "--timeout", "30s"]);
     let (mut redis, mut other) = (sidecar.connect(), sidecar.connect());
     let (number, list) = (OwnedFrame::Integer, OwnedFrame::Array);
     let writes = ["SET k 0", "SELECT 1", "MSET k 1 only 1", "SELECT 10", "SET k 10", "SELECT 0"];

@@ -10,9 +10,8 @@ use std::io::{Read, Write};
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_local::{ADMIN, CLIENT};
 
-use super::{assert_error, small_cluster, text};
-use crate::cluster::harness::TestCluster;
-use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
+use super::{assert_error, start_connected, start_sidecar, text};
+use crate::cluster::harness::sidecar::{Redis, ok};
 
 const KEYS: [&str; 6] = ["string", "list", "hash", "set", "zset", "stream"];
 
@@ -56,7 +55,7 @@ fn dump(redis: &mut Redis, key: &str) -> Vec<u8> {
     payload
 }
 
-fn restore(
+pub(super) fn restore(
     redis: &mut Redis,
     key: &str,
     ttl: &str,
@@ -73,15 +72,9 @@ fn restore(
     redis.receive()
 }
 
-fn run(cluster: &TestCluster, identity: &str, arguments: &[&str]) {
-    let output = cluster.client(identity).args(arguments).output().expect("the binary runs");
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
 #[test]
 fn every_type_is_restored_from_its_dump() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(4, &[]);
     let (mut source, mut target) = (sidecar.connect(), sidecar.connect());
     fill(&mut source);
     assert_eq!(target.pipeline(&["SELECT 1", "SET list old"]), [ok(), ok()]);
@@ -108,9 +101,7 @@ fn every_type_is_restored_from_its_dump() {
 
 #[test]
 fn every_export_has_all_databases_and_types() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--resp-flush"]);
-    let mut redis = sidecar.connect();
+    let (cluster, sidecar, mut redis) = start_connected(4, &["--resp-flush"]);
     let mut in_each_database = |action: fn(&mut Redis) -> Vec<OwnedFrame>| {
         ["3", "0"].map(|database| {
             assert_eq!(redis.ask(&["SELECT", database]), ok());
@@ -123,9 +114,9 @@ fn every_export_has_all_databases_and_types() {
     });
 
     let path = |name: &str| cluster.directory().join(name).display().to_string();
-    run(&cluster, CLIENT, &["export", "--rdb", &path("cluster.rdb")]);
-    run(&cluster, ADMIN, &["admin", "backup", &path("backup")]);
-    run(&cluster, CLIENT, &["export", "--backup", &path("backup"), "--rdb", &path("backup.rdb")]);
+    cluster.run_ok(CLIENT, &["export", "--rdb", &path("cluster.rdb")]);
+    cluster.run_ok(ADMIN, &["admin", "backup", &path("backup")]);
+    cluster.run_ok(CLIENT, &["export", "--backup", &path("backup"), "--rdb", &path("backup.rdb")]);
     let (mut replica, mut received) = (sidecar.connect(), Vec::new());
     replica.send(&["SYNC"]);
     replica.stream().read_to_end(&mut received).expect("the sidecar closes the connection");
@@ -136,7 +127,7 @@ fn every_export_has_all_databases_and_types() {
 
     for file in ["cluster.rdb", "backup.rdb", "sync.rdb"] {
         assert_eq!(sidecar.connect().ask(&["FLUSHALL"]), ok());
-        run(&cluster, CLIENT, &["import", &path(file)]);
+        cluster.run_ok(CLIENT, &["import", &path(file)]);
         assert!(in_each_database(contents) == expected, "{file}");
     }
 }

@@ -7,9 +7,9 @@ use redis_protocol::resp2::types::OwnedFrame::{self, BulkString, Integer};
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use super::{TIMEOUT, assert_error, small_spec, started, text, texts};
-use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
-use crate::cluster::harness::{client, until_healthy, wait};
+use super::{TIMEOUT, assert_error, start_with_spec, text, texts};
+use crate::cluster::harness::sidecar::{Redis, ok};
+use crate::cluster::harness::{client, one_server, until_healthy, wait};
 
 const VALUE_BYTES: usize = 16 << 10;
 
@@ -41,8 +41,8 @@ fn info(redis: &mut Redis, field: &str) -> u64 {
 fn a_cache_does_not_stop_a_queue(spec: ClusterSpec, mebibytes: usize) {
     const WRITERS: usize = 4;
     let caches = "[[cache]]\ndatabase = 1\n[[cache]]\nprefix = \"page:\"";
-    let mut cluster = started(&with_capacity(spec.clone(), mebibytes, caches));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let limited = with_capacity(spec.clone(), mebibytes, caches);
+    let (mut cluster, sidecar) = start_with_spec(&limited, &["--timeout", "60s"]);
     let capacity = (mebibytes << 20) * usize::from(spec.servers) / usize::from(spec.replicas);
     let (values, written) = (3 * capacity / VALUE_BYTES, AtomicUsize::new(0));
     let mut queue = sidecar.connect();
@@ -103,10 +103,9 @@ fn a_cache_does_not_stop_a_queue_on_disk() {
 
 #[test]
 fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
-    let mut spec = small_spec(2);
+    let mut spec = one_server(2);
     spec.settings.push("[[cache]]\ndatabase = 1\nsize = \"1MiB\"\nexcept = [\"lock:\"]".into());
-    let cluster = started(&spec);
-    let sidecar = Sidecar::start(&cluster, &["--resp-flush-databases", "1"]);
+    let (_cluster, sidecar) = start_with_spec(&spec, &["--resp-flush-databases", "1"]);
     let (mut redis, mut events) = (sidecar.connect(), sidecar.connect());
     let (channel, large) = ("__keyevent@1__:evicted", value(0).repeat(10));
     events.ask(&["SUBSCRIBE", channel]);
@@ -129,12 +128,9 @@ fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
 
 #[test]
 fn consumers_drain_a_queue_on_a_full_server() {
-    let cluster = started(&with_capacity(
-        ClusterSpec { durable: false, ..small_spec(4) },
-        8,
-        "space_soft = 30\nspace_high = 40\nspace_hard = 50",
-    ));
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let levels = "space_soft = 30\nspace_high = 40\nspace_hard = 50";
+    let spec = with_capacity(ClusterSpec { durable: false, ..one_server(4) }, 8, levels);
+    let (_cluster, sidecar) = start_with_spec(&spec, &[]);
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
     redis.pipeline(&["SADD idle a", "XADD events 1 a b", "XGROUP CREATE events workers 0"]);
@@ -174,8 +170,8 @@ fn a_producer_that_also_pops_cannot_overfill_a_server() {
     let spec = ClusterSpec { servers: 2, key_sets: 1, ..ClusterSpec::in_memory() };
     for small in 1..=spec.servers {
         let server_settings = vec![(small, "memory_capacity = \"8MiB\"".to_owned())];
-        let cluster = started(&ClusterSpec { server_settings, ..spec.clone() });
-        let sidecar = Sidecar::start(&cluster, &[]);
+        let spec = ClusterSpec { server_settings, ..spec.clone() };
+        let (_cluster, sidecar) = start_with_spec(&spec, &[]);
         let mut redis = sidecar.connect();
         let produce = "redis.call('lpush', KEYS[1], 1) redis.call('rpop', KEYS[1]) \
                        return redis.call('set', KEYS[2], ARGV[1])";

@@ -11,8 +11,9 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 use tandem_local::{CLIENT, ClusterSpec, Role, key_in};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::{Sidecar, assert_error, ok, small_spec, text};
-use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
+use super::{Sidecar, assert_error, ok, start_with_metrics, text};
+use crate::cluster::harness::{TestCluster, metrics, one_server, wait};
+use crate::cluster::monitoring::start_monitored;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -24,11 +25,9 @@ const ADD: &str = "local id = redis.call('incr', KEYS[1]) \
 
 const INCR: &str = "return redis.call('incr', KEYS[1])";
 
-/// A cluster with one server, and the port of that server's metrics.
-fn start(spec: ClusterSpec) -> (TestCluster, u16) {
-    let (cluster, port) = metrics::start(spec);
-    until_healthy(&client(&cluster));
-    (cluster, port + 1)
+/// A cluster with one server, its sidecar, and the port of the server's metrics.
+fn start(spec: ClusterSpec) -> (TestCluster, Sidecar, u16) {
+    start_with_metrics(spec, &["--timeout", "60s"])
 }
 
 fn counter(port: u16, name: &str) -> i64 {
@@ -60,7 +59,8 @@ fn signal(processes: &[i32], signal: Signal) {
 #[test]
 fn a_script_takes_one_request_from_any_number_of_sidecars() {
     const JOBS: i64 = 20;
-    let (cluster, port) = start(small_spec(4));
+    let (cluster, _, meta) = start_monitored(one_server(4));
+    let port = meta + 1;
     let options = ["--timeout", "60s", "--resp-database", "1"];
     let sidecars = ["a", "b", "c"].map(|name| Sidecar::start_named(&cluster, name, &options));
     let mut connections = Vec::from_iter(sidecars.iter().cycle().take(6).map(Sidecar::connect));
@@ -88,8 +88,7 @@ fn a_script_takes_one_request_from_any_number_of_sidecars() {
 
 #[test]
 fn an_executor_has_no_files_and_its_death_loses_no_call() {
-    let (cluster, port) = start(small_spec(1));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (cluster, sidecar, port) = start(one_server(1));
     let (mut redis, mut count) = (sidecar.connect(), 0);
     let incr = ["EVAL", INCR, "1", "counter"];
     let server = cluster.process(Role::Server(ServerId(1))).expect("the server runs");
@@ -133,8 +132,7 @@ fn an_executor_has_no_files_and_its_death_loses_no_call() {
 
 #[test]
 fn a_declined_script_takes_effect_once_in_the_sidecar() {
-    let (cluster, port) = start(small_spec(2));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, port) = start(one_server(2));
     let mut redis = sidecar.connect();
     let [own, other] = [0, 1].map(|set| key_in(KeySet(set), 2, "k"));
     let (mut count, mut variant) = (0, 0);
@@ -167,8 +165,7 @@ fn a_declined_script_takes_effect_once_in_the_sidecar() {
 
 #[test]
 fn time_stands_still_in_an_executor() {
-    let (cluster, port) = start(small_spec(1));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, port) = start(one_server(1));
     let (mut redis, mut variant) = (sidecar.connect(), 0);
     let reply = wait::until("a script that the primary runs", TIMEOUT, || {
         variant += 1;
@@ -188,8 +185,7 @@ fn time_stands_still_in_an_executor() {
 
 #[test]
 fn an_empty_result_does_not_change_a_missing_destination() {
-    let (cluster, _) = start(small_spec(1));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, _) = start(one_server(1));
     let (mut watcher, mut writer) = (sidecar.connect(), sidecar.connect());
     for command in ["SINTERSTORE d a b", "ZUNIONSTORE d 1 a", "BITOP OR d a"] {
         assert_eq!(watcher.ask(&["WATCH", "d"]), ok());
@@ -202,8 +198,7 @@ fn an_empty_result_does_not_change_a_missing_destination() {
 #[test]
 fn an_undeclared_key_needs_its_own_permission() {
     let access = format!("\n[access]\n{CLIENT} = {{ write = [\"app/\"], read = [\"shared/\"] }}");
-    let (cluster, _) = start(ClusterSpec { settings: vec![access], ..small_spec(1) });
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, _) = start(ClusterSpec { settings: vec![access], ..one_server(1) });
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["SET", "app/n", "0"]), ok());
     let script = "return {redis.call('incr', KEYS[1]), redis.call(unpack(ARGV))}";
@@ -219,8 +214,7 @@ fn an_undeclared_key_needs_its_own_permission() {
 #[test]
 fn the_writes_of_a_script_count_against_the_rate_limit() {
     let access = format!("\n[access]\n{CLIENT} = {{ write = [\"\"], bytes = \"1KiB\" }}");
-    let (cluster, port) = start(ClusterSpec { settings: vec![access], ..small_spec(1) });
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (cluster, sidecar, port) = start(ClusterSpec { settings: vec![access], ..one_server(1) });
     let mut redis = sidecar.connect();
     let script = "return redis.call('set', KEYS[1], string.rep('x', 2^19))";
     assert_eq!(redis.ask(&["EVAL", script, "1", "k"]), ok());
@@ -233,8 +227,7 @@ fn the_writes_of_a_script_count_against_the_rate_limit() {
 #[test]
 fn a_server_without_executors_starts_no_process() {
     let settings = vec!["script_executors = 0".to_owned()];
-    let (cluster, port) = start(ClusterSpec { settings, ..small_spec(1) });
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (cluster, sidecar, port) = start(ClusterSpec { settings, ..one_server(1) });
     let (mut redis, mut count) = (sidecar.connect(), 0);
     wait::until("a declined script", TIMEOUT, || {
         count += 1;
@@ -246,8 +239,7 @@ fn a_server_without_executors_starts_no_process() {
 
 #[test]
 fn scripts_keep_the_cpu_affinity_that_an_operator_sets() {
-    let (cluster, _) = start(small_spec(1));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (cluster, sidecar, _) = start(one_server(1));
     let mut redis = sidecar.connect();
     let server = cluster.process(Role::Server(ServerId(1))).expect("the server runs").pid;
     let threads = || {

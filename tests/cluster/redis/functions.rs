@@ -5,20 +5,15 @@
 use redis_protocol::resp2::types::OwnedFrame::Integer;
 use tandem_local::{ADMIN, Role};
 
-use super::{TIMEOUT, assert_error, small_cluster, text, texts};
+use super::{TIMEOUT, assert_error, text, texts};
 use crate::cluster::harness::sidecar::{Sidecar, ok};
-use crate::cluster::harness::{TestCluster, wait};
+use crate::cluster::harness::{small_cluster, wait};
 
 fn library(step: i64) -> String {
     format!(
         "#!lua name=counters\nredis.register_function('bump', function(keys) \
          return redis.call('incrby', keys[1], {step}) end)"
     )
-}
-
-fn run(cluster: &TestCluster, arguments: &[&str]) {
-    let output = cluster.client(ADMIN).args(arguments).output().expect("the binary runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -70,11 +65,11 @@ fn backups_and_rdb_files_have_the_functions() {
     assert_eq!(sidecar.connect().ask(&["FUNCTION", "LOAD", &library(5)]), text("counters"));
     let path = |name| source.directory().join(name).display().to_string();
     let (backup, file) = (path("backup"), path("dump.rdb"));
-    run(&source, &["admin", "backup", &backup]);
-    run(&source, &["export", "--rdb", &file]);
+    source.run_ok(ADMIN, &["admin", "backup", &backup]);
+    source.run_ok(ADMIN, &["export", "--rdb", &file]);
     for restore in [&["admin", "restore", &backup][..], &["import", &file]] {
         let target = small_cluster(3);
-        run(&target, restore);
+        target.run_ok(ADMIN, restore);
         let sidecar = Sidecar::start(&target, &[]);
         assert_eq!(sidecar.connect().ask(&["FCALL", "bump", "1", "count"]), Integer(5));
     }

@@ -8,8 +8,8 @@ use redis_protocol::resp2::types::OwnedFrame::{Error, Integer};
 use tandem_local::{CLIENT, ClusterSpec, Role, key_in, keys_led_by};
 use tandem_protocol::types::KeySet;
 
-use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use super::{Redis, Sidecar, assert_error, ok, start_connected, start_with_spec, text};
+use crate::cluster::harness::{StopOnDrop, TestCluster, client, until_healthy};
 
 /// Increments counters in pipelines, and checks every reply, while another connection runs
 /// `disturb`.
@@ -26,11 +26,8 @@ fn count_while(sidecar: &Sidecar, keys: &[String], disturb: impl Fn(&mut Redis))
                 }
             });
         }
-        let mut redis = sidecar.connect();
-        let disturbs = std::panic::AssertUnwindSafe(|| disturb(&mut redis));
-        let result = std::panic::catch_unwind(disturbs);
-        is_over.store(true, Relaxed);
-        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let _stop = StopOnDrop(&is_over);
+        disturb(&mut sidecar.connect());
     });
 }
 
@@ -38,9 +35,7 @@ fn count_while(sidecar: &Sidecar, keys: &[String], disturb: impl Fn(&mut Redis))
 fn a_forbidden_key_fails_only_its_own_command() {
     let settings = vec![format!("\n[access]\n{CLIENT} = {{ write = [\"app/\"] }}")];
     let plan = ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_with_spec(&plan, &["--timeout", "30s"]);
     let keys: Vec<String> = (0..12).map(|it| format!("app/{it}")).collect();
     count_while(&sidecar, &keys, |redis| {
         for count in 1..=20 {
@@ -80,9 +75,7 @@ fn an_unavailable_key_set_fails_only_the_pipelines_that_use_it() {
 
 #[test]
 fn a_pipeline_may_exceed_the_limits_of_a_transaction() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(2, &["--timeout", "30s"]);
     let [a, b] = [0, 1].map(|set| key_in(KeySet(set), 2, "k"));
     let [incr_a, incr_b, get_a] =
         [("INCR", &a), ("INCR", &b), ("GET", &a)].map(|(name, key)| format!("{name} {key}"));

@@ -13,7 +13,8 @@ use tandem_redis::follow::{
     StreamPosition,
 };
 
-use super::{TIMEOUT, client, small_cluster};
+use super::{TIMEOUT, client};
+use crate::cluster::harness::small_cluster;
 
 fn checkpoint(client: &Client) -> Option<FollowCheckpoint> {
     // The futures of another thread do not use up the budget of this thread's task.

@@ -5,12 +5,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
+use redis_protocol::resp2::types::OwnedFrame::{Array, Integer, Null};
 use tandem_local::{ClusterSpec, Role};
 
 use super::transactions::{ask_all, with_keys};
-use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
+use super::{Sidecar, assert_error, ok, start_connected, start_sidecar, text};
+use crate::cluster::harness::{TestCluster, busiest, client, small_cluster, until_healthy};
 
 const OPTIONS: &[&str] = &["--timeout", "60s"];
 
@@ -27,43 +27,35 @@ fn kilobyte(number: usize) -> String {
     format!("{number:01000}")
 }
 
-fn ask(redis: &mut Redis, line: &str) -> OwnedFrame {
-    redis.ask(&Vec::from_iter(line.split(' ')))
-}
-
 #[test]
 fn one_command_may_exceed_a_batch() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
-    assert_eq!(ask(&mut redis, "SELECT 1"), ok());
+    let (_cluster, _sidecar, mut redis) = start_connected(2, OPTIONS);
+    assert_eq!(redis.ask_line("SELECT 1"), ok());
     assert_eq!(
         ask_all(&mut redis, &command("LPUSH list", 5_000, |it| [kilobyte(it)])),
         Integer(5_000)
     );
-    assert_eq!(ask(&mut redis, "LINDEX list 1"), text(&kilobyte(4_998)));
+    assert_eq!(redis.ask_line("LINDEX list 1"), text(&kilobyte(4_998)));
     let pairs = command("HSET hash", 5_000, |it| [it.to_string(), kilobyte(it)]);
     assert_eq!(ask_all(&mut redis, &pairs), Integer(5_000));
-    assert_eq!(ask(&mut redis, "HGET hash 77"), text(&kilobyte(77)));
+    assert_eq!(redis.ask_line("HGET hash 77"), text(&kilobyte(77)));
     // The request is small, but it changes nearly all pages.
     assert_eq!(
         ask_all(&mut redis, &command("HDEL hash", 4_990, |it| [it.to_string()])),
         Integer(4_990)
     );
-    assert_eq!(ask(&mut redis, "HLEN hash"), Integer(10));
+    assert_eq!(redis.ask_line("HLEN hash"), Integer(10));
 
     assert_eq!(ask_all(&mut redis, &with_keys("MSET", 17_000, 2)), ok());
     let mget = with_keys("MGET", 17_000, 1);
     assert!(ask_all(&mut redis, &mget) == Array(mget[1..].iter().map(|it| text(it)).collect()));
     assert_eq!(ask_all(&mut redis, &with_keys("DEL", 17_000, 1)), Integer(17_000));
-    assert_eq!(ask(&mut redis, "DBSIZE"), Integer(2));
+    assert_eq!(redis.ask_line("DBSIZE"), Integer(2));
 }
 
 #[test]
 fn a_large_collection_can_be_renamed_copied_and_stored() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(4, OPTIONS);
     let members = command("ZADD a", 2_500, |it| [it.to_string(), kilobyte(it)]);
     assert_eq!(ask_all(&mut redis, &members), Integer(2_500));
     for (line, reply) in [
@@ -77,7 +69,7 @@ fn a_large_collection_can_be_renamed_copied_and_stored() {
         ("ZUNIONSTORE c 1 b", Integer(2_500)),
         ("ZRANGE c -1 -1", Array(vec![text(&kilobyte(2_499))])),
     ] {
-        assert_eq!(ask(&mut redis, line), reply, "{line}");
+        assert_eq!(redis.ask_line(line), reply, "{line}");
     }
     // Pages are read and changed before and after each move.
     let script = "redis.call('zpopmin', 'b') redis.call('rename', 'b', 'a') \
@@ -98,10 +90,10 @@ fn a_rename_within_a_key_set_reads_no_pages() {
                    limit of 102400 bytes (--resp-transaction-size)";
     for select in ["SELECT 0", "SELECT 1"] {
         let (mut filling, mut redis) = (writer.connect(), limited.connect());
-        assert_eq!([ask(&mut filling, select), ask(&mut redis, select)], [ok(), ok()]);
+        assert_eq!([filling.ask_line(select), redis.ask_line(select)], [ok(), ok()]);
         let push = command("RPUSH a", 2_000, |it| [kilobyte(it)]);
         assert_eq!(ask_all(&mut filling, &push), Integer(2_000));
-        assert_error(&ask(&mut redis, "COPY a b"), refusal);
+        assert_error(&redis.ask_line("COPY a b"), refusal);
         assert_eq!(
             redis.pipeline(&["EXISTS b", "RENAME a b", "LLEN b"]),
             [Integer(0), ok(), Integer(2_000)]
@@ -159,13 +151,12 @@ fn no_reader_sees_half_of_a_large_transaction_during_a_failover() {
         is_over.store(true, Relaxed);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
-    assert_eq!(ask(&mut sidecar.connect(), "LLEN list"), Integer(5_000 * ROUNDS as i64));
+    assert_eq!(sidecar.connect().ask_line("LLEN list"), Integer(5_000 * ROUNDS as i64));
 }
 
 #[test]
 fn the_empty_key_works_and_a_key_that_is_too_long_is_missing() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start_sidecar(2, OPTIONS);
     let long = "k".repeat(70_000);
     for database in ["0", "1"] {
         let mut redis = sidecar.connect();

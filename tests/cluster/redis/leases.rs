@@ -8,8 +8,8 @@ use tandem::client::block_on;
 use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 
-use super::{Sidecar, ok, small_cluster};
-use crate::cluster::harness::client;
+use super::{Sidecar, ok};
+use crate::cluster::harness::{client, small_cluster};
 
 #[track_caller]
 fn assert_is_lease_ttl(reply: &OwnedFrame) {

@@ -7,15 +7,13 @@ use std::time::Duration;
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer};
 use tandem_local::CLIENT;
 
-use super::{Sidecar, assert_error, ok, small_cluster};
+use super::{assert_error, ok, start_connected};
 use crate::cluster::harness::wait;
 
 #[test]
 fn a_size_limit_fails_the_whole_transaction() {
     const TOO_LARGE: &str = "ERR string exceeds maximum allowed size";
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(4, &["--timeout", "30s"]);
     let (job, long_key) = ("x".repeat(600_000), "k".repeat(2_000));
     assert_eq!(redis.ask(&["LPUSH", "from", &job]), Integer(1));
     assert_eq!(redis.ask(&["SET", "half", &job]), ok());
@@ -65,16 +63,13 @@ fn a_size_limit_fails_the_whole_transaction() {
 
 #[test]
 fn a_script_changes_a_ttl_at_the_quota() {
-    let mut cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
-    let mut redis = sidecar.connect();
+    let (mut cluster, _sidecar, mut redis) = start_connected(1, &["--timeout", "30s"]);
     assert_eq!(redis.ask(&["SET", "lock", "me", "PX", "500000"]), ok());
     for key in ["a", "b", "c"] {
         assert_eq!(redis.ask(&["SET", key, &"x".repeat(600_000)]), ok());
     }
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rules = format!("[access]\n{CLIENT} = {{ write = [\"\"], stored = \"1MiB\" }}");
-    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
+    cluster.append_config(&rules);
     wait::until("the quota", Duration::from_secs(60), || match redis.ask(&["SET", "new", "1"]) {
         OwnedFrame::Error(error) if error.starts_with("OOM") => Ok(()),
         other => Err(format!("{other:?}")),

@@ -8,21 +8,19 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
 use tandem_local::{ADMIN, CLIENT};
 
-use super::{Redis, Sidecar, assert_error, ok, small_cluster, small_spec, started, text};
+use super::{
+    Redis, Sidecar, assert_error, ok, start_connected, start_sidecar, start_with_spec, text, texts,
+};
+use crate::cluster::harness::{StopOnDrop, one_server};
 
 const OPTIONS: &[&str] =
     &["--timeout", "60s", "--resp-script-time", "1h", "--resp-threads", "1", "--resp-flush"];
 
 const ENDLESS: &str = "redis.call('set', KEYS[1], 'lost') while true do end";
 
-fn texts(all: &[&str]) -> OwnedFrame {
-    Array(all.iter().map(|it| text(it)).collect())
-}
-
 #[test]
 fn an_endless_script_delays_nobody_and_can_be_killed() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start_sidecar(1, OPTIONS);
     let (mut busy, mut other) = (sidecar.connect(), sidecar.connect());
     busy.send(&["EVAL", ENDLESS, "1", "key"]);
     for count in 1..=20 {
@@ -51,8 +49,7 @@ fn an_endless_script_delays_nobody_and_can_be_killed() {
 
 #[test]
 fn a_listing_includes_the_writes_of_its_transaction() {
-    let cluster = small_cluster(3);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start_sidecar(3, OPTIONS);
     for database in ["1", "0"] {
         let mut redis = sidecar.connect();
         assert_eq!(redis.ask(&["SELECT", database]), ok());
@@ -87,8 +84,7 @@ fn a_listing_includes_the_writes_of_its_transaction() {
 
 /// Runs `test` while the clients of another sidecar repeat `commands`.
 fn under_contention(commands: &[&[&str]], test: impl FnOnce(&mut Redis)) {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (cluster, sidecar) = start_sidecar(4, OPTIONS);
     let rival = Sidecar::start_named(&cluster, "rival", OPTIONS);
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -102,10 +98,8 @@ fn under_contention(commands: &[&[&str]], test: impl FnOnce(&mut Redis)) {
                 }
             });
         }
-        let result =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| test(&mut sidecar.connect())));
-        is_over.store(true, Relaxed);
-        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let _stop = StopOnDrop(is_over);
+        test(&mut sidecar.connect());
     });
 }
 
@@ -137,9 +131,7 @@ fn a_slow_script_commits_although_its_keys_keep_changing() {
 
 #[test]
 fn a_script_commits_although_its_keys_keep_expiring() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(2, OPTIONS);
     // One key expires every 50 ms, for longer than the test may run.
     let fill = "for i = 1, 4000 do redis.call('set', 'entry' .. i, 1, 'px', 50 * i) end";
     assert_eq!(redis.ask(&["EVAL", fill, "0"]), Null);
@@ -154,9 +146,7 @@ fn a_script_commits_although_its_keys_keep_expiring() {
 
 #[test]
 fn undeclared_keys_are_read_as_they_are() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(2, OPTIONS);
     let mut run = |script: &str| redis.ask(&["EVAL", script, "0"]);
     assert_eq!(run("for i = 1, 300 do redis.call('set', 'k' .. i, 'k' .. i + 1) end"), Null);
     // Each key names the next, so every guess is wrong.
@@ -179,10 +169,8 @@ fn undeclared_keys_are_read_as_they_are() {
 
 #[test]
 fn a_script_may_expire_and_delete_more_than_it_could_read() {
-    let cluster = small_cluster(1);
-    let sidecar =
-        Sidecar::start(&cluster, &["--timeout", "60s", "--resp-transaction-size", "40MiB"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) =
+        start_connected(1, &["--timeout", "60s", "--resp-transaction-size", "40MiB"]);
     let value = "v".repeat(30_000);
     let fill = "for i = ARGV[1], ARGV[1] + 999 do redis.call('set', 'k' .. i, ARGV[2]) end";
     for first in ["1", "1001", "2001"] {
@@ -205,9 +193,7 @@ fn a_script_may_expire_and_delete_more_than_it_could_read() {
 
 #[test]
 fn a_script_may_draw_and_delete_every_key_and_change_types() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(2, OPTIONS);
     let mut run = |script: &str| redis.ask(&["EVAL", script, "0"]);
     assert_eq!(run("for i = 1, 500 do redis.call('set', 'k' .. i, 1) end"), Null);
     let retype = "redis.call('del', 'k1') redis.call('rpush', 'k1', 1) \
@@ -221,9 +207,8 @@ fn a_script_may_draw_and_delete_every_key_and_change_types() {
 
 #[test]
 fn a_rename_does_not_hide_the_size_of_a_transaction() {
-    let cluster = small_cluster(1);
-    let sidecar =
-        Sidecar::start(&cluster, &["--timeout", "60s", "--resp-transaction-size", "1MiB"]);
+    let (_cluster, sidecar) =
+        start_sidecar(1, &["--timeout", "60s", "--resp-transaction-size", "1MiB"]);
     let script = "for i = 1, 100 do redis.call('rpush', 'a', ARGV[1]) \
                   redis.call('rename', 'a', 'b') redis.call('del', 'b') end";
     let reply = sidecar.connect().ask(&["EVAL", script, "0", &"x".repeat(100_000)]);
@@ -232,10 +217,9 @@ fn a_rename_does_not_hide_the_size_of_a_transaction() {
 
 #[test]
 fn a_client_that_may_only_read_does_not_starve() {
-    let mut spec = small_spec(4);
+    let mut spec = one_server(4);
     spec.settings.push(format!("[access]\n{CLIENT} = {{ read = [\"\"] }}"));
-    let cluster = started(&spec);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (cluster, sidecar) = start_with_spec(&spec, OPTIONS);
     let mut rival = cluster.client(ADMIN);
     let rival = Sidecar::spawn(rival.args(OPTIONS), cluster.directory().join("rival.sock"));
     let (mut reader, mut writer) = (sidecar.connect(), rival.connect());

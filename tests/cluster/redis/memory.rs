@@ -2,18 +2,21 @@
 //! Method: a sidecar with low limits gets short commands with huge results. The kernel reports the
 //! peak of its memory.
 
+use std::io::{Read, Write};
+
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
 use tandem_local::CLIENT;
 
-use super::{Redis, Sidecar, assert_error, ok, small_spec, started};
-use crate::cluster::harness::TestCluster;
+use super::dumps::restore;
+use super::{Redis, Sidecar, assert_error, ok};
+use crate::cluster::harness::{TestCluster, one_server};
 
 const OPTIONS: &str = "--timeout 120s --resp-transaction-size 4MiB --resp-reply-buffer 4MiB \
                        --resp-script-memory 16MiB";
 const MEMORY: &str = "ERR the transaction was not applied: it needs over 16777216 bytes of memory";
 
 fn start() -> (TestCluster, Sidecar) {
-    let cluster = started(&small_spec(2).with_paged_values("1MiB", "8MiB"));
+    let cluster = TestCluster::start_healthy(&one_server(2).with_paged_values("1MiB", "8MiB"));
     let mut command = cluster.client(CLIENT);
     // The allocator returns free memory at once, so that the peak does not depend on timing.
     command.envs([("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
@@ -47,10 +50,7 @@ fn restore_of_zeros(redis: &mut Redis) -> OwnedFrame {
     let crc_step = |crc: u64, _| (crc >> 1) ^ if crc & 1 == 1 { 0x95ac_9329_ac4b_c9b5 } else { 0 };
     let crc = payload.iter().fold(0, |crc, &byte| (0..8).fold(crc ^ u64::from(byte), crc_step));
     payload.extend(crc.to_le_bytes());
-    let head = format!("*4\r\n$7\r\nRESTORE\r\n$1\r\nr\r\n$1\r\n0\r\n${}\r\n", payload.len());
-    let request = [head.as_bytes(), &payload, b"\r\n"].concat();
-    std::io::Write::write_all(redis.stream(), &request).expect("the sidecar reads");
-    redis.receive()
+    restore(redis, "r", "0", &payload, &[])
 }
 
 #[test]
@@ -64,10 +64,7 @@ fn a_short_command_cannot_exceed_the_limits() {
     assert_eq!(redis.ask(&["SADD", "set", "m"]), Integer(1));
     assert!(matches!(redis.ask(&["XADD", "stream", "*", "f", &row]), BulkString(_)));
     assert_eq!(redis.ask(&["XGROUP", "CREATE", "stream", "g", "0"]), ok());
-    assert!(matches!(
-        redis.ask(&command("XREADGROUP GROUP g c STREAMS stream >", "", 0)),
-        Array(_)
-    ));
+    assert!(matches!(redis.ask_line("XREADGROUP GROUP g c STREAMS stream >"), Array(_)));
     for length in 1..=50 {
         assert_eq!(redis.ask(&["RPUSH", "long", &row]), Integer(length));
     }
@@ -124,22 +121,30 @@ fn concurrent_commands_wait_for_memory() {
     assert!(growth < 300, "{growth} MiB");
 }
 
+/// Opens connections that `send` and leave their replies unread, until one gets `OOM` after more
+/// than 50 others. The replies use memory as long as the returned connections are open.
+fn stall_until_refused(sidecar: &Sidecar, attempts: u32, send: impl Fn(&mut Redis)) -> Vec<Redis> {
+    let mut stalled = Vec::new();
+    let accepted = (0..attempts).find(|_| {
+        let mut redis = sidecar.connect();
+        send(&mut redis);
+        let mut first = [0; 4];
+        redis.stream().read_exact(&mut first).expect("the sidecar replies");
+        stalled.push(redis);
+        first == *b"-OOM"
+    });
+    assert!(accepted.is_some_and(|accepted| accepted > 50), "{accepted:?}");
+    stalled
+}
+
 #[test]
 fn unread_replies_have_a_limit_for_all_connections() {
     let (_cluster, sidecar) = start();
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["SET", "row", &"x".repeat(1_000_000)]), ok());
     let script = "local row = redis.call('get', 'row') return {row, row, row, row}";
-    let mut stalled = Vec::new();
-    let is_refused = |_: &usize| {
-        let mut redis = sidecar.connect();
-        redis.send(&["EVAL_RO", script, "0"]);
-        let mut first = [0; 4];
-        std::io::Read::read_exact(redis.stream(), &mut first).expect("the sidecar replies");
-        stalled.push(redis);
-        first == *b"-OOM"
-    };
-    assert!((0..100).find(is_refused).is_some_and(|accepted| accepted > 50));
+    let _stalled =
+        stall_until_refused(&sidecar, 100, |redis| redis.send(&["EVAL_RO", script, "0"]));
     assert_error(&redis.ask(&["GET", "row"]), "OOM");
     assert_error(&redis.ask(&["MGET", "row", "other"]), "OOM");
     assert_eq!(redis.ask(&["STRLEN", "row"]), Integer(1_000_000));
@@ -168,17 +173,9 @@ fn results_that_wait_behind_unread_replies_have_a_limit() {
     assert_eq!(redis.ask(&["SET", "row", &"x".repeat(60_000)]), ok());
     // Each reply is small, but together they have 4 MB.
     let pipeline = "GET row\r\nSTRLEN row\r\n".repeat(66);
-    let mut stalled = Vec::new();
-    let is_refused = |_: &usize| {
-        let mut redis = sidecar.connect();
-        std::io::Write::write_all(redis.stream(), pipeline.as_bytes()).expect("the sidecar reads");
-        let mut first = [0; 4];
-        std::io::Read::read_exact(redis.stream(), &mut first).expect("the sidecar replies");
-        stalled.push(redis);
-        first == *b"-OOM"
-    };
-    let accepted = (0..120).find(is_refused);
-    assert!(accepted.is_some_and(|accepted| accepted > 50), "{accepted:?}");
+    let _stalled = stall_until_refused(&sidecar, 120, |redis| {
+        redis.stream().write_all(pipeline.as_bytes()).expect("the sidecar reads");
+    });
     assert_eq!(redis.ask(&["STRLEN", "row"]), Integer(60_000));
 }
 

@@ -37,23 +37,70 @@ mod users;
 mod watches;
 
 use redis_protocol::resp2::types::OwnedFrame;
-use tandem_local::{ClusterSpec, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 
 use crate::cluster::harness::sidecar::{Redis, Sidecar, TIMEOUT, ok};
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
+use crate::cluster::harness::{TestCluster, busiest, client, one_server, until_healthy, wait};
+use crate::cluster::monitoring::start_monitored;
 
-fn small_cluster(key_sets: u16) -> TestCluster {
-    started(&small_spec(key_sets))
+/// A healthy cluster, and a sidecar with `options`.
+fn start_with_spec(spec: &ClusterSpec, options: &[&str]) -> (TestCluster, Sidecar) {
+    let cluster = TestCluster::start_healthy(spec);
+    let sidecar = Sidecar::start(&cluster, options);
+    (cluster, sidecar)
 }
 
-fn small_spec(key_sets: u16) -> ClusterSpec {
-    ClusterSpec { servers: 1, replicas: 1, key_sets, ..ClusterSpec::default() }
+/// A cluster with one server, and a sidecar with `options`.
+fn start_sidecar(key_sets: u16, options: &[&str]) -> (TestCluster, Sidecar) {
+    start_with_spec(&one_server(key_sets), options)
 }
 
-fn started(spec: &ClusterSpec) -> TestCluster {
-    let cluster = TestCluster::start(spec);
-    until_healthy(&client(&cluster));
-    cluster
+/// Like `start_sidecar`, and also returns a connection.
+fn start_connected(key_sets: u16, options: &[&str]) -> (TestCluster, Sidecar, Redis) {
+    let (cluster, sidecar) = start_sidecar(key_sets, options);
+    let redis = sidecar.connect();
+    (cluster, sidecar, redis)
+}
+
+/// Like `start_with_spec`, and also returns the metrics port of the first server.
+fn start_with_metrics(spec: ClusterSpec, options: &[&str]) -> (TestCluster, Sidecar, u16) {
+    let (cluster, _, port) = start_monitored(spec);
+    let sidecar = Sidecar::start(&cluster, options);
+    (cluster, sidecar, port + 1)
+}
+
+/// Repeats an inline command until it gets the reply `expected`.
+fn until_reply(redis: &mut Redis, command: &str, expected: &OwnedFrame) {
+    wait::until(command, TIMEOUT, || match redis.pipeline(&[command]).remove(0) {
+        reply if reply == *expected => Ok(()),
+        reply => Err(format!("{reply:?}")),
+    });
+}
+
+/// Repeats a command until its error begins with `start`, and returns the error.
+fn until_error(redis: &mut Redis, line: &str, start: &str) -> String {
+    wait::until(start, TIMEOUT, || match redis.ask_line(line) {
+        OwnedFrame::Error(message) if message.starts_with(start) => Ok(message),
+        other => Err(format!("{other:?}")),
+    })
+}
+
+/// Waits until `INFO clients` has this line.
+fn until_clients_info(redis: &mut Redis, line: &str) {
+    wait::until(line, TIMEOUT, || {
+        let info = redis.ask_text(&["INFO", "clients"]);
+        if info.contains(&format!("\n{line}\r")) { Ok(()) } else { Err(info) }
+    });
+}
+
+fn client_id(redis: &mut Redis) -> i64 {
+    let OwnedFrame::Integer(id) = redis.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    id
+}
+
+/// The reply to a change of the subscriptions.
+fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
+    OwnedFrame::Array(vec![text(kind), text(name), OwnedFrame::Integer(count)])
 }
 
 #[track_caller]
@@ -98,9 +145,8 @@ fn a_counter_survives_a_killed_server() {
 
 #[test]
 fn transactions_and_scripts_are_atomic() {
-    let cluster = TestCluster::start(&ClusterSpec::default());
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--resp-script-time", "400ms"]);
+    let (_cluster, sidecar) =
+        start_with_spec(&ClusterSpec::default(), &["--resp-script-time", "400ms"]);
     let (mut one, mut other) = (sidecar.connect(), sidecar.connect());
     assert_eq!(one.ask(&["MSET", "a", "1", "b", "2"]), ok());
 
@@ -143,12 +189,10 @@ fn transactions_and_scripts_are_atomic() {
 #[test]
 fn the_command_line_has_transactions() {
     let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
+    let cluster = TestCluster::start_healthy(&plan);
     let ask = |steps: &[&str]| {
-        let done = cluster.client("app").arg("txn").args(steps).output();
-        let done = done.expect("the binary starts");
-        (done.status.code(), String::from_utf8_lossy(&done.stdout).into_owned())
+        let output = cluster.run(CLIENT, &[&["txn"], steps].concat());
+        (output.code, output.stdout)
     };
     assert_eq!(ask(&["absent a", "put a 'b c'", "incr n"]), (Some(0), "1\ncommitted\n".to_owned()));
     let (code, message) = ask(&["incr n", "expect a other", "delete a"]);
@@ -159,22 +203,17 @@ fn the_command_line_has_transactions() {
 #[test]
 fn remote_clients_need_a_password() {
     let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
-    until_healthy(&client(&cluster));
-    let open = cluster.client("app").args(["--resp", "0.0.0.0:0"]).output();
-    let open = open.expect("the binary starts");
-    let message = String::from_utf8_lossy(&open.stderr);
-    assert!(!open.status.success() && message.contains("--resp-password-file"), "{message}");
+    let cluster = TestCluster::start_healthy(&plan);
+    let open = cluster.run(CLIENT, &["--resp", "0.0.0.0:0"]);
+    assert!(!open.is_success() && open.stderr.contains("--resp-password-file"), "{open:?}");
 
     let file = cluster.directory().join("password");
     std::fs::write(&file, "secret\r\n").expect("the directory is writable");
     let file = file.display().to_string();
     let sidecar = Sidecar::start(&cluster, &["--resp-password-file", &file]);
     let mut redis = sidecar.connect();
-    let refused =
-        |it: OwnedFrame, kind| matches!(it, OwnedFrame::Error(it) if it.starts_with(kind));
-    assert!(refused(redis.ask(&["GET", "a"]), "NOAUTH"));
-    assert!(refused(redis.ask(&["AUTH", "guess"]), "WRONGPASS"));
+    assert_error(&redis.ask(&["GET", "a"]), "NOAUTH");
+    assert_error(&redis.ask(&["AUTH", "guess"]), "WRONGPASS");
     assert_eq!(redis.ask(&["AUTH", "default", "secret"]), ok());
     assert_eq!(redis.ask(&["SET", "a", "1"]), ok());
 }
@@ -186,15 +225,10 @@ fn a_subscriber_receives_every_change_across_a_failover() {
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let (mut writer, mut keys, mut deletes) =
         (sidecar.connect(), sidecar.connect(), sidecar.connect());
-    let list =
-        |arguments: &[&str]| OwnedFrame::Array(arguments.iter().copied().map(text).collect());
-    let counted = |word, name, count| {
-        OwnedFrame::Array(vec![text(word), text(name), OwnedFrame::Integer(count)])
-    };
     let is_refused = |it: OwnedFrame, why| matches!(it, OwnedFrame::Error(it) if it.contains(why));
     let (pattern, channel) = ("__keyspace@0__:job-*-state", "__keyevent@0__:del");
-    assert_eq!(keys.ask(&["PSUBSCRIBE", pattern]), counted("psubscribe", pattern, 1));
-    assert_eq!(deletes.ask(&["SUBSCRIBE", channel]), counted("subscribe", channel, 1));
+    assert_eq!(keys.ask(&["PSUBSCRIBE", pattern]), confirmation("psubscribe", pattern, 1));
+    assert_eq!(deletes.ask(&["SUBSCRIBE", channel]), confirmation("subscribe", channel, 1));
     for number in 0..100 {
         if number == 50 {
             cluster.kill(Role::Server(victim)).expect("a running server");
@@ -205,12 +239,12 @@ fn a_subscriber_receives_every_change_across_a_failover() {
         assert_eq!(writer.ask(&["DEL", &key]), OwnedFrame::Integer(1));
         for event in ["set", "del"] {
             let own = format!("__keyspace@0__:{key}");
-            assert_eq!(keys.receive(), list(&["pmessage", pattern, &own, event]));
+            assert_eq!(keys.receive(), texts(&["pmessage", pattern, &own, event]));
         }
-        assert_eq!(deletes.receive(), list(&["message", channel, &key]));
+        assert_eq!(deletes.receive(), texts(&["message", channel, &key]));
     }
-    assert_eq!(keys.ask(&["PING"]), list(&["pong", ""]));
+    assert_eq!(keys.ask(&["PING"]), texts(&["pong", ""]));
     assert!(is_refused(keys.ask(&["GET", "job-0-other"]), "allowed in this context"));
-    assert_eq!(keys.ask(&["PUNSUBSCRIBE"]), counted("punsubscribe", pattern, 0));
+    assert_eq!(keys.ask(&["PUNSUBSCRIBE"]), confirmation("punsubscribe", pattern, 0));
     assert_eq!(keys.ask(&["GET", "job-0-other"]), text("1"));
 }

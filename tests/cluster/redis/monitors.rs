@@ -3,13 +3,12 @@
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use super::small_cluster;
-use crate::cluster::harness::sidecar::{Sidecar, ok};
+use super::start_sidecar;
+use crate::cluster::harness::sidecar::ok;
 
 #[test]
 fn commands_are_shown_escaped_and_without_passwords() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(1, &[]);
     let (mut monitor, mut redis) = (sidecar.connect(), sidecar.connect());
     assert_eq!(monitor.ask(&["MONITOR"]), ok());
     let cases: [(&[&str], &str); 3] = [

@@ -26,9 +26,7 @@ impl Outage {
     fn prepare() -> Outage {
         let (servers, replicas, key_sets) = (2, 1, KEY_SETS);
         let plan = ClusterSpec { servers, replicas, key_sets, spawn: false, ..Default::default() };
-        let cluster = TestCluster::start(&plan);
-        let client = client(&cluster);
-        until_healthy(&client);
+        let (cluster, client) = TestCluster::start_with_client(&plan);
         let view = tandem_client::block_on(client.view(TIMEOUT)).expect("a view");
         let primary = |set| view.configuration(set).expect("it is healthy").primary.server;
         let server = primary(STALLED);

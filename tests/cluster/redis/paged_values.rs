@@ -8,8 +8,8 @@ use std::net::Shutdown;
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null, SimpleString};
 use tandem::client::block_on;
 
-use super::{Redis, Sidecar, assert_error, ok, small_spec, started, text};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, wait};
+use super::{Redis, Sidecar, assert_error, ok, start_with_spec, text};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, one_server, wait};
 
 const OPTIONS: &[&str] = &["--timeout", "60s"];
 const LONGEST: usize = 6 << 20;
@@ -17,8 +17,8 @@ const LONGEST: usize = 6 << 20;
 /// One length that fits in a batch, and one that does not.
 const LENGTHS: [usize; 2] = [200_000, 5 << 20];
 
-fn cluster() -> TestCluster {
-    started(&small_spec(2).with_paged_values("64KiB", "6MiB"))
+fn start() -> (TestCluster, Sidecar) {
+    start_with_spec(&one_server(2).with_paged_values("64KiB", "6MiB"), OPTIONS)
 }
 
 fn value(length: usize, seed: usize) -> String {
@@ -39,8 +39,7 @@ fn check(redis: &mut Redis, values: [&str; 2], line: &str, expected: &OwnedFrame
 
 #[test]
 fn a_long_string_is_read_and_edited_like_a_short_one() {
-    let cluster = cluster();
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start();
     let mut redis = sidecar.connect();
     for length in LENGTHS {
         let (one, other) = (value(length, 1), value(length, 2));
@@ -82,8 +81,7 @@ fn a_long_string_is_read_and_edited_like_a_short_one() {
 
 #[test]
 fn long_strings_work_in_pipelines_and_scripts_up_to_the_limit() {
-    let cluster = cluster();
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start();
     let mut redis = sidecar.connect();
     let long = value(200_000, 0);
     let commands: [&[&str]; 5] = [
@@ -117,8 +115,7 @@ fn long_strings_work_in_pipelines_and_scripts_up_to_the_limit() {
 
 #[test]
 fn every_type_holds_long_elements() {
-    let cluster = cluster();
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start();
     let mut redis = sidecar.connect();
     for length in LENGTHS {
         let (one, other) = (value(length, 1), value(length, 2));
@@ -155,8 +152,7 @@ fn every_type_holds_long_elements() {
 
 #[test]
 fn a_long_message_arrives_whole_and_in_order() {
-    let cluster = cluster();
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (_cluster, sidecar) = start();
     let (mut publisher, mut subscriber) = (sidecar.connect(), sidecar.connect());
     subscriber.ask(&["SUBSCRIBE", "news"]);
     let messages = [value(LENGTHS[0], 1), "short".to_owned(), value(LENGTHS[1], 2)];
@@ -170,8 +166,7 @@ fn a_long_message_arrives_whole_and_in_order() {
 
 #[test]
 fn a_long_element_is_pushed_back_with_its_ttl() {
-    let cluster = cluster();
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
+    let (cluster, sidecar) = start();
     let (mut redis, mut leaving) = (sidecar.connect(), sidecar.connect());
     assert_eq!(redis.ask(&["RPUSH", "list", &value(LENGTHS[1], 0)]), Integer(1));
     assert_eq!(redis.ask(&["EXPIRE", "list", "1000"]), Integer(1));

@@ -9,15 +9,16 @@ use redis_protocol::resp2::types::Resp2Frame;
 use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
-use super::{Sidecar, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::{TestCluster, busiest, client, pause, until_healthy};
+use super::{Sidecar, assert_error, ok, start_connected, start_sidecar, text};
+use crate::cluster::harness::{TestCluster, busiest, client, pause, small_cluster, until_healthy};
 
 #[test]
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 2, key_sets: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (cluster, client) = TestCluster::start_with_client(&ClusterSpec {
+        servers: 2,
+        key_sets: 1,
+        ..ClusterSpec::default()
+    });
     let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
     let mut redis = sidecar.connect();
     redis.until_ok("SET counter 0");
@@ -41,9 +42,7 @@ fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
 
 #[test]
 fn merged_increments_overflow_where_single_ones_do() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--resp-unordered"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &["--resp-unordered"]);
     let almost = format!("SET n {}", i64::MAX - 1);
     for increments in [["INCR n", "INCR n", "DECR n"], ["INCR n", "INCRBY n 5", "INCRBY n -1"]] {
         let replies = redis.pipeline(&[&[almost.as_str()], &increments[..]].concat());
@@ -54,8 +53,7 @@ fn merged_increments_overflow_where_single_ones_do() {
 
 #[test]
 fn a_pipelined_time_is_read_after_the_earlier_commands() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(1, &[]);
     let script = r#"EVAL "return redis.call('TIME')" 0"#;
     let replies = sidecar.connect().pipeline(&["SET a 1", script, "TIME", "MULTI", "TIME"]);
     let [earlier, later] = [&replies[1], &replies[2]].map(|reply| {
@@ -147,9 +145,7 @@ fn write_long_pipeline(stream: &mut impl Write, count: usize) -> std::io::Result
 #[test]
 fn a_client_may_write_a_long_pipeline_before_it_reads() {
     const COUNT: usize = 10_000;
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
     write_long_pipeline(redis.stream(), COUNT).expect("the sidecar keeps reading");
     redis.stream().shutdown(std::net::Shutdown::Write).expect("the stream is open");
     let mut replies = Vec::new();
@@ -159,8 +155,8 @@ fn a_client_may_write_a_long_pipeline_before_it_reads() {
 
 #[test]
 fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
+    let (_cluster, sidecar) =
+        start_sidecar(1, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
     let error = write_long_pipeline(sidecar.connect().stream(), 1_000_000).expect_err("limit");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
     sidecar.until_logged("--resp-reply-buffer");
@@ -185,8 +181,7 @@ fn a_client_without_the_password_gets_no_large_buffer() {
 
 #[test]
 fn the_body_of_an_http_request_is_not_executed() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(1, &[]);
     assert_eq!(sidecar.connect().ask(&["SET", "k", "before"]), ok());
     for head in ["POST / HTTP/1.0\r\n", "PUT / HTTP/1.1\r\nhost: localhost\r\n"] {
         let mut stream = sidecar.connect().stream().try_clone().expect("the stream is open");

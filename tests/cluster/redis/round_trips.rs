@@ -9,34 +9,37 @@ use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Integer};
 use tandem_local::{CLIENT, ClusterSpec, key_in};
 use tandem_protocol::types::KeySet;
 
-use super::{Sidecar, ok, small_cluster, small_spec, text};
+use super::{Sidecar, ok, start_connected, start_with_metrics, start_with_spec, text};
 use crate::cluster::harness::sidecar::Redis;
-use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
+use crate::cluster::harness::{metrics, one_server, small_cluster, wait};
+
+/// Repeats `command` until it takes exactly `expected` batches at the server with this `port`.
+fn until_batches(port: u16, expected: f64, mut command: impl FnMut()) {
+    let requests = || metrics::metric(port, "tandem_requests_total{operation=\"batch\"}");
+    wait::until("the expected number of batches", Duration::from_secs(60), || {
+        let before = requests()?;
+        command();
+        let count = requests()? - before;
+        if count == expected { Ok(()) } else { Err(format!("{count} instead of {expected}")) }
+    });
+}
 
 #[test]
 fn a_read_of_unchanged_keys_takes_one_request_for_each_key_set() {
-    let (cluster, port) = metrics::start(small_spec(4));
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, port) = start_with_metrics(one_server(4), &["--timeout", "60s"]);
     let mut redis = sidecar.connect();
     let [a, b, c, absent] = [0, 1, 2, 3].map(|set| key_in(KeySet(set), 4, "k"));
     assert_eq!(redis.ask(&["MSET", &a, "v", &b, "v", &c, "v"]), ok());
-    let requests = || metrics::metric(port + 1, "tandem_requests_total{operation=\"batch\"}");
     // The first read learns the revisions, and a busy machine can cause a retry.
-    wait::until("a read with four requests", Duration::from_secs(60), || {
-        let before = requests()?;
+    until_batches(port, 4.0, || {
         let Array(values) = redis.ask(&["MGET", &a, &b, &c, &absent]) else { panic!("no array") };
         assert_eq!(values[..3], vec![text("v"); 3]);
-        let count = requests()? - before;
-        if count == 4.0 { Ok(()) } else { Err(format!("{count} requests")) }
     });
 }
 
 #[test]
 fn only_writes_of_several_key_sets_count_as_two_phase_commits() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(4, &["--timeout", "60s"]);
     let [a, b] = [0, 3].map(|set| key_in(KeySet(set), 4, "k"));
     for (database, count) in [("0", 1), ("1", 0)] {
         assert_eq!(redis.ask(&["SELECT", database]), ok());
@@ -72,20 +75,14 @@ fn fill_queue(redis: &mut Redis, jobs: u32) -> [String; 4] {
 
 #[test]
 fn a_repeated_script_reads_each_key_set_once() {
-    let (cluster, port) = metrics::start(small_spec(4));
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let (_cluster, sidecar, port) = start_with_metrics(one_server(4), &["--timeout", "60s"]);
     let (mut redis, mut id) = (sidecar.connect(), 0);
     let [a, b, c, d] = &fill_queue(&mut redis, 3_000);
-    let requests = || metrics::metric(port + 1, "tandem_requests_total{operation=\"batch\"}");
     // Four reads, and the probe of the record key set that accompanies the prepares of a pop. Those
     // and the commit have other labels.
-    wait::until("a script with five batches", Duration::from_secs(60), || {
-        let before = requests()?;
+    until_batches(port, 5.0, || {
         id += 1;
         assert_eq!(redis.ask(&["EVAL", FINISH, "4", a, b, c, d]), text(&id.to_string()));
-        let count = requests()? - before;
-        if count == 5.0 { Ok(()) } else { Err(format!("{count} requests")) }
     });
 }
 
@@ -111,9 +108,8 @@ fn no_reply_comes_from_the_cache_of_a_sidecar() {
 #[test]
 fn a_key_that_only_the_cache_names_needs_no_permission() {
     let access = format!("\n[access]\n{CLIENT} = {{ write = [\"app/\"] }}");
-    let cluster = TestCluster::start(&ClusterSpec { settings: vec![access], ..small_spec(4) });
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let spec = ClusterSpec { settings: vec![access], ..one_server(4) };
+    let (_cluster, sidecar) = start_with_spec(&spec, &["--timeout", "60s"]);
     let mut redis = sidecar.connect();
     let [a, b] = [0, 1].map(|set| key_in(KeySet(set), 4, "app/k"));
     let script = "local name = redis.call('get', KEYS[1]) \
@@ -163,9 +159,8 @@ fn a_transaction_publishes_in_one_phase_in_the_database_of_the_channels() {
 
 #[test]
 fn procedures_repeat_on_keys_whose_pages_are_not_cached() {
-    let cluster = TestCluster::start(&small_spec(4).with_paged_values("1MiB", "4MiB"));
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "60s"]);
+    let spec = one_server(4).with_paged_values("1MiB", "4MiB");
+    let (_cluster, sidecar) = start_with_spec(&spec, &["--timeout", "60s"]);
     let mut redis = sidecar.connect();
     let [a, b, c, d] = &fill_queue(&mut redis, 3_000);
     assert_eq!(redis.ask(&["SETRANGE", d, "2000000", "x"]), Integer(2_000_001));
@@ -207,10 +202,8 @@ fn contending_scripts_do_not_starve_a_write_of_their_key_sets() {
 
 #[test]
 fn keys_that_only_the_cache_names_do_not_count_against_the_size_limit() {
-    let cluster = small_cluster(4);
-    let sidecar =
-        Sidecar::start(&cluster, &["--timeout", "60s", "--resp-transaction-size", "4MiB"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) =
+        start_connected(4, &["--timeout", "60s", "--resp-transaction-size", "4MiB"]);
     let [a, b] = &[0, 1].map(|set| key_in(KeySet(set), 4, "k"));
     let script = "local name, bytes = redis.call('get', KEYS[1]), 0 \
         for i = 1, redis.call('get', KEYS[2]) do \

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Error};
+use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString};
 use redis_protocol::resp2::types::Resp2Frame;
-use tandem_local::{CLIENT, ClusterSpec};
+use tandem_local::CLIENT;
 
-use super::{Redis, Sidecar, TIMEOUT, small_cluster};
-use crate::cluster::harness::{client, metrics, until_healthy, wait};
+use super::{Redis, Sidecar, start_sidecar, start_with_metrics, until_error};
+use crate::cluster::harness::{metrics, one_server};
 
 /// Adds a page to `keys`, and returns the next cursor.
 pub fn page(
@@ -27,8 +27,7 @@ pub fn page(
 
 #[test]
 fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
-    let mut cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let (mut cluster, sidecar) = start_sidecar(1, &[]);
     let pairs: String = (0..300).map(|it| format!(" app/{it} 1 other/{it} 1")).collect();
     let (mut redis, mut keys) = (sidecar.connect(), BTreeSet::new());
     redis.until_ok(&format!("MSET{pairs}"));
@@ -36,14 +35,10 @@ fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
     drop(sidecar);
 
     let rules = format!("[access]\n{CLIENT} = {{ read = [\"app/\"] }}");
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
+    cluster.append_config(&rules);
     let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
-    wait::until("the access rules", TIMEOUT, || match redis.ask(&["SCAN", "0"]) {
-        Error(message) if message.starts_with("NOPERM") => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
+    until_error(&mut redis, "SCAN 0", "NOPERM");
     // Another scan takes the first bookmark of the new process.
     page(&mut redis, "0", "MATCH app/* COUNT 200", &mut BTreeSet::new());
     while cursor != "0" {
@@ -55,14 +50,10 @@ fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
 #[test]
 fn a_scan_reads_each_page_once() {
     const KEY_SETS: u16 = 64;
-    let plan =
-        ClusterSpec { servers: 1, replicas: 1, key_sets: KEY_SETS, ..ClusterSpec::default() };
-    let (cluster, port) = metrics::start(plan);
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar, port) = start_with_metrics(one_server(KEY_SETS), &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
     let requests = || {
-        let count = metrics::metric(port + 1, "tandem_requests_total{operation=\"scan\"}");
+        let count = metrics::metric(port, "tandem_requests_total{operation=\"scan\"}");
         count.expect("the server exports every label") as usize
     };
     // Returns the numbers of keys and calls.

@@ -4,7 +4,8 @@
 //! Method: real processes. Replies are compared with a transcript of Valkey, and the replaced
 //! library functions with those of an unmodified Lua 5.1.
 
-use super::{Redis, Sidecar, small_cluster};
+use super::{Redis, Sidecar, start_connected};
+use crate::cluster::harness::small_cluster;
 
 /// Time limits that no script reaches, even on a slow machine.
 const OPTIONS: &[&str] = &[
@@ -29,9 +30,7 @@ fn eval(redis: &mut Redis, script: &str) -> String {
 
 #[test]
 fn replies_match_valkey() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, OPTIONS);
     let transcript = include_str!("scripts/valkey.txt");
     let lines: Vec<&str> = transcript.lines().filter(|it| !it.starts_with("//")).collect();
     assert!(lines.len() > 300 && lines.len().is_multiple_of(2));
@@ -47,9 +46,7 @@ fn replies_match_valkey() {
 
 #[test]
 fn replaced_library_functions_agree_with_lua() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, OPTIONS);
     let script = include_str!("scripts/library.lua");
     let lua = mlua::Lua::new();
     for seed in 1..=30 {
@@ -138,9 +135,7 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
 
 #[test]
 fn a_script_may_use_undeclared_keys_and_large_inputs() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, OPTIONS);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, OPTIONS);
 
     // The clock stands still while a script waits. The next script gets other random numbers.
     let time = "local before = table.concat(redis.call('time')) redis.call('get', 'other') \

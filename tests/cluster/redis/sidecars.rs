@@ -3,26 +3,17 @@
 
 use std::fs;
 
-use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer};
+use redis_protocol::resp2::types::OwnedFrame::{Array, Integer};
 use serde_json::Value;
 use tandem_local::{ADMIN, CLIENT, Role};
 
-use super::{TIMEOUT, small_cluster, text};
-use crate::cluster::harness::sidecar::{Redis, Sidecar};
-use crate::cluster::harness::{TestCluster, wait};
-
-fn until_reply(redis: &mut Redis, command: &str, expected: &OwnedFrame) {
-    wait::until(command, TIMEOUT, || match redis.pipeline(&[command]).remove(0) {
-        reply if reply == *expected => Ok(()),
-        reply => Err(format!("{reply:?}")),
-    });
-}
+use super::{TIMEOUT, text, until_reply};
+use crate::cluster::harness::sidecar::Sidecar;
+use crate::cluster::harness::{TestCluster, small_cluster, wait};
 
 fn until_listed(cluster: &TestCluster, is_expected: impl Fn(&[Value]) -> bool) {
     wait::until("the sidecars in the status", TIMEOUT, || {
-        let output = cluster.client(ADMIN).args(["status", "-o", "json"]).output();
-        let status: Value = serde_json::from_slice(&output.expect("the binary runs").stdout)
-            .map_err(|error| error.to_string())?;
+        let status = cluster.run_json(&["status"]).json();
         let is_listed = status["sidecars"].as_array().is_some_and(|all| is_expected(all));
         if is_listed { Ok(()) } else { Err(status["sidecars"].to_string()) }
     });
@@ -79,10 +70,8 @@ fn a_ca_rotation_waits_for_a_forgotten_sidecar() {
 
     cluster.add_ca().expect("a new CA");
     let wait_for = |timeout| {
-        let mut command = cluster.client(ADMIN);
-        let output = command.args(["--timeout", timeout, "wait", "--certificates"]).output();
-        let output = output.expect("the binary runs");
-        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+        let output = cluster.run(ADMIN, &["--timeout", timeout, "wait", "--certificates"]);
+        (output.is_success(), output.stderr)
     };
     wait::until("all processes but the sidecar", TIMEOUT, || match wait_for("1s") {
         (false, message) if message.contains("certificates of: client/app@") => Ok(()),

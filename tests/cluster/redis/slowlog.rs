@@ -6,8 +6,7 @@
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_os::clock;
 
-use super::{Redis, Sidecar, TIMEOUT, ok, small_cluster, text};
-use crate::cluster::harness::wait;
+use super::{Redis, ok, start_sidecar, text, until_clients_info};
 
 fn items(frame: &OwnedFrame) -> &[OwnedFrame] {
     let OwnedFrame::Array(items) = frame else { panic!("{frame:?} is not an array") };
@@ -31,8 +30,7 @@ fn logged(redis: &mut Redis, commands: &[&str]) -> Vec<String> {
 
 #[test]
 fn slow_commands_are_logged_as_in_valkey() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s", "--resp-slowlog", "0s"]);
+    let (_cluster, sidecar) = start_sidecar(1, &["--timeout", "30s", "--resp-slowlog", "0s"]);
     let (mut redis, mut worker) = (sidecar.connect(), sidecar.connect());
 
     let plain = ["set a 1", "GET a", "EVAL return(1) 0"];
@@ -69,10 +67,7 @@ fn slow_commands_are_logged_as_in_valkey() {
     // The duration of a blocking command excludes the wait.
     worker.ask(&["CLIENT", "SETNAME", "worker"]);
     worker.send(&["BLPOP", "jobs", "0"]);
-    wait::until("the blocked client", TIMEOUT, || {
-        let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "clients"])).into_owned();
-        if info.contains("total_blocking_keys:1\r") { Ok(()) } else { Err(info) }
-    });
+    until_clients_info(&mut redis, "total_blocking_keys:1");
     redis.ask(&["SET", "a", "1"]);
     let pushed = clock::now();
     redis.ask(&["RPUSH", "jobs", "1"]);

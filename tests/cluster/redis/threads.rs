@@ -9,13 +9,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use tandem_local::{Role, ports};
 
 use super::scan::page;
-use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::metrics::{http, metric};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use super::{Redis, Sidecar, TIMEOUT, assert_error, client_id, ok, start_sidecar, text, texts};
+use crate::cluster::harness::metrics::metric;
+use crate::cluster::harness::{client, small_cluster, until_healthy, wait};
+use crate::cluster::monitoring::until_probe;
 
-fn start(cluster: &TestCluster, options: &[&str]) -> Sidecar {
-    Sidecar::start(cluster, &[&["--resp-threads", "3", "--timeout", "30s"], options].concat())
-}
+const OPTIONS: &[&str] = &["--resp-threads", "3", "--timeout", "30s"];
 
 fn one_per_thread(sidecar: &Sidecar) -> [Redis; 3] {
     [(); 3].map(|()| sidecar.connect())
@@ -26,11 +25,7 @@ fn ask(redis: &mut Redis, command: &str) -> OwnedFrame {
 }
 
 fn ask_text(redis: &mut Redis, command: &str) -> String {
-    String::from_utf8_lossy(&redis.ask_raw(&Vec::from_iter(command.split(' ')))).into_owned()
-}
-
-fn texts(all: &[&str]) -> OwnedFrame {
-    Array(all.iter().copied().map(text).collect())
+    redis.ask_text(&Vec::from_iter(command.split(' ')))
 }
 
 fn until_info(redis: &mut Redis, line: &str) {
@@ -40,16 +35,12 @@ fn until_info(redis: &mut Redis, line: &str) {
     });
 }
 
-fn client_id(redis: &mut Redis) -> i64 {
-    let Integer(id) = ask(redis, "CLIENT ID") else { panic!("no ID") };
-    id
-}
-
 #[test]
 fn clients_statistics_and_settings_span_all_threads() {
     let cluster = small_cluster(1);
     let port = ports::consecutive(1).expect("a free port");
-    let sidecar = start(&cluster, &["--resp-metrics", &port.to_string(), "--resp-slowlog", "off"]);
+    let options = ["--resp-metrics", &port.to_string(), "--resp-slowlog", "off"];
+    let sidecar = Sidecar::start(&cluster, &[OPTIONS, &options[..]].concat());
     let mut all = one_per_thread(&sidecar);
     let ids = all.each_mut().map(client_id);
     assert_eq!(BTreeSet::from(ids).len(), 3);
@@ -72,10 +63,7 @@ fn clients_statistics_and_settings_span_all_threads() {
         run_ids.extend(info.lines().filter(|it| it.starts_with("run_id:")).map(str::to_owned));
     }
     assert_eq!(run_ids.len(), 1);
-    wait::until("the readiness probe", TIMEOUT, || match http(port, "GET", "/readyz")? {
-        (200, _) => Ok(()),
-        (_, reason) => Err(reason),
-    });
+    until_probe(port, "/readyz", 200);
     for name in ["commands_total", "command_seconds_count"] {
         assert_eq!(metric(port, &format!("tandem_sidecar_{name}{{command=\"get\"}}")), Ok(3.0));
     }
@@ -95,8 +83,7 @@ fn clients_statistics_and_settings_span_all_threads() {
 
 #[test]
 fn the_connection_limit_applies_to_all_threads_together() {
-    let cluster = small_cluster(1);
-    let sidecar = start(&cluster, &["--resp-clients", "2"]);
+    let (_cluster, sidecar) = start_sidecar(1, &[OPTIONS, &["--resp-clients", "2"][..]].concat());
     // The probe of `Sidecar::start` may still count.
     let _admitted = [(); 2].map(|()| {
         wait::until("a connection", TIMEOUT, || {
@@ -113,8 +100,7 @@ fn the_connection_limit_applies_to_all_threads_together() {
 
 #[test]
 fn scripts_and_cursors_work_on_every_thread() {
-    let cluster = small_cluster(1);
-    let sidecar = start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(1, OPTIONS);
     let mut all = one_per_thread(&sidecar);
     let source = "redis.call('incr', KEYS[1]) return tostring(math.random())";
     let BulkString(digest) = all[0].ask(&["SCRIPT", "LOAD", source]) else { panic!("no digest") };
@@ -152,8 +138,7 @@ fn scripts_and_cursors_work_on_every_thread() {
 
 #[test]
 fn subscribers_of_all_threads_are_counted() {
-    let cluster = small_cluster(2);
-    let sidecar = start(&cluster, &[]);
+    let (_cluster, sidecar) = start_sidecar(2, OPTIONS);
     let [mut publisher, mut second, mut third] = one_per_thread(&sidecar);
     ask(&mut second, "SUBSCRIBE news");
     ask(&mut third, "SUBSCRIBE news");
@@ -169,8 +154,7 @@ fn subscribers_of_all_threads_are_counted() {
 
 #[test]
 fn blocked_clients_form_one_queue_until_the_sidecar_drains() {
-    let cluster = small_cluster(1);
-    let mut sidecar = start(&cluster, &[]);
+    let (_cluster, mut sidecar) = start_sidecar(1, OPTIONS);
     let mut redis = sidecar.connect();
     let mut consumers = [(); 8].map(|()| sidecar.connect());
     let unblocked = client_id(&mut consumers[0]);
@@ -196,8 +180,7 @@ fn blocked_clients_form_one_queue_until_the_sidecar_drains() {
 
 #[test]
 fn the_failure_of_one_thread_stops_the_sidecar() {
-    let mut cluster = small_cluster(1);
-    let mut sidecar = start(&cluster, &[]);
+    let (mut cluster, mut sidecar) = start_sidecar(1, OPTIONS);
     let mut redis = sidecar.connect();
     assert_eq!(ask(&mut redis, "SET key 1"), ok());
 

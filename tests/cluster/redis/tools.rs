@@ -14,28 +14,24 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tandem_local::{Role, ports};
 
-use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::metrics::{assert_documented, http, metric};
-use crate::cluster::harness::wait;
-
-fn ask_text(redis: &mut Redis, arguments: &[&str]) -> String {
-    String::from_utf8_lossy(&redis.ask_raw(arguments)).into_owned()
-}
+use super::{TIMEOUT, assert_error, ok, start_sidecar, text, until_clients_info};
+use crate::cluster::harness::metrics::{assert_documented, metric};
+use crate::cluster::harness::{small_cluster, wait};
+use crate::cluster::monitoring::until_probe;
 
 #[test]
 fn tools_see_keys_clients_and_statistics() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let (mut admin, mut worker) = (sidecar.connect(), sidecar.connect());
     worker.pipeline(&["CLIENT SETNAME worker", "MSET a 1 b x", "MGET a c d", "INCR b", "GET"]);
     assert_eq!(worker.pipeline(&["SELECT 3", "SET a 1"]), [ok(), ok()]);
     // A process that another test is starting can keep the probe of `Sidecar::start` connected.
     wait::until("the counts of keys and clients", TIMEOUT, || {
-        let info = ask_text(&mut admin, &["INFO"]);
+        let info = admin.ask_text(&["INFO"]);
         let counts = ["db0:keys=2,", "db3:keys=1,", "connected_clients:2\r"];
         if counts.into_iter().all(|it| info.contains(it)) { Ok(()) } else { Err(info) }
     });
-    let info = ask_text(&mut admin, &["INFO", "all"]);
+    let info = admin.ask_text(&["INFO", "all"]);
     for line in [
         "connected_clients:2\r",
         "keyspace_hits:1\r\nkeyspace_misses:2\r",
@@ -61,17 +57,14 @@ fn tools_see_keys_clients_and_statistics() {
     assert_eq!((worker.receive(), worker.ask(&["INCR", "n"])), (ok(), OwnedFrame::Integer(3)));
 
     worker.send(&["BLPOP", "one", "two", "0"]);
-    wait::until("the blocked client", TIMEOUT, || {
-        let info = ask_text(&mut admin, &["INFO", "clients"]);
-        if info.contains("total_blocking_keys:2\r") { Ok(()) } else { Err(info) }
-    });
+    until_clients_info(&mut admin, "total_blocking_keys:2");
     assert_eq!(admin.pipeline(&["SELECT 3", "RPUSH two job"]), [ok(), OwnedFrame::Integer(1)]);
     assert_eq!(worker.receive(), OwnedFrame::Array(vec![text("two"), text("job")]));
 
-    assert!(ask_text(&mut admin, &["CLIENT", "LIST"]).contains(" name=worker "));
+    assert!(admin.ask_text(&["CLIENT", "LIST"]).contains(" name=worker "));
     assert_eq!(admin.ask(&["CLIENT", "KILL", "TYPE", "normal"]), OwnedFrame::Integer(1));
     assert_eq!(worker.stream().read(&mut [0]).ok(), Some(0));
-    assert!(!ask_text(&mut admin, &["CLIENT", "LIST"]).contains("worker"));
+    assert!(!admin.ask_text(&["CLIENT", "LIST"]).contains("worker"));
 }
 
 #[test]
@@ -95,13 +88,7 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
     }
     let process = command.spawn().expect("the binary starts");
     let _sidecar = tandem_local::Sidecar { process, socket: Default::default() };
-    let until_probe = |expected: u16| {
-        wait::until("the readiness probe", TIMEOUT, || match http(port + 1, "GET", "/readyz")? {
-            (status, _) if status == expected => Ok(()),
-            (status, reason) => Err(format!("{status}: {reason}")),
-        });
-    };
-    until_probe(200);
+    until_probe(port + 1, "/readyz", 200);
 
     // The replies exceed the socket's buffers, so they arrive only if the sidecar flushes them.
     let (value, gets) = ("v".repeat(60_000), 100);
@@ -142,5 +129,5 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
 
     let is_serving = |role| matches!(role, Role::Meta | Role::Server(_));
     cluster.kill_matching(is_serving).expect("the processes run");
-    until_probe(503);
+    until_probe(port + 1, "/readyz", 503);
 }

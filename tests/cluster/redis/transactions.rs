@@ -6,8 +6,13 @@ use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
 use tandem_local::{ClusterSpec, Role, key_in};
 use tandem_protocol::types::KeySet;
 
-use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_healthy};
+use super::{
+    Redis, Sidecar, assert_error, ok, start_connected, start_sidecar, start_with_metrics,
+    start_with_spec, text,
+};
+use crate::cluster::harness::{
+    TestCluster, busiest, client, metrics, small_cluster, until_healthy,
+};
 
 fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
     let Array(elements) = reply else { panic!("{reply:?}") };
@@ -16,9 +21,8 @@ fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
 
 #[test]
 fn multi_key_commands_are_atomic_across_key_sets() {
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 3, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let spec = ClusterSpec { key_sets: 3, ..ClusterSpec::default() };
+    let (_cluster, sidecar) = start_with_spec(&spec, &["--timeout", "30s"]);
     let keys = [0, 1, 2].map(|set| key_in(KeySet(set), 3, "k"));
     assert_multi_key_commands_are_atomic(&sidecar, keys.each_ref().map(String::as_str));
 }
@@ -57,9 +61,7 @@ pub(super) fn ask_all(redis: &mut Redis, arguments: &[String]) -> OwnedFrame {
 
 #[test]
 fn multi_key_commands_may_be_larger_than_a_group() {
-    let cluster = small_cluster(2);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(2, &["--timeout", "30s"]);
     assert_eq!(ask_all(&mut redis, &with_keys("MSET", 5_000, 2)), ok());
     let mget = with_keys("MGET", 5_000, 1);
     assert_eq!(ask_all(&mut redis, &mget), Array(mget[1..].iter().map(|it| text(it)).collect()));
@@ -75,8 +77,7 @@ fn multi_key_commands_may_be_larger_than_a_group() {
 
 #[test]
 fn a_large_mget_is_not_starved_by_writes() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(1, &["--timeout", "30s"]);
     let keys: Vec<String> = (0..1_000).map(|it| format!("{it:0200}")).collect();
     let mget: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
     std::thread::scope(|scope| {
@@ -98,9 +99,7 @@ fn a_large_mget_is_not_starved_by_writes() {
 
 #[test]
 fn an_oversized_reply_is_an_error_only_if_nothing_was_applied() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "1MiB"]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &["--resp-reply-buffer", "1MiB"]);
     assert_eq!(redis.ask(&["SET", "k", &"v".repeat(600_000)]), ok());
     let replies = redis.pipeline(&["MULTI", "GET k", "RENAME k l", "GET l", "EXEC", "STRLEN k"]);
     assert_error(&replies[4], "ERR not applied");
@@ -137,9 +136,7 @@ fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
 
 #[test]
 fn only_exec_depends_on_watch() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
     let replies = redis.pipeline(&["WATCH a", "SET a 1", "GETSET b 2", "GET b"]);
     assert_eq!(replies[2..], [Null, text("2")]);
     let replies = redis.pipeline(&["MULTI", "UNWATCH", "CLIENT SETNAME n", "EXEC"]);
@@ -148,9 +145,7 @@ fn only_exec_depends_on_watch() {
 
 #[test]
 fn transaction_errors_match_redis() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
     let unknown_script = format!("EVALSHA {} 0", "0".repeat(40));
     let commands = ["MULTI", "SET a 007", "SET b 1 EX 0", &unknown_script, "INCR a", "EXEC"];
     let replies = elements(redis.pipeline(&commands).remove(5));
@@ -165,9 +160,7 @@ fn transaction_errors_match_redis() {
 
 #[test]
 fn an_invalid_subcommand_or_exec_discards_the_transaction() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
     for invalid in ["CLIENT REPLY SKIP", "CLIENT BAD", "CONFIG GET", "OBJECT BAD a", "SCRIPT BAD"] {
         let replies = redis.pipeline(&["MULTI", invalid, "SET a 1", "EXEC", "GET a"]);
         assert_error(&replies[1], "ERR");
@@ -182,9 +175,7 @@ fn an_invalid_subcommand_or_exec_discards_the_transaction() {
 
 #[test]
 fn an_absolute_expiry_is_evaluated_at_exec() {
-    let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
-    let mut redis = sidecar.connect();
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
     let now_ms = || std::time::UNIX_EPOCH.elapsed().expect("the clock is set").as_millis();
     let expiry = now_ms() + 200;
     redis.pipeline(&["MULTI", &format!("SET k v PXAT {expiry}"), "EXISTS k"]);
@@ -196,10 +187,8 @@ fn an_absolute_expiry_is_evaluated_at_exec() {
 #[test]
 fn scripts_on_a_hot_key_do_not_conflict_in_a_sidecar() {
     let settings = vec!["script_executors = 0".to_owned()];
-    let (cluster, port) =
-        metrics::start(ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let spec = ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() };
+    let (_cluster, sidecar, port) = start_with_metrics(spec, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
         for _ in 0..25 {
             let mut redis = sidecar.connect();
@@ -211,7 +200,7 @@ fn scripts_on_a_hot_key_do_not_conflict_in_a_sidecar() {
         }
     });
     assert_eq!(sidecar.connect().ask(&["GET", "hot"]), text("100"));
-    assert_eq!(metrics::metric(port + 1, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
+    assert_eq!(metrics::metric(port, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
 }
 
 #[test]
@@ -252,8 +241,7 @@ fn no_transaction_fails_on_a_hot_key() {
 
 #[test]
 fn a_script_that_only_reads_or_fails_sees_one_state() {
-    let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let [a, b] = [0, 3].map(|set| key_in(KeySet(set), 4, "k"));
     // Undeclared keys are read one after the other.
     let differ = "redis.call('get', ARGV[1]) ~= redis.call('get', ARGV[2])";
@@ -276,9 +264,7 @@ fn a_script_that_only_reads_or_fails_sees_one_state() {
 fn the_largest_value_can_be_read_and_replaced_by_one_command() {
     let settings = ["[limits]", "value_bytes_max = 2500000"].map(String::from).into();
     let spec = ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&spec);
-    until_healthy(&client(&cluster));
-    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (_cluster, sidecar) = start_with_spec(&spec, &["--timeout", "30s"]);
     let (mut redis, [old, new]) = (sidecar.connect(), ["a", "b"].map(|it| it.repeat(2_500_000)));
     assert_eq!(redis.ask(&["SET", "k", &old]), ok());
     // `assert_eq` would print the values.

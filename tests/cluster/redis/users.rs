@@ -3,14 +3,15 @@
 //! other runs every command on the victim's names, and its view of the sidecar must not change.
 
 use std::fs;
+use std::io::Read;
 use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Error, Integer};
 use tandem_local::ClusterSpec;
 
-use super::{TIMEOUT, assert_error, small_spec, started, text, texts};
+use super::{TIMEOUT, assert_error, client_id, confirmation, text, texts};
 use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
-use crate::cluster::harness::{TestCluster, wait};
+use crate::cluster::harness::{TestCluster, one_server, wait};
 
 /// The hashes of the passwords `one` and `two`.
 const ONE: &str = "7692c3ad3540bb803c020b3aee66cd8887123234ea0c6e7143c0add73ff431ed";
@@ -75,7 +76,7 @@ fn write_users(cluster: &TestCluster, users: &[(&str, &str)]) -> String {
 
 fn start(grants: &str) -> (TestCluster, Sidecar) {
     let settings = vec![format!("{CLIENTS}\n{grants}")];
-    let cluster = started(&ClusterSpec { settings, ..small_spec(4) });
+    let cluster = TestCluster::start_healthy(&ClusterSpec { settings, ..one_server(4) });
     let users = write_users(&cluster, &[("shop", ONE), ("blog", TWO)]);
     let sidecar = Sidecar::start(&cluster, &["--resp-users", &users, "--resp-flush"]);
     (cluster, sidecar)
@@ -83,10 +84,8 @@ fn start(grants: &str) -> (TestCluster, Sidecar) {
 
 fn log_in(sidecar: &Sidecar, user: &str, database: &str) -> Redis {
     let (mut redis, password) = (sidecar.connect(), if user == "shop" { "one" } else { "two" });
-    assert_eq!(
-        [redis.ask(&["AUTH", user, password]), redis.ask(&["SELECT", database])],
-        [ok(), ok()]
-    );
+    assert_eq!(redis.ask(&["AUTH", user, password]), ok());
+    assert_eq!(redis.ask(&["SELECT", database]), ok());
     redis
 }
 
@@ -280,20 +279,18 @@ fn users_and_passwords_are_reloaded() {
     other.ask(&["HELLO", "2", "AUTH", "blog", "two"]);
     assert_eq!(other.pipeline(&["ACL WHOAMI", "ACL USERS"]), [text("blog"), texts(&["blog"])]);
 
-    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    cluster.rewrite(&format!("{config}\n[[client]]\nname = \"later\"\n")).expect("it is valid");
+    cluster.append_config("[[client]]\nname = \"later\"");
     cluster.renew_all(Duration::from_secs(86_400)).expect("new certificates");
     write_users(&cluster, &[("shop", TWO), ("later", ONE)]);
     sidecar.connect().until_ok("AUTH later one");
     sidecar.connect().until_ok("AUTH shop two");
     assert_error(&sidecar.connect().ask(&["AUTH", "shop", "one"]), "WRONGPASS");
     assert_eq!(shop.ask(&["SET", "a", "1"]), ok());
-    wait::until("the end of the removed user's connection", TIMEOUT, || match std::io::Read::read(
-        blog.stream(),
-        &mut [0],
-    ) {
-        Ok(0) => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait::until("the end of the removed user's connection", TIMEOUT, || {
+        match blog.stream().read(&mut [0]) {
+            Ok(0) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
 }
 
@@ -318,9 +315,9 @@ fn changes_of_permissions_and_of_the_user_are_not_silent() {
 
     // The user's channels move to database 1.
     subscriber.ask(&["SUBSCRIBE", "news"]);
-    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let config = cluster.config_text();
     cluster.rewrite(&config.replace("databases = [2]", "databases = [1, 2]")).expect("it is valid");
-    assert_eq!(std::io::Read::read(subscriber.stream(), &mut [0]).ok(), Some(0));
+    assert_eq!(subscriber.stream().read(&mut [0]).ok(), Some(0));
 }
 
 #[test]
@@ -329,11 +326,11 @@ fn tracking_covers_the_keys_of_a_widened_grant() {
         start("shop = { write = [\"shop:\"] }\nblog = { write = [\"blog:\"] }");
     let [mut reader, mut subscriber, mut writer] =
         ["shop", "shop", "blog"].map(|user| log_in(&sidecar, user, "0"));
-    let Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    let id = client_id(&mut subscriber);
     assert!(matches!(subscriber.ask(&["SUBSCRIBE", "__redis__:invalidate"]), Array(_)));
     assert_eq!(reader.pipeline(&[&format!("CLIENT TRACKING ON REDIRECT {id}")]), [ok()]);
 
-    let config = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let config = cluster.config_text();
     let widened = config.replace("shop = { write", "shop = { read = [\"blog:\"], write");
     cluster.rewrite(&widened).expect("it is valid");
     wait::until("the new permission", TIMEOUT, || match reader.ask(&["GET", "blog:a"]) {
@@ -356,7 +353,7 @@ fn users_that_read_more_than_they_write() {
         [texts(&["user shop on ~shop:* &shop:* %R~* &* +@all"])]
     );
     let subscribed = log_in(&sidecar, "blog", "1").ask(&["SUBSCRIBE", "news"]);
-    assert_eq!(subscribed, Array(vec![text("subscribe"), text("news"), Integer(1)]));
+    assert_eq!(subscribed, confirmation("subscribe", "news", 1));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use tandem::client::{WatchEvent, WatchFrom, block_on};
 use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 
-use super::{Sidecar, small_cluster};
-use crate::cluster::harness::client;
+use super::Sidecar;
+use crate::cluster::harness::{client, small_cluster};
 
 const WRITES: usize = 20;
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tandem::client::{Client, Error, Operation, Session, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
-use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, metrics, one_server, wait};
+use crate::cluster::monitoring::start_monitored;
 
 /// Enough keys to reach every server.
 const KEYS: usize = 100;
@@ -18,31 +19,30 @@ fn put(session: &Session, key: String) -> Result<(), Error> {
     block_on(session.put(key, "1")).map(drop)
 }
 
+/// Waits until the writes of keys with this prefix have the expected result on all servers.
+fn until_puts(session: &Session, prefix: &str, is_expected: impl Fn(&Result<(), Error>) -> bool) {
+    wait::until("the rules and quotas of clients", Duration::from_secs(30), || {
+        let mut results = (0..KEYS).map(|number| put(session, format!("{prefix}{number}")));
+        results.find(|it| !is_expected(it)).map_or(Ok(()), |it| Err(format!("{prefix}: {it:?}")))
+    });
+}
+
 /// Waits until all servers allow, or refuse, writes of keys with this prefix.
 fn until(client: &Client, prefix: &str, is_allowed: bool) {
-    let session = client.session();
-    wait::until("the rules for clients", Duration::from_secs(30), || {
-        let differs = |number: &usize| match put(&session, format!("{prefix}{number}")) {
-            Ok(()) => !is_allowed,
-            Err(error) => is_allowed || !error.is_forbidden(),
-        };
-        match (0..KEYS).find(differs) {
-            Some(number) => Err(format!("{prefix}{number} is not as expected")),
-            None => Ok(()),
-        }
+    until_puts(&client.session(), prefix, |result| match result {
+        Ok(()) => is_allowed,
+        Err(error) => !is_allowed && error.is_forbidden(),
     });
 }
 
 #[test]
 fn clients_are_limited_by_the_access_rules() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let session = client.session();
     put(&session, "other/1".to_owned()).expect("there are no rules");
     let mut watch = session.watch("other/", WatchFrom::Now);
     block_on(watch.ready()).expect("there are no rules");
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let before = cluster.config_text();
     let mut change = |rules: &str| {
         cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
     };
@@ -66,26 +66,18 @@ fn clients_are_limited_by_the_access_rules() {
 
     change("[access]");
     until(&client, "other/", false);
-    let command = |name: &str| {
-        let output = cluster.client(name).args(["get", "other/1"]).output();
-        output.expect("the process runs")
-    };
-    assert_eq!(command(ADMIN).stdout, b"1");
-    let refused = command(CLIENT);
-    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(cluster.run(ADMIN, &["get", "other/1"]).stdout, "1");
+    let refused = cluster.run(CLIENT, &["get", "other/1"]);
+    let message = &refused.stderr;
     assert!(message.contains("under [access] in cluster.toml"), "{message}");
-    assert!(!refused.status.success());
+    assert!(!refused.is_success());
 }
 
 #[test]
 fn a_client_above_its_rate_is_throttled() {
-    let (mut cluster, port) =
-        metrics::start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let (mut cluster, client, port) = start_monitored(one_server(16));
     let rules = format!("[access]\n{CLIENT} = {{ write = [\"app/\"], requests = 10 }}");
-    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
+    cluster.append_config(&rules);
     until(&client, "other/", false);
     let session = client.session();
     let refusals = || {
@@ -103,9 +95,7 @@ fn a_client_above_its_rate_is_throttled() {
 
 #[test]
 fn a_client_cannot_exceed_its_quota() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&ClusterSpec::default());
     let session = client.session();
     let store = |prefix: &str, numbers: std::ops::Range<usize>| {
         for number in numbers {
@@ -113,26 +103,16 @@ fn a_client_cannot_exceed_its_quota() {
             block_on(put).expect("it is below its quota");
         }
     };
-    let until_stores = |expected: bool| {
-        wait::until("the quota", Duration::from_secs(30), || {
-            (0..KEYS).try_for_each(|number| match put(&session, format!("app/{number}")) {
-                Ok(()) if expected => Ok(()),
-                Err(error) if error.is_over_quota() && !expected => Ok(()),
-                other => Err(format!("{other:?}")),
-            })
-        });
-    };
     // Data from before the rule counts. Other prefixes, replicas and overwritten values do not.
     store("app/large-", 0..6);
     store("other/large-", 0..20);
-    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rules =
         format!("[access]\n{CLIENT} = {{ write = [\"app/\", \"app/l\"], stored = \"1MiB\" }}");
-    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
+    cluster.append_config(&rules);
     until(&client, "other/", false);
     store("app/large-", 0..11);
-    until_stores(false);
+    until_puts(&session, "app/", |result| result.as_ref().is_err_and(|it| it.is_over_quota()));
     block_on(session.get("app/large-0")).expect("it may read");
     block_on(session.delete("app/large-0")).expect("it may delete");
-    until_stores(true);
+    until_puts(&session, "app/", |result| result.is_ok());
 }

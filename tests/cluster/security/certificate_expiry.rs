@@ -10,15 +10,14 @@ use std::time::Duration;
 use tandem::client::{Client, ClientOptions, block_on};
 use tandem_local::{CLIENT, ClusterSpec};
 
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 const SHORT: Duration = Duration::from_secs(3);
 const DAY: Duration = Duration::from_secs(86_400);
 
 #[test]
 fn an_expired_certificate_keeps_its_connections_but_opens_no_new_ones() {
-    let cluster = TestCluster::start(&ClusterSpec::default());
-    until_healthy(&client(&cluster));
+    let cluster = TestCluster::start_healthy(&ClusterSpec::default());
     // On a slow machine the certificate may expire before the client has connected.
     let connected = wait::until("a connection before the expiry", 2 * RECOVERY_TIMEOUT, || {
         cluster.renew_client(CLIENT, SHORT).expect("a short-lived certificate");
@@ -30,13 +29,10 @@ fn an_expired_certificate_keeps_its_connections_but_opens_no_new_ones() {
     });
     let session = connected.session();
     wait::until("the refusal of an expired certificate", RECOVERY_TIMEOUT, || {
-        let got = cluster.client(CLIENT).args(["get", "key"]).output().expect("the process starts");
-        let message = String::from_utf8_lossy(&got.stderr).into_owned();
-        if !got.status.success() && message.contains("expired") { Ok(()) } else { Err(message) }
+        let got = cluster.run(CLIENT, &["get", "key"]);
+        if !got.is_success() && got.stderr.contains("expired") { Ok(()) } else { Err(got.stderr) }
     });
     block_on(session.put("key", "after")).expect("open connections continue");
     cluster.renew_client(CLIENT, DAY).expect("a certificate for a day");
-    let got = cluster.client(CLIENT).args(["get", "key"]).output().expect("the process starts");
-    assert!(got.status.success(), "{}", String::from_utf8_lossy(&got.stderr));
-    assert_eq!(String::from_utf8_lossy(&got.stdout).trim_end(), "after");
+    assert_eq!(cluster.run_ok(CLIENT, &["get", "key"]).trim_end(), "after");
 }

@@ -11,13 +11,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, Error, block_on};
-use tandem_local::{CLIENT, ClusterSpec, Load, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::message::{CertificateValidity, ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Configuration, ServerId};
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, finish_without_failures, until_healthy, until_progress,
-    wait,
+    RECOVERY_TIMEOUT, TestCluster, finish_without_failures, start_load, until_healthy,
+    until_progress, wait,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -76,16 +76,12 @@ fn is_other_ca(error: &str) -> bool {
 #[test]
 fn rotating_the_ca_and_all_certificates_fails_no_request() {
     let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
-    let mut cluster = TestCluster::start(&plan);
-    let client = client(&cluster);
-    until_healthy(&client);
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
     let count = usize::from(plan.servers) + 1;
     let first = until_all(&client, count, |it| it.authorities == 1);
     let processes = cluster.processes().expect("a list");
     let configured = configurations(&client);
-    let mut load = Load::new();
-    load.join(&client, "a", 4);
-    until_progress(&load, 100);
+    let load = start_load(&client, 4, 100);
 
     cluster.add_ca().expect("a new CA");
     until_all(&client, count, |it| it.authorities == 2);

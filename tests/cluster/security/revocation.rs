@@ -18,7 +18,8 @@ use tandem_protocol::message::{CertificateId, ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+    Finished, RECOVERY_TIMEOUT, TestCluster, client, one_server, until_healthy, until_progress,
+    wait,
 };
 
 /// Enough keys to reach every server.
@@ -29,8 +30,7 @@ const OTHERS: &str = "\n[[client]]\nname = \"shop\"\n\n[[admin]]\nname = \"root\
 /// A running cluster with a second client and a second administrator.
 fn start(plan: &ClusterSpec) -> TestCluster {
     let mut cluster = TestCluster::create(plan);
-    let text = fs::read_to_string(cluster.config().path()).expect("the file is readable");
-    cluster.rewrite(&format!("{text}{OTHERS}")).expect("a valid configuration");
+    cluster.append_config(OTHERS);
     cluster.start_all().expect("the process starts");
     until_healthy(&client(&cluster));
     cluster
@@ -51,27 +51,20 @@ fn id(cluster: &TestCluster, stem: &str) -> String {
     PeerCertificate::from_pem(&pem).expect("a certificate").id.to_string()
 }
 
-/// The exit code, standard output and standard error of a command.
-fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
-    let mut command = cluster.client(name);
-    let output =
-        command.args(["--timeout", "30s"]).args(arguments).output().expect("the process runs");
-    let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
-    (output.status.code(), text(output.stdout), text(output.stderr))
+fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Finished {
+    cluster.run(name, &[&["--timeout", "30s"], arguments].concat())
 }
 
 /// Runs `admin revoke`, which must succeed, and returns its JSON.
 fn revoke(cluster: &TestCluster, arguments: &[&str]) -> Value {
-    let (code, out, errors) =
-        run(cluster, ADMIN, &[&["-o", "json", "admin", "revoke"], arguments].concat());
-    assert_eq!(code, Some(0), "{errors}");
-    serde_json::from_str(&out).expect("JSON")
+    let output = run(cluster, ADMIN, &[&["-o", "json", "admin", "revoke"], arguments].concat());
+    serde_json::from_str(&output.assert_code(0).stdout).expect("JSON")
 }
 
 #[track_caller]
 fn assert_fails(cluster: &TestCluster, name: &str, arguments: &[&str], code: i32, cause: &str) {
-    let (found, _, errors) = run(cluster, name, arguments);
-    assert!(found == Some(code) && errors.contains(cause), "{arguments:?}: {found:?} {errors}");
+    let errors = run(cluster, name, arguments).assert_code(code).stderr;
+    assert!(errors.contains(cause), "{arguments:?}: {errors}");
 }
 
 /// Waits until every server accepts, or refuses, the writes of `client`.
@@ -158,14 +151,11 @@ fn a_revoked_server_or_metaserver_returns_with_a_new_certificate() {
     revoke(&cluster, &[&file(&cluster, "server-2")]);
     until_linked(&[1, 3]);
     until_writes(&client, true);
-    let (_, listed, warnings) = run(&cluster, ADMIN, &["admin", "revoke", "--list"]);
+    let Finished { stdout: listed, stderr: warnings, .. } =
+        run(&cluster, ADMIN, &["admin", "revoke", "--list"]);
     assert!(listed.contains("(server/2, expires 2"), "{listed}");
     assert!(warnings.contains("server 2 is unreachable or runs an older version"), "{warnings}");
-    wait::until("the cause in the server's log", RECOVERY_TIMEOUT, || {
-        let log = cluster.directory().join("logs/server-2.log");
-        let log = fs::read_to_string(log).expect("the server has a log");
-        if log.contains("rejected this server: certificate") { Ok(()) } else { Err(log) }
-    });
+    cluster.until_logged("server-2", &["rejected this server: certificate"]);
     renew(&cluster, &cluster.config().server_identity(server));
     until_linked(&[1, 2, 3]);
     until_healthy(&client);
@@ -202,7 +192,7 @@ fn deleting_a_client_locks_it_out_until_it_is_listed_again() {
     (options.certificate, options.key) = (files.certificate, files.key);
     let guest = Client::connect(options).expect("valid credentials");
 
-    let listed = fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    let listed = cluster.config_text();
     cluster.rewrite(&listed.replace(OTHERS, "")).expect("a valid configuration");
     until_writes(&shop, false);
     assert!(shop.revocation().is_some_and(|it| it.contains("client/shop was removed")));
@@ -215,7 +205,7 @@ fn deleting_a_client_locks_it_out_until_it_is_listed_again() {
 
 #[test]
 fn invalid_requests_are_rejected_and_revoke_nothing() {
-    let cluster = start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
+    let cluster = start(&one_server(16));
     let own = file(&cluster, &format!("admin-{ADMIN}"));
     let config = cluster.config().path().to_str().expect("UTF-8");
     let foreign =
@@ -250,8 +240,9 @@ fn invalid_requests_are_rejected_and_revoke_nothing() {
     let chain = bundle("chain", pem("client-shop") + &pem("ca"));
     assert_eq!(revoke(&cluster, &[&chain])["holder"], "client/shop");
     for (id, warns) in [(id(&cluster, "admin-root"), false), ("1".repeat(64), true)] {
-        let (code, _, warnings) = run(&cluster, ADMIN, &["admin", "revoke", "--id", &id]);
-        assert_eq!((code, warnings.contains("OpenSSL")), (Some(0), warns), "{warnings}");
+        let warnings =
+            run(&cluster, ADMIN, &["admin", "revoke", "--id", &id]).assert_code(0).stderr;
+        assert_eq!(warnings.contains("OpenSSL"), warns, "{warnings}");
     }
 
     revoke(&cluster, &[&own, "--force"]);

@@ -2,7 +2,6 @@
 //! (rules 79 and 24).
 //! Method: a quiet cluster. The simulator's invariants check each step.
 
-use tandem_protocol::message::{Action, Batch, Only, Step, Ttl, Update};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet};
 use tandem_session::watch::{WatchScope, WatchStart};
@@ -13,6 +12,7 @@ use tandem_sim::clients::workload::key_in;
 use tandem_sim::storage::intent_space::IntentSpace;
 use tandem_sim::{World, WorldSettings};
 
+use crate::primary::{batch, put};
 use crate::world::{Scripted, start_cluster};
 
 const KEY_SETS: u16 = 6;
@@ -20,17 +20,13 @@ const TIMEOUT: Span = Span::from_millis(5_000);
 
 /// Each server is a replica of every key set, and the primary of two.
 fn cluster() -> World {
-    let quiet = WorldSettings::quiet(3, 3, KEY_SETS);
-    start_cluster(quiet)
+    start_cluster(WorldSettings::quiet(3, 3, KEY_SETS))
 }
 
 /// Starts a transaction of 20 parts, with 100 bytes each.
 fn stage(world: &mut World, set: u16) {
-    let steps = (0..20).map(|index| {
-        let put = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
-        Step::update(key_in(KeySet(set), KEY_SETS, &index.to_string()), put, vec![0; 100].into())
-    });
-    let batch = Batch { conditions: Vec::new(), steps: steps.collect() };
+    let keys = (0..20).map(|index| key_in(KeySet(set), KEY_SETS, &index.to_string()));
+    let batch = batch(keys.map(|key| put(&key, vec![0; 100])));
     let plan = StagingPlan { operations: 1, reserved_since_us: None };
     let client = world.add_client(None, None);
     world.transact_staged(client, batch, plan, TIMEOUT, HostFaults::default());

@@ -13,6 +13,7 @@ use tandem_sim::trace::Trace;
 use tandem_sim::{ClientId, World, WorldSettings};
 
 use super::*;
+use crate::world::Scripted;
 
 const KEY: Key = Key::from_static(b"list");
 const ELEMENTS: u64 = 100;
@@ -39,10 +40,6 @@ impl Cluster {
         Cluster { client: world.add_client(None, None), world, id }
     }
 
-    fn run_until(&mut self, condition: impl FnMut(&World) -> bool) {
-        assert!(self.world.run_until(TIMEOUT, condition), "{:?}", self.world.violation);
-    }
-
     fn send(&mut self, command: Command) -> OperationId {
         self.world.submit(self.client, command, TIMEOUT)
     }
@@ -53,9 +50,7 @@ impl Cluster {
     }
 
     fn reply(&mut self, operation: OperationId) -> (Position, Outcome) {
-        let client = self.client;
-        self.run_until(|world| world.clients[&client].running.outcomes.contains_key(&operation));
-        match self.world.clients[&client].running.outcomes[&operation].clone() {
+        match self.world.complete(self.client, operation) {
             SessionCallOutcome::Done(Reply::Executed { position, outcome })
             | SessionCallOutcome::Unknown(Earlier(Reply::Executed { position, outcome })) => {
                 (position, outcome)
@@ -71,8 +66,8 @@ impl Cluster {
 
     /// Waits until nothing is left to clean up, and returns the length of the list.
     fn finish(mut self) -> usize {
-        self.run_until(|world| quiescent::obstacle(world).is_none());
-        assert_eq!(self.world.violation, None);
+        self.world.until("the cleanup", |world| quiescent::obstacle(world).is_none());
+        self.world.assert_sound();
         self.world.truth.state(SET).collection(&KEY).map_or(0, |list| list.elements())
     }
 }
@@ -81,7 +76,7 @@ impl Cluster {
 fn a_stage_that_a_failover_has_interrupted_is_not_repeated() {
     let mut cluster = Cluster::start();
     let stage = cluster.send_stage();
-    cluster.run_until(|world| world.truth.state(SET).intents.len() == 3);
+    cluster.world.until("three parts", |world| world.truth.state(SET).intents.len() == 3);
     cluster.kill_primary();
     assert_eq!(cluster.reply(stage).1, Outcome::Aborted);
     assert_eq!(cluster.finish(), 0);
@@ -94,7 +89,7 @@ fn a_new_primary_finishes_a_partly_applied_intent_whatever_it_is_told() {
     let (id, stage) = (cluster.id, cluster.send_stage());
     let intent = SetRevision { set: SET, revision: cluster.reply(stage).0.revision() };
     cluster.send(commit(id, intent));
-    cluster.run_until(|world| !world.truth.state(SET).pages.is_empty());
+    cluster.world.until("the first page", |world| !world.truth.state(SET).pages.is_empty());
     cluster.kill_primary();
     let abort = cluster.send(resolve(id.nonce, Decision::Abort));
     assert_eq!(cluster.reply(abort).1, Outcome::Pending);

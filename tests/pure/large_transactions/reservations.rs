@@ -171,8 +171,7 @@ fn a_long_reservation_refuses_plain_writes_before_they_time_out() {
 fn a_first_attempt_stops_no_prepare_and_waits_for_no_slow_transaction() {
     let (mut node, a, b) = (node(), key(0, 0), key(0, 1));
     node.call(read(FIRST_ATTEMPT, &a));
-    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-    let prepared = outcome(node.call(in_role(batch([put(&a, "x")]), role)));
+    let prepared = outcome(node.try_prepare(batch([put(&a, "x")])));
     assert!(matches!(prepared, Outcome::Results(_)), "{prepared:?}");
 
     node.call(read(OLDEST, &b));

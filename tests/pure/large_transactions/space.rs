@@ -64,9 +64,7 @@ fn a_large_prepare_needs_the_space_too() {
     let mut node = node();
     measure(&mut node, 7);
     let mut prepare = |set, batch| {
-        let id = node.begin();
-        let reply =
-            node.call(in_role(batch, BatchRole::Prepare { id, may_wait: false, timeout_ms: 0 }));
+        let reply = node.try_prepare(batch);
         assert!(reply == FULL || reply.position().is_some(), "key set {set}: {reply:?}");
         reply != FULL
     };
@@ -94,13 +92,11 @@ fn the_keys_of_a_large_delete_need_the_space_too() {
     let (id, reply) = stage_in(&mut node, 0, deletes.clone());
     assert_eq!(reply, FULL);
     node.abort(id, SET);
-    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-    assert_eq!(node.call(in_role(deletes.clone(), role)), FULL);
+    assert_eq!(node.try_prepare(deletes.clone()), FULL);
     assert!(node.call(standalone(deletes)).position().is_some(), "it needs no intent");
 
     let reads = batch(long_keys.into_iter().map(|key| Step { key, action: StepAction::Get }));
-    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-    assert!(node.call(in_role(reads, role)).position().is_some(), "reads continue");
+    assert!(node.try_prepare(reads).position().is_some(), "reads continue");
 }
 
 /// Sets the TTLs of the first `count` keys, which stores their values again.
@@ -118,8 +114,7 @@ fn an_intent_that_only_rewrites_values_needs_the_space_too() {
     let (id, reply) = stage_in(&mut node, 0, ttl_changes(4));
     assert_eq!(reply, FULL);
     node.abort(id, SET);
-    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-    assert_eq!(node.call(in_role(ttl_changes(4), role)), FULL);
+    assert_eq!(node.try_prepare(ttl_changes(4)), FULL);
     measure(&mut node, 40);
     assert!(matches!(outcome(stage_in(&mut node, 0, ttl_changes(4)).1), Outcome::Staged { .. }));
 }

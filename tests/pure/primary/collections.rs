@@ -30,13 +30,8 @@ fn pop(count: u64) -> ListOperation {
     ListOperation::Pop { end: ListEnd::Left, count }
 }
 
-fn result(reply: Reply) -> StepResult {
-    let Outcome::Results(mut results) = outcome(reply) else { panic!("it has no results") };
-    results.remove(0)
-}
-
 fn list_reply(reply: Reply) -> Option<ListReply> {
-    let StepResult::Collection(reply, _) = result(reply) else { return None };
+    let StepResult::Collection(reply, _) = results(reply).remove(0) else { return None };
     if let OperationReply::List(reply) = reply.decode()? { Some(reply) } else { None }
 }
 

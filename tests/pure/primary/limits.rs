@@ -63,11 +63,7 @@ fn large_values_are_read_in_parts_and_deleted_at_once() {
     for key in &keys {
         node.call(Command::Put { key: key.clone(), value: value.clone() });
     }
-    let TransactionOutcome::Committed { results, .. } =
-        node.transact(batch(keys.iter().cloned().map(Step::get)))
-    else {
-        panic!("the read fails");
-    };
+    let results = node.commit_transaction(batch(keys.iter().cloned().map(Step::get)));
     assert_eq!(
         results.iter().filter(|it| matches!(it, StepResult::Found(it, _) if *it == value)).count(),
         100

@@ -16,11 +16,7 @@ fn scan(set: u16) -> Command {
 fn results_and_failed_conditions_are_in_the_order_of_the_transaction() {
     let (mut node, [a, b, c]) = (Node::new(), [2, 0, 1].map(|set| key(set, 0)));
     let add = |key, by| update(key, Action::Increment(by), "");
-    let TransactionOutcome::Committed { results, .. } =
-        node.transact(batch([add(&a, 1), add(&b, 2), add(&a, 3), add(&c, 5)]))
-    else {
-        panic!("it commits");
-    };
+    let results = node.commit_transaction(batch([add(&a, 1), add(&b, 2), add(&a, 3), add(&c, 5)]));
     assert_eq!(results, [1, 2, 4, 5].map(|it| StepResult::Written(Written::Counter(it))));
 
     let conditions =
@@ -92,11 +88,7 @@ fn waiters_are_served_in_order_and_a_prepare_that_may_not_wait_conflicts() {
         node.send(in_role(batch([update(&a, Action::Append, digit)]), BatchRole::Standalone));
     }
     // The shared lock alone would admit this read, but it must not overtake the writers.
-    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-    assert_eq!(
-        outcome(node.call(in_role(batch([Step::get(a.clone())]), role))),
-        Outcome::LockConflict
-    );
+    assert_eq!(outcome(node.try_prepare(batch([Step::get(a.clone())]))), Outcome::LockConflict);
     assert_eq!(node.stored(&a), None);
     node.abort(holder, KeySet(0));
     assert_eq!(node.stored(&a), Some("123".into()));

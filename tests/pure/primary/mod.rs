@@ -19,8 +19,8 @@ use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Decision, FromExecutor, Only, Outcome, Reply,
-    Request, Resolution, ResolveCommand, SetRevision, Step, ToExecutor, ToServer, TransactionId,
-    TransactionNonce, Ttl, Update,
+    Request, Resolution, ResolveCommand, SetRevision, Step, StepResult, ToExecutor, ToServer,
+    TransactionId, TransactionNonce, Ttl, Update,
 };
 use tandem_protocol::placement::key_set;
 use tandem_protocol::time::{Span, Time};
@@ -85,6 +85,16 @@ pub fn batch(steps: impl IntoIterator<Item = Step>) -> Batch {
 
 pub fn in_role(batch: Batch, role: BatchRole) -> Command {
     Command::Batch(Box::new(BatchCommand { batch, role }))
+}
+
+/// A prepare that conflicts instead of waiting for a lock.
+fn prepare_at_once(id: TransactionId, batch: Batch) -> Command {
+    in_role(batch, BatchRole::Prepare { id, may_wait: false, timeout_ms: 0 })
+}
+
+pub fn results(reply: Reply) -> Vec<StepResult> {
+    let Outcome::Results(results) = outcome(reply) else { panic!("it has no results") };
+    results
 }
 
 pub fn outcome(reply: Reply) -> Outcome {
@@ -265,11 +275,17 @@ impl Node {
     }
 
     fn prepare(&mut self, id: TransactionId, batch: Batch) -> SetRevision {
-        let command = in_role(batch, BatchRole::Prepare { id, may_wait: false, timeout_ms: 0 });
+        let command = prepare_at_once(id, batch);
         let (set, reply) = (command.key_set(SETS), self.call(command));
         let revision = reply.position().expect("it was executed").revision();
         assert!(matches!(outcome(reply), Outcome::Results(_)));
         SetRevision { set, revision }
+    }
+
+    /// Sends the prepare of a new transaction, which may not wait, and returns its reply.
+    pub fn try_prepare(&mut self, batch: Batch) -> Reply {
+        let id = self.begin();
+        self.call(prepare_at_once(id, batch))
     }
 
     fn commit(&mut self, id: TransactionId, intent: SetRevision) -> Outcome {
@@ -322,8 +338,11 @@ impl Node {
         result.expect("a finished coordinator has reported its outcome")
     }
 
-    fn commit_transaction(&mut self, transaction: Batch) {
-        let outcome = self.transact(transaction);
-        assert!(matches!(outcome, TransactionOutcome::Committed { .. }), "{outcome:?}");
+    /// Runs a transaction that must commit, and returns the results of its steps.
+    fn commit_transaction(&mut self, transaction: Batch) -> Vec<StepResult> {
+        match self.transact(transaction) {
+            TransactionOutcome::Committed { results, .. } => results,
+            outcome => panic!("{outcome:?}"),
+        }
     }
 }

@@ -45,9 +45,12 @@ fn secondary_with(keys: &[Key]) -> Node {
     node
 }
 
-fn promote(node: &mut Node) {
+/// That secondary after its promotion.
+fn primary_with(keys: &[Key]) -> Node {
+    let mut node = secondary_with(keys);
     node.learn(SET, configuration(2, 1, &[]), vec![member(9)]);
     node.run_until(|it| it.worker.replica(SET).is_some_and(|it| it.base().is_some()));
+    node
 }
 
 /// The keys that start with `{recovered-`, and their values.
@@ -60,8 +63,7 @@ fn renamed(node: &Node) -> Vec<(Key, Value)> {
 fn keys_in_every_range_of_the_system_rows_are_renamed_and_keep_their_ttl() {
     let prefixes = [SYSTEM_PREFIX, RESIDENT_PREFIX, TTL_INDEX_PREFIX, LEASE_INDEX_PREFIX];
     let keys: Vec<Key> = prefixes.iter().flat_map(|prefix| old_keys(prefix, 25)).collect();
-    let mut node = secondary_with(&keys);
-    promote(&mut node);
+    let mut node = primary_with(&keys);
     let reply = node.call(Command::Put { key: key(0, 0), value: "new".into() });
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
 
@@ -80,8 +82,7 @@ fn keys_in_every_range_of_the_system_rows_are_renamed_and_keep_their_ttl() {
 fn a_key_that_passes_for_one_of_a_database_stays_readable() {
     let databases = (1..=8).map(|number| Database::new(number).expect("it is in range"));
     let keys: Vec<Key> = databases.map(|it| it.key(&"app".into())).collect();
-    let mut node = secondary_with(&keys);
-    promote(&mut node);
+    let mut node = primary_with(&keys);
     node.call(Command::Put { key: key(0, 0), value: Value::new() });
     let is_here = |key: &&Key| node.worker.view().spread().key_set(key) == SET;
     let (here, elsewhere): (Vec<_>, Vec<_>) = keys.iter().partition(is_here);
@@ -100,8 +101,7 @@ fn a_new_name_is_unused_and_within_the_limit_on_keys() {
     let mut keys = [old_keys(SYSTEM_PREFIX, 1), old_keys(&long_prefix, 3)].concat();
     let names = (0..100).map(|n| [format!("{{recovered-{n}}}/").as_bytes(), &keys[0]].concat());
     keys.extend(Vec::from_iter(names.map(Key::from).filter(|name| key_set(name, SETS) == SET)));
-    let mut node = secondary_with(&keys);
-    promote(&mut node);
+    let mut node = primary_with(&keys);
     node.call(Command::Put { key: key(0, 0), value: Value::new() });
 
     let renamed = renamed(&node);
@@ -115,8 +115,7 @@ fn a_new_name_is_unused_and_within_the_limit_on_keys() {
 #[test]
 fn other_reserved_keys_can_be_read_and_deleted() {
     let key = old_keys(RESERVED_PREFIX, 1).remove(0);
-    let mut node = secondary_with(std::slice::from_ref(&key));
-    promote(&mut node);
+    let mut node = primary_with(std::slice::from_ref(&key));
     let reply = node.call(Command::Get { key: key.clone() });
     assert!(matches!(&reply, Reply::Found { value, .. } if *value == key), "{reply:?}");
     assert!(matches!(node.call(Command::Delete { key }), Reply::Written { .. }));

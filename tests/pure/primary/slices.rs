@@ -25,11 +25,6 @@ fn add(key: &Key, numbers: std::ops::Range<u64>) -> Step {
     Step::collection(key.clone(), &Operation::Set(SetOperation::Add(members)))
 }
 
-fn results(reply: Reply) -> Vec<StepResult> {
-    let Outcome::Results(results) = outcome(reply) else { panic!("it has no results") };
-    results
-}
-
 fn count(result: &StepResult) -> u64 {
     let StepResult::Collection(reply, _) = result else { panic!("unexpected {result:?}") };
     match reply.decode() {

@@ -8,13 +8,12 @@ use std::fs;
 use tandem_local::ClusterSpec;
 
 use super::shell;
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::TestCluster;
 
 #[test]
 fn the_examples_in_the_help_succeed() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 3, key_sets: 8, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
+    let plan = ClusterSpec { servers: 3, key_sets: 8, ..ClusterSpec::default() };
+    let cluster = TestCluster::start_healthy(&plan);
     let run = |line: &str| {
         let (code, output) = shell(&cluster, line);
         assert_eq!(code, 0, "{line}: {output}");

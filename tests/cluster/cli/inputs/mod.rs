@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use tandem_local::{Cluster, ClusterSpec};
 
-use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
+use crate::cluster::harness::{BINARY, TestCluster};
 
 /// A shell command, its exit code, and a substring of its output. With the prefix `=`, the output
 /// must match exactly; with the prefix `!`, it must not contain the substring.
@@ -65,8 +65,8 @@ fn mismatch(cluster: &Cluster, &(line, exit, printed): &Case) -> Option<String> 
 
 #[test]
 fn ordinary_input_is_accepted_or_rejected_with_a_reason() {
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
-    until_healthy(&client(&cluster));
+    let cluster =
+        TestCluster::start_healthy(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     let tables = [arguments::CASES, files::CASES, configuration::CASES];
     let count: usize = tables.iter().map(|it| it.len()).sum();
     assert!(count >= CASES_MIN, "{count} cases");
