@@ -222,15 +222,11 @@ impl<'a> Capture<'a> {
                 has_paged_values: false,
             });
         }
+        let session = job.session.engine().for_watch().with_timeout(job.context.timeout);
+        let requests = session.engine().command_pipeline();
         Ok(Capture {
             job,
-            requests: job
-                .session
-                .engine()
-                .for_watch()
-                .with_timeout(job.context.timeout)
-                .engine()
-                .command_pipeline(),
+            requests,
             sets,
             resident: ResidentState::default(),
             unscanned: 0..job.key_sets,

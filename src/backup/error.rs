@@ -64,7 +64,8 @@ impl BackupError {
     }
 
     /// Adds context to the message, and keeps the kind.
-    pub(crate) fn reworded(self, message: impl FnOnce(&str) -> String) -> BackupError {
+    #[must_use]
+    pub fn reworded(self, message: impl FnOnce(&str) -> String) -> BackupError {
         BackupError { kind: self.kind, message: message(&self.message) }
     }
 }

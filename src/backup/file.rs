@@ -324,8 +324,8 @@ mod tests {
 
     #[test]
     fn every_corruption_is_detected() {
-        let path = std::env::temp_dir().join(format!("tandem-backup-{}", std::process::id()));
-        let _ = std::fs::remove_file(&path);
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("set");
         let revision = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
         let (key, value) = (Bytes::from("key"), Bytes::from(vec![3; 40]));
         let records = vec![Record { key: key.clone(), value, revision }];
@@ -354,6 +354,5 @@ mod tests {
         }
         std::fs::write(&path, [&intact[..], b"x"].concat()).expect("the file is writable");
         assert!(read(&path).is_err(), "longer than it was");
-        std::fs::remove_file(&path).expect("the file exists");
     }
 }

@@ -63,13 +63,8 @@ impl SavedRow {
     /// The row after `elapsed_ms`; a delete if it has expired by then.
     pub fn aged(self, elapsed_ms: u64) -> SavedRow {
         let SavedExpiration::After(ttl_ms) = self.expiration else { return self };
-        SavedRow::new(
-            self.key,
-            self.value,
-            self.kind,
-            Some(ttl_ms.saturating_sub(elapsed_ms)),
-            None,
-        )
+        let left_ms = ttl_ms.saturating_sub(elapsed_ms);
+        SavedRow::new(self.key, self.value, self.kind, Some(left_ms), None)
     }
 
     /// The row as it is restored; a delete if it belongs to a lock or to a lease that has ended.

@@ -1,6 +1,6 @@
 //! The client and the settings with which a `ClientTask` runs.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -8,8 +8,10 @@ use tandem_backup::BackupContext;
 use tandem_client::{Client, ClientCredentials, Session};
 use tandem_config::ResolvedClientConfig;
 use tandem_protocol::limits::ServerLimits;
+use tandem_server::Exit;
 
-use crate::output::{self, OutputFormat};
+use crate::failure::CommandError;
+use crate::output::OutputFormat;
 use crate::terminal::Terminal;
 
 pub struct CommandContext {
@@ -35,9 +37,12 @@ impl CommandContext {
 
     /// Prints a result as JSON or as a line of text, depending on `--output`.
     pub fn print(&self, json: impl FnOnce() -> Value, text: &str) -> io::Result<()> {
-        match self.format {
-            OutputFormat::Json => output::json(&json()),
-            OutputFormat::Table => writeln!(io::stdout(), "{text}"),
-        }
+        self.format.print(json, text)
+    }
+
+    /// Prints the result of a command that has succeeded, and returns its exit code.
+    pub fn succeed(&self, json: impl FnOnce() -> Value, text: &str) -> Result<Exit, CommandError> {
+        self.print(json, text)?;
+        Ok(Exit::Success)
     }
 }

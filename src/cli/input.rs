@@ -33,12 +33,10 @@ impl ValueSource {
             ValueSource::Literal(value) => return Ok(value.clone()),
             ValueSource::Stdin => ("standard input".to_owned(), Box::new(io::stdin())),
             ValueSource::File(path) => {
-                let name = path.display().to_string();
                 let file = std::fs::File::open(path);
-                (
-                    name.clone(),
-                    Box::new(file.map_err(|error| CommandError::unreadable(&name, &error))?),
-                )
+                let file =
+                    file.map_err(|error| CommandError::unreadable(path.display(), &error))?;
+                (path.display().to_string(), Box::new(file))
             }
         };
         let mut value = Vec::new();

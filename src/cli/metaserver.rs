@@ -139,17 +139,12 @@ fn explain(refusal: ClusterRefusal) -> String {
              that are down",
             server.0
         ),
-        ClusterRefusal::UnknownServer(server) => {
-            format!(
-                "server {} is not in the cluster settings; `tandem status` lists the known servers",
-                server.0
-            )
-        }
+        ClusterRefusal::UnknownServer(server) => format!(
+            "server {} is not in the cluster settings; `tandem status` lists the known servers",
+            server.0
+        ),
         ClusterRefusal::TooFewServers { servers } => {
-            format!(
-                "only {servers} can hold key sets; add a server first",
-                servers = counted(servers, "server")
-            )
+            format!("only {} can hold key sets; add a server first", counted(servers, "server"))
         }
         ClusterRefusal::BelowFloor { floor } => format!(
             "key sets with fewer than {replicas} reject writes; first lower the limit with `tandem \

@@ -20,6 +20,14 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
+    /// Prints a result as JSON or as a line of text.
+    pub fn print(self, document: impl FnOnce() -> Value, text: &str) -> io::Result<()> {
+        match self {
+            OutputFormat::Json => json(&document()),
+            OutputFormat::Table => line(text),
+        }
+    }
+
     /// The format of the lines that `record` writes.
     pub fn of_lines(self) -> LineFormat {
         match self {

@@ -128,10 +128,8 @@ fn every_limit_fits_the_others() {
 fn only_large_values_raise_timeouts_and_reduce_concurrent_copies() {
     let [least, usual, larger, largest, _] = all();
     for limits in [least, usual] {
-        assert_eq!(
-            (limits.large_write_allowance(), limits.concurrent_copies_max()),
-            (Span::ZERO, CONCURRENT_COPIES_MAX)
-        );
+        assert_eq!(limits.large_write_allowance(), Span::ZERO);
+        assert_eq!(limits.concurrent_copies_max(), CONCURRENT_COPIES_MAX);
         assert_eq!(limits.learner_lag_bytes(), limits.learner_lag_bytes_max);
     }
     assert!(larger.large_write_allowance() < largest.large_write_allowance());
@@ -170,21 +168,15 @@ fn the_largest_messages_are_sent() {
     buffer.clear();
 
     let revision = Revision::default();
-    let records = vec![Record { key: key.clone(), value, revision }];
+    let record = Record { key: key.clone(), value, revision };
+    let records = vec![record.clone()];
     let (run, through, read_at) = (CopyRunId(1), Some(key), Op(0));
     let after = through.clone();
-    let message = PeerMessage::LegacyCopyChunk {
-        set,
-        run,
-        after,
-        through,
-        read_at,
-        records: records.clone(),
-    };
+    let message = PeerMessage::LegacyCopyChunk { set, run, after, through, read_at, records };
     wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");
     buffer.clear();
 
-    let records = records.into_iter().map(Into::into).collect();
+    let records = vec![record.into()];
     let answer =
         Reply::Page { position: Position::default(), records, more: true, keys_only: false };
     wire::encode_reply(&mut buffer, &wire, 1, &answer).expect("a page");

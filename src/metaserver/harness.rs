@@ -156,7 +156,7 @@ impl MetaHarness {
         for (server, _) in cluster.settings.servers.clone() {
             cluster.start(server);
         }
-        cluster.until("all sets are open", |it| it.status().sets.iter().all(|set| set.open));
+        cluster.until_open();
         cluster
     }
 
@@ -339,6 +339,37 @@ impl MetaHarness {
         LinkId(self.link_last)
     }
 
+    /// Opens a link of worker 0 of `member`, which no fake server uses.
+    pub fn connect(&mut self, member: Member) -> LinkId {
+        let link = self.new_link();
+        self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        link
+    }
+
+    /// Moves worker 0 of `server` to a new link.
+    pub fn reconnect(&mut self, server: u16) -> LinkId {
+        let link = self.new_link();
+        let member = self.member(server);
+        // The fake server must have the link before the metaserver sends on it.
+        self.fake(server).link = link;
+        self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        link
+    }
+
+    /// Stops `server`, and closes its link.
+    pub fn disconnect(&mut self, server: u16) {
+        let link = self.fake(server).link;
+        self.fake(server).up = false;
+        self.input(MetaInput::ServerDown { link });
+    }
+
+    /// Stops `server`, and proves its death by fencing it.
+    pub fn kill(&mut self, server: u16) {
+        let member = self.member(server);
+        self.fake(server).up = false;
+        self.ask(ClusterRequest::FenceAlive { member });
+    }
+
     pub fn process(&self, server: u16) -> u32 {
         self.servers[&ServerId(server)].process
     }
@@ -350,9 +381,7 @@ impl MetaHarness {
         self.sent.clear();
         let up: Vec<_> = self.servers.values().filter(|it| it.up).map(|it| it.member).collect();
         for member in up {
-            let link = self.new_link();
-            self.fake(member.server.0).link = link;
-            self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+            self.reconnect(member.server.0);
             self.connect_other_workers(member.server);
         }
     }
@@ -391,6 +420,15 @@ impl MetaHarness {
             self.step();
         }
         panic!("timed out waiting until {what}: {:#?}", self.status());
+    }
+
+    pub fn until_open(&mut self) {
+        self.until("all key sets are open", |it| it.status().sets.iter().all(|set| set.open));
+    }
+
+    /// Whether every key set has all its replicas.
+    pub fn is_redundant(&mut self) -> bool {
+        self.status().sets.iter().all(|set| set.redundant)
     }
 
     pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {

@@ -120,7 +120,7 @@ impl WallClocks {
             Some(host) => !hosts.contains(&host),
             None => !hosts.iter().all(IpAddr::is_loopback),
         };
-        // A connected server without a report runs an older version.
+        // A connected server without a report runs version 0.2.0.
         let is_absent = |&server: &ServerId| {
             !servers.contains_key(&server)
                 && state.registry.pending().all(|(_, it)| it.registration.server != server)

@@ -31,10 +31,7 @@ const OLD_VERSION: &str = "the certificate is X.509 version 1, and only version 
 /// # Errors
 /// A file is unreadable or invalid. The error names the file.
 pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
-    let own = match own {
-        None => None,
-        Some((certificate, key)) => Some(client_certificate(certificate, key)?),
-    };
+    let own = own.map(|(certificate, key)| client_certificate(certificate, key)).transpose()?;
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&certificates(ca)?))
         .client_cert(own)

@@ -22,6 +22,7 @@ pub mod https;
 pub mod logs;
 pub mod meta;
 pub mod metrics;
+mod mutex;
 mod older_cluster;
 mod own_address;
 pub mod process;

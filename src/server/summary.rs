@@ -10,12 +10,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Arguments;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tandem_protocol::types::KeySet;
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
+
+use crate::mutex::lock;
 
 /// The longest delay between an event and its summary line.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -73,13 +75,13 @@ pub fn record(level: Level, set: KeySet, message: String, details: Arguments<'_>
         return;
     }
     tracing::debug!(%set, "{message}{details}");
-    let mut summary = pending();
+    let mut summary = lock(&PENDING);
     summary.add(level, set, message);
     let (index, window) = if level <= Level::WARN { (1, URGENT_WINDOW) } else { (0, WINDOW) };
     if !summary.timers[index] {
         let timer = std::thread::Builder::new().name("log-summary".to_owned()).spawn(move || {
             std::thread::sleep(window);
-            pending().timers[index] = false;
+            lock(&PENDING).timers[index] = false;
             flush();
         });
         summary.timers[index] = timer.is_ok();
@@ -93,12 +95,8 @@ pub fn record(level: Level, set: KeySet, message: String, details: Arguments<'_>
 /// Logs the pending lines now: before a line that must follow them, and before the process exits.
 pub fn flush() {
     // The lock is released before logging, because the panic hook also calls this function.
-    let lines = std::mem::take(&mut pending().lines);
+    let lines = std::mem::take(&mut lock(&PENDING).lines);
     lines.iter().for_each(LogSummaryLine::log);
-}
-
-fn pending() -> MutexGuard<'static, PendingLogSummary> {
-    PENDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Formats key sets as `0-3,8,12`.

@@ -35,10 +35,7 @@ pub struct CutTracker {
     results: Arc<Mutex<RoundResults>>,
 }
 
-#[derive(Default)]
-struct RoundResults {
-    readings: Vec<CommitPointReading>,
-}
+type RoundResults = Vec<CommitPointReading>;
 
 impl CutTracker {
     /// Follows a watch from `start`, whose entries were all requested before `reached_by`.
@@ -96,7 +93,7 @@ impl CutTracker {
     }
 
     fn take_readings(&mut self) {
-        let readings = std::mem::take(&mut lock(&self.results).readings);
+        let readings = std::mem::take(&mut *lock(&self.results));
         readings.into_iter().for_each(|it| self.finder.on_reading(it));
     }
 }
@@ -123,7 +120,7 @@ async fn run_rounds(
             biased;
             // The archiver's watch reports the failures.
             progress = driver.step(), if !driver.is_idle() => {
-                lock(results).readings.extend(progress.readings);
+                lock(results).extend(progress.readings);
             }
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
             demand = demanded.recv() => match demand {

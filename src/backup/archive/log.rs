@@ -148,11 +148,8 @@ impl ArchiveLogWriter {
         file.set_len(checkpoint.end)?;
         file.sync_all()?;
         file.seek(SeekFrom::End(0))?;
-        Ok(ArchiveLogWriter {
-            out: BufWriter::new(file),
-            offset: checkpoint.end,
-            synced: checkpoint.end,
-        })
+        let offset = checkpoint.end;
+        Ok(ArchiveLogWriter { out: BufWriter::new(file), offset, synced: offset })
     }
 
     pub fn append(&mut self, record: &ArchiveRecord) -> io::Result<()> {

@@ -301,12 +301,10 @@ impl ArchiveSegment {
 
     /// The segment as an archive of its own, in which no later segment is expected.
     pub fn standalone(mut self) -> ArchiveSegment {
-        if let SegmentMarker::Valid(SegmentMetadata {
-            state: state @ SegmentState::Superseded,
-            ..
-        }) = &mut self.marker
+        if let SegmentMarker::Valid(metadata) = &mut self.marker
+            && metadata.state == SegmentState::Superseded
         {
-            *state = SegmentState::Closed;
+            metadata.state = SegmentState::Closed;
         }
         self
     }
@@ -361,12 +359,8 @@ impl ArchiveSegment {
         change(&mut segment);
         let sealed = ChecksummedSegmentMetadata { xxh3: segment.checksum()?, segment };
         let text = serde_json::to_string_pretty(&sealed)?;
-        persist::replace(
-            &self.path.join(METADATA),
-            &text,
-            FileReadPermission::Owner,
-            SyncPolicy::Durable,
-        )?;
+        let path = self.path.join(METADATA);
+        persist::replace(&path, &text, FileReadPermission::Owner, SyncPolicy::Durable)?;
         self.marker = SegmentMarker::Valid(sealed.segment);
         Ok(())
     }

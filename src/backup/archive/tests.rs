@@ -148,6 +148,10 @@ fn segments(archive: &Path) -> Vec<ArchiveSegment> {
     directory::segments(archive).ok().flatten().expect("an archive")
 }
 
+fn report(archive: &Path) -> ArchiveReport {
+    ArchiveReport::of(&segments(archive), &Silent)
+}
+
 fn numbers(archive: &Path) -> Vec<u32> {
     segments(archive).iter().map(|it| it.number).collect()
 }
@@ -240,11 +244,7 @@ fn any_damage_gives_the_right_data_or_an_error() {
                     }
                 }
             }
-            assert_eq!(
-                !ArchiveReport::of(&segments(path), &Silent).damage.is_empty(),
-                has_failed,
-                "{damage}"
-            );
+            assert_eq!(!report(path).damage.is_empty(), has_failed, "{damage}");
             detected += u32::from(has_failed);
         });
         assert_eq!(detected > 0, !file.ends_with(".segment.json.new"), "{file:?}");
@@ -291,7 +291,7 @@ fn a_torn_tail_is_reported_and_discarded_on_resume() {
     drop(filled(path, "a", 1_000));
     edit(&path.join("000001/changes.tandem"), |log| log.extend([9, 0, 0, 0, 1, 2, 3]));
     let (_, warnings) = restore_with_warnings(path, None).expect("nothing is lost");
-    let report = ArchiveReport::of(&segments(path), &Silent);
+    let report = report(path);
     assert_eq!((&report.warnings, report.damage.len()), (&warnings, 0));
     assert!(warnings[0].contains("torn tail of 7 bytes"), "{warnings:?}");
     assert!(warnings[0].ends_with(&format_time(T0 + 1_300)), "{warnings:?}");
@@ -382,10 +382,8 @@ fn times_do_not_follow_the_wall_clock_backwards() {
     writer.checkpoint(now(1_400).monotonic, "position", stepped(1_400)).expect("writable");
     assert!(writer.has_clock_stepped());
     let count = |at| restore(archive.path(), at).expect("restorable")["count".as_bytes()].0.clone();
-    assert_eq!(
-        [Some(1_349), Some(1_350), None].map(count),
-        ["1300", "after the step", "after the step"]
-    );
+    let counts = [Some(1_349), Some(1_350), None].map(count);
+    assert_eq!(counts, ["1300", "after the step", "after the step"]);
 }
 
 #[test]
@@ -415,9 +413,8 @@ fn no_op_entries_of_another_key_set_do_not_cut_a_restore_short() {
 fn an_open_log_is_not_reopened() {
     let archive = archive(&[]);
     let writer = filled(archive.path(), "a", 1_000);
-    assert!(
-        log::ArchiveLogWriter::reopen(&writer.segment().log(), log::START..log::START).is_err()
-    );
+    let path = writer.segment().log();
+    assert!(log::ArchiveLogWriter::reopen(&path, log::START..log::START).is_err());
 }
 
 #[test]
@@ -467,7 +464,7 @@ fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
 #[test]
 fn gaps_and_clusters_are_reported() {
     let archive = archive(&["a", "b"]);
-    let ranges = ArchiveReport::of(&segments(archive.path()), &Silent).ranges;
+    let ranges = report(archive.path()).ranges;
     let found: Vec<_> = ranges.iter().map(|it| (it.cluster.as_str(), it.gap_from)).collect();
     assert_eq!(found, [("a", None), ("b", Some(T0 + 1_300))]);
     let (_, warnings) = restore_with_warnings(archive.path(), None).expect("restorable");
@@ -536,7 +533,7 @@ fn an_interrupted_deletion_is_completed() {
     fs::rename(segment.join("segment.json"), segment.join("tandem-segment.deleting"))
         .and_then(|()| fs::remove_file(segment.join("backup/manifest.json")))
         .expect("writable");
-    assert_eq!(ArchiveReport::of(&segments(archive.path()), &Silent).damage, [""; 0]);
+    assert_eq!(report(archive.path()).damage, [""; 0]);
     start(archive.path(), 0);
     assert!(!segment.exists());
 }

@@ -53,11 +53,8 @@ impl UnorderedPeriods {
     pub fn finish(mut self, times: Range<u64>) -> Vec<Range<u64>> {
         self.end_period(times.end);
         let clamp = |it: Range<u64>| it.start.max(times.start)..it.end.min(times.end);
-        self.periods
-            .into_iter()
-            .map(clamp)
-            .filter(|it| it.start + EARLIER_MAX_MS < it.end)
-            .collect()
+        let periods = self.periods.into_iter().map(clamp);
+        periods.filter(|it| it.start + EARLIER_MAX_MS < it.end).collect()
     }
 
     fn end_period(&mut self, at: u64) {

@@ -44,12 +44,8 @@ impl SegmentWriter {
     pub fn create(archive: &Path, cluster: &str, now: ClockReadings) -> io::Result<SegmentWriter> {
         let segment = ArchiveSegment::create(archive, cluster)?;
         let log = log::ArchiveLogWriter::create(&segment.log())?;
-        Ok(SegmentWriter::new(
-            segment,
-            log,
-            SyncedPosition { bytes: log::START, complete_ms: 0 },
-            now,
-        ))
+        let synced = SyncedPosition { bytes: log::START, complete_ms: 0 };
+        Ok(SegmentWriter::new(segment, log, synced, now))
     }
 
     /// Continues an undamaged segment after its last checkpoint.
@@ -72,14 +68,8 @@ impl SegmentWriter {
         now: ClockReadings,
     ) -> SegmentWriter {
         let timeline = ArchiveClock::new(now, synced.complete_ms);
-        SegmentWriter {
-            segment,
-            log,
-            timeline,
-            batch: ChangeBatch::default(),
-            synced,
-            base_end_ms: None,
-        }
+        let batch = ChangeBatch::default();
+        SegmentWriter { segment, log, timeline, batch, synced, base_end_ms: None }
     }
 
     pub fn segment(&self) -> &ArchiveSegment {

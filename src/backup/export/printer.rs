@@ -160,11 +160,10 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         };
         match downloaded {
             Downloaded::Collection(collection, version) => match collection.view() {
-                Some(view) if view.kind == ValueKind::PagedString => self.print_string(
-                    key,
-                    &view.string().map_err(|error| error.of_key(key))?,
-                    version,
-                )?,
+                Some(view) if view.kind == ValueKind::PagedString => {
+                    let value = view.string().map_err(|error| error.of_key(key))?;
+                    self.print_string(key, &value, version)?;
+                }
                 Some(view) => {
                     let fields = self.json_fields(key, None, version)?;
                     write_collection(&mut self.out, key, fields, &view)?;

@@ -85,8 +85,8 @@ impl RedisTarget<'_> {
         let checked = snapshot.for_each(prefix, &mut |key| {
             snapshot.warn_if_version_matters(&key, self.version);
             if is_cluster && key.database != Database::DEFAULT {
-                let key = describe_key(key.name, key.database.index().into());
-                return Err(io::Error::other(format!("a Redis Cluster cannot store {key}")).into());
+                let message = format!("a Redis Cluster cannot store {}", key.describe());
+                return Err(io::Error::other(message).into());
             }
             Ok(())
         });
@@ -195,17 +195,15 @@ impl TargetPrimary {
         let encoded = payload::encode(BufWriter::new(&mut payload), value, version);
         encoded.map_err(|error| failure(key, error))?;
         self.unsent.extend(b"*5\r\n");
-        encode_arguments(
-            &mut self.unsent,
-            &[b"RESTORE", name, deadline_ms.unwrap_or(0).to_string().as_bytes()],
-        );
+        let deadline = deadline_ms.unwrap_or(0).to_string();
+        encode_arguments(&mut self.unsent, &[b"RESTORE", name, deadline.as_bytes()]);
         write!(self.unsent, "${}\r\n", payload.stream_position()?)?;
         payload.rewind()?;
         if payload.is_rolled() {
             let out = self.connection.input().get_mut();
             out.write_all(&std::mem::take(&mut self.unsent))?;
             io::copy(&mut payload, out).map_err(|error| {
-                let key = describe_key(name, database.index().into());
+                let key = key.describe();
                 io::Error::other(format!("{key} may exceed its proto-max-bulk-len: {error}"))
             })?;
         } else {
@@ -227,10 +225,8 @@ impl TargetPrimary {
         out.flush()?;
         for (database, name) in std::mem::take(&mut self.unanswered) {
             self.connection.reply('+').map_err(|error| {
-                io::Error::other(format!(
-                    "{}: {error}",
-                    describe_key(&name, database.index().into())
-                ))
+                let key = describe_key(&name, database.index().into());
+                io::Error::other(format!("{key}: {error}"))
             })?;
         }
         Ok(())
@@ -241,8 +237,7 @@ fn failure(key: &SnapshotKey<'_>, error: ListingError) -> ExportError {
     match error {
         ListingError::Output(error) => error.into(),
         ListingError::Collection(error) => {
-            let key = describe_key(key.name, key.database.index().into());
-            BackupError::refused(format!("{key} {error}")).into()
+            BackupError::refused(format!("{} {error}", key.describe())).into()
         }
     }
 }

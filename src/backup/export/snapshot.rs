@@ -61,6 +61,12 @@ pub struct SnapshotKey<'a> {
     pub value: RdbValue<'a>,
 }
 
+impl SnapshotKey<'_> {
+    pub fn describe(&self) -> String {
+        describe_key(self.name, self.database.index().into())
+    }
+}
+
 type KeySink<'a> = &'a mut dyn FnMut(SnapshotKey<'_>) -> Result<(), ExportError>;
 
 impl Snapshot {
@@ -84,14 +90,8 @@ impl Snapshot {
         let has_origin = signals().and(manifest)?.format() != FormatVersion::V1;
         let ttl_origin_ms = if has_origin { started_ms } else { now_ms() };
         let point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
-        Ok(Snapshot {
-            functions: OnceLock::new(),
-            point,
-            ttl_origin_ms,
-            frontend,
-            signals,
-            _temporary_backup: Some(directory),
-        })
+        let snapshot = Snapshot::new(point, frontend, signals);
+        Ok(Snapshot { ttl_origin_ms, _temporary_backup: Some(directory), ..snapshot })
     }
 
     /// As in a restore, each key gets the TTL that it had left.
@@ -101,15 +101,13 @@ impl Snapshot {
     ) -> Result<Snapshot, BackupError> {
         let point =
             RecoveryPoint::open(path, RestoreTime::default(), &mut |it| frontend.warn(&it))?;
-        let signals = frontend.catch_signals()?;
-        Ok(Snapshot {
-            functions: OnceLock::new(),
-            point,
-            ttl_origin_ms: now_ms(),
-            frontend,
-            signals,
-            _temporary_backup: None,
-        })
+        Ok(Snapshot::new(point, frontend, frontend.catch_signals()?))
+    }
+
+    fn new(point: RecoveryPoint, frontend: &'static dyn Frontend, signals: SignalCheck) -> Self {
+        let functions = OnceLock::new();
+        let ttl_origin_ms = now_ms();
+        Snapshot { functions, point, ttl_origin_ms, frontend, signals, _temporary_backup: None }
     }
 
     /// The keys that the snapshot lacks, because they were damaged.
@@ -132,8 +130,7 @@ impl Snapshot {
                 }
                 RdbVersion::V10 => "Redis 7.0 cannot read; for it, use --rdb-version 9",
             };
-            let key = describe_key(key.name, key.database.index().into());
-            self.frontend.warn(&format!("{key} has a stream entry that {advice}"));
+            self.frontend.warn(&format!("{} has a stream entry that {advice}", key.describe()));
         }
     }
 

@@ -31,11 +31,8 @@ pub struct ImportReadOptions {
 pub fn items(text: PeekedInput<'_>, options: ImportReadOptions) -> Result<ImportItems<'_>, String> {
     let ImportReadOptions { layout, encoding, leased, length_max, element_bytes_max } = options;
     if layout == ImportTextFormat::Verbatim {
-        return Ok(item::items(VerbatimLineReader(ImportTextScanner::new(
-            text.all,
-            LineEnds::Feed,
-            length_max,
-        ))));
+        let from = ImportTextScanner::new(text.all, LineEnds::Feed, length_max);
+        return Ok(item::items(VerbatimLineReader(from)));
     }
     let PeekedInput { head, all } = text.decoded(encoding)?;
     let from = ImportTextScanner::new(all, LineEnds::Any, length_max);

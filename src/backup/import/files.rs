@@ -138,17 +138,13 @@ mod tests {
         let (mut keys, mut missing) = (Vec::new(), Vec::new());
         for item in items(root, 4) {
             match item {
-                Ok(
-                    ImportItem::Collection(_) | ImportItem::MissingKey(..) | ImportItem::Skipped,
-                ) => {
-                    unreachable!("a file is a string")
-                }
                 Ok(ImportItem::Record(ImportRecord { key, value, .. })) => {
                     keys.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
                 }
                 Ok(ImportItem::Note(message) | ImportItem::Missing(message)) | Err(message) => {
                     missing.push(message)
                 }
+                Ok(_) => unreachable!("a file is a string"),
             }
         }
         assert_eq!(keys, ["a=1", "b/c/d=2", "link/c/d=2", "map/conf=3"]);

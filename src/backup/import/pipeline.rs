@@ -149,11 +149,8 @@ pub(super) fn open<'a>(
             None => rdb_passes::to_temporary_file(text.all),
         };
         let file = file.map_err(|error| error.to_string())?;
-        return Ok(ImportInput::Rdb(vec![RdbFile {
-            file,
-            slots: None,
-            clock: ServerClock::default(),
-        }]));
+        let file = RdbFile { file, slots: None, clock: ServerClock::default() };
+        return Ok(ImportInput::Rdb(vec![file]));
     }
     signature::refuse_database(&text.head)?;
     let options =

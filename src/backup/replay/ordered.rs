@@ -77,11 +77,8 @@ impl OrderedSelection {
         Ok(Some(selection))
     }
 
-    fn on_cut(
-        &mut self,
-        ArchivedCut { at, advanced }: ArchivedCut,
-        requested: u64,
-    ) -> Result<(), String> {
+    fn on_cut(&mut self, cut: ArchivedCut, requested: u64) -> Result<(), String> {
+        let ArchivedCut { at, advanced } = cut;
         if at > requested {
             self.next_at.get_or_insert(at);
             return Ok(());

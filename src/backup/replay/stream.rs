@@ -76,11 +76,8 @@ impl<'a> BlockStream<'a> {
                 (block, None) => return Ok(block),
             }
         }
-        let rows = self
-            .cursor
-            .as_mut()
-            .map_or(Ok(None), ReplayCursor::next)
-            .map_err(BackupError::damaged)?;
+        let rows = self.cursor.as_mut().map_or(Ok(None), ReplayCursor::next);
+        let rows = rows.map_err(BackupError::damaged)?;
         Ok((rows.map_or(BackupBlock::End { revision: self.base_revision }, BackupBlock::Rows), 0))
     }
 }

@@ -186,11 +186,8 @@ fn a_collection_is_read_from_its_latest_pages_and_a_missing_page_is_detected() {
             .expect("valid");
         let (kind, header) = list.header.clone().expect("the list exists");
         let pages = list.pages.iter().map(|(page, it)| RowChange::put(page_key(*page), it.clone()));
-        archive.append(
-            0,
-            ms,
-            pages.chain([RowChange { kind, ..RowChange::put("list".into(), header) }]),
-        );
+        let header = RowChange { kind, ..RowChange::put("list".into(), header) };
+        archive.append(0, ms, pages.chain([header]));
     }
     archive.append(0, 30, [RowChange::delete(page_key(3))]);
     archive.checkpoint(40);
@@ -275,10 +272,8 @@ fn a_restore_ends_at_an_ordered_cut_and_reports_its_time() {
     assert_eq!(outcome(&archive, 140, false), Ok((0, time(99), 0)));
     assert_eq!(outcome(&archive, 1_000, false), Ok((0, time(99), 1)));
     let refusal = outcome(&archive, 1_500, false).expect_err("the last cut is too early");
-    assert!(
-        refusal.contains(&format!("use --at {} or --at {}", time(99), time(2_010))),
-        "{refusal}"
-    );
+    let remedy = format!("use --at {} or --at {}", time(99), time(2_010));
+    assert!(refusal.contains(&remedy), "{refusal}");
     assert_eq!(outcome(&archive, 1_500, true), Ok((1, time(1_500), 0)));
     assert_eq!(outcome(&archive, 2_010, false), Ok((2, time(2_010), 0)));
 }

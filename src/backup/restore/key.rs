@@ -324,15 +324,14 @@ mod tests {
         Revision { op: Op(op), ..Revision::default() }
     }
 
+    fn stat(op: u64, ttl_ms: Option<u64>, lease: Option<LeaseId>) -> Reply {
+        let position = Position::default();
+        let kind = ValueKind::String;
+        Reply::Stat { position, revision: revision(op), length: 3, ttl_ms, lease, kind }
+    }
+
     fn inspected(op: u64, ttl_ms: Option<u64>) -> Result<Reply, Error> {
-        Ok(Reply::Stat {
-            position: Position::default(),
-            revision: revision(op),
-            length: 3,
-            ttl_ms,
-            lease: None,
-            kind: ValueKind::String,
-        })
+        Ok(stat(op, ttl_ms, None))
     }
 
     fn mismatch() -> Result<Reply, Error> {
@@ -360,10 +359,8 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_taken_just_before_the_write_is_kept() {
-        assert_eq!(
-            after(OVER, [inspected(4, None)]),
-            RestoreStep::Write(Expect::Revision(revision(4)))
-        );
+        let step = after(OVER, [inspected(4, None)]);
+        assert_eq!(step, RestoreStep::Write(Expect::Revision(revision(4))));
         let step = after(OVER, [inspected(4, None), mismatch(), inspected(9, Some(500))]);
         assert_eq!(step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::HasTtl)));
     }
@@ -386,15 +383,7 @@ mod tests {
 
     #[test]
     fn a_key_with_a_lease_in_another_key_set_is_kept() {
-        let (position, lease) = (Position::default(), Some(LeaseId { set: KeySet(1), nonce: 2 }));
-        let attached = Reply::Stat {
-            position,
-            revision: revision(4),
-            length: 3,
-            ttl_ms: None,
-            lease,
-            kind: ValueKind::String,
-        };
+        let attached = stat(4, None, Some(LeaseId { set: KeySet(1), nonce: 2 }));
         let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
         assert_eq!(after(OVER, [Ok(attached)]), RestoreStep::Done(skipped));
     }
@@ -408,9 +397,7 @@ mod tests {
     #[test]
     fn a_key_that_never_stops_changing_is_skipped() {
         let races = (0..ATTEMPTS_MAX).flat_map(|_| [inspected(4, None), mismatch()]);
-        assert_eq!(
-            after(OVER, races),
-            RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified))
-        );
+        let step = after(OVER, races);
+        assert_eq!(step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified)));
     }
 }

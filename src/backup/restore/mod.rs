@@ -173,10 +173,8 @@ impl TargetClusterState {
             }
             found => found?,
         };
-        Ok(TargetClusterState {
-            holds_keys,
-            occupied: (holds_keys && prefixes.is_empty()).then(Key::new),
-        })
+        let occupied = (holds_keys && prefixes.is_empty()).then(Key::new);
+        Ok(TargetClusterState { holds_keys, occupied })
     }
 }
 

@@ -76,10 +76,8 @@ impl RestoreSelection<'_> {
         file: &ManifestKeySet,
         index: &SelectedKeyIndex,
     ) -> Result<PageSpool, BackupError> {
-        spool_pages(
-            self.point.source(file)?,
-            index.values().filter_map(|it| it.paged_header.as_ref()),
-        )
+        let headers = index.values().filter_map(|it| it.paged_header.as_ref());
+        spool_pages(self.point.source(file)?, headers)
     }
 }
 
@@ -117,10 +115,8 @@ fn apply(
                 CollectionView { kind, header: value, pages: &PageSpool::default() }.digest();
             (digest.map_or(0, |it| it.value_bytes()), None)
         };
-        index.insert(
-            key,
-            LatestKeyVersion { block: number, kind, value_bytes, paged_header, expiration },
-        );
+        let last = LatestKeyVersion { block: number, kind, value_bytes, paged_header, expiration };
+        index.insert(key, last);
     }
 }
 

@@ -197,11 +197,9 @@ impl<'a> RestoreWriter<'a> {
             }
             for SavedRow { key, value, .. } in block.into_rows() {
                 let version = index.get(&key).filter(|it| it.block == number);
-                let Some((value, (kind, saved))) =
-                    value.zip(version.map(|it| (it.kind, it.expiration)))
-                else {
-                    continue;
-                };
+                let Some((value, version)) = value.zip(version) else { continue };
+                let kind = version.kind;
+                let saved = version.expiration;
                 index.remove(&key);
                 let value = match kind {
                     ValueKind::PagedString => CollectionView { kind, header: value, pages: &pages }
@@ -317,10 +315,8 @@ impl<'a> RestoreWriter<'a> {
         match request {
             KeyRequest::Command(command) => self.pipeline.submit(command, self.next_tag),
             KeyRequest::Attach(batch) => {
-                self.attaches.push((
-                    self.next_tag,
-                    Box::pin(self.session.engine().execute_batch_of_any_size(batch)),
-                ));
+                let attach = self.session.engine().execute_batch_of_any_size(batch);
+                self.attaches.push((self.next_tag, Box::pin(attach)));
             }
         }
     }

@@ -120,25 +120,15 @@ impl ClientTask for CasTask {
         match answer {
             CasAnswer::Swapped { position } => {
                 let revision = output::revision(position.revision());
-                let json = || {
-                    json!({
-                        "swapped": true,
-                        "position": output::position(position),
-                        "revision": revision,
-                    })
-                };
-                context.print(json, &format!("swapped, revision {revision}"))?;
-                Ok(Exit::Success)
+                let position = output::position(position);
+                let json =
+                    || json!({ "swapped": true, "position": position, "revision": revision });
+                context.succeed(json, &format!("swapped, revision {revision}"))
             }
             CasAnswer::Mismatch { position, found } => {
                 let found = found.map(output::revision);
-                let json = || {
-                    json!({
-                        "swapped": false,
-                        "position": output::position(position),
-                        "found": found,
-                    })
-                };
+                let position = output::position(position);
+                let json = || json!({ "swapped": false, "position": position, "found": found });
                 let message = match &found {
                     Some(revision) => format!("compare failed: the current revision is {revision}"),
                     None => "compare failed: key not found".to_owned(),

@@ -58,7 +58,6 @@ impl ClientTask for Args {
         let url = format!("{base}#token={token}");
         let json =
             || json!({ "url": url, "token": token, "expires_in_seconds": lifetime.as_secs() });
-        context.print(json, &url)?;
-        Ok(Exit::Success)
+        context.succeed(json, &url)
     }
 }

@@ -38,8 +38,7 @@ impl ClientTask for CountTask {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let keys = block_on(count(&context.session(), &self.prefix))?;
-        context.print(|| json!({ "keys": keys }), &keys.to_string())?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "keys": keys }), &keys.to_string())
     }
 }
 

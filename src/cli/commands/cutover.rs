@@ -99,8 +99,7 @@ impl ClientTask for CutoverTask {
         };
         let writes = if options.holds { "keeps writes paused" } else { "refuses writes" };
         let text = format!("{text}: the source {writes}, and the applications can switch");
-        context.print(|| json!({ "state": "cut over", "paused_ms": paused_ms }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "state": "cut over", "paused_ms": paused_ms }), &text)
     }
 }
 
@@ -111,7 +110,6 @@ impl ClientTask for UndoCutoverTask {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         cutover::undo(&context.for_backup(), &self.0)?;
-        context.print(|| json!({ "state": "reopened" }), "the source accepts writes again")?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "state": "reopened" }), "the source accepts writes again")
     }
 }

@@ -141,10 +141,8 @@ impl ClientTask for DeleteManyTask {
             }
         }
         if !self.dry_run {
-            context.print(
-                || json!({ "deleted": deleted }),
-                &format!("{keys} deleted", keys = counted(deleted, "key")),
-            )?;
+            let text = format!("{} deleted", counted(deleted, "key"));
+            context.print(|| json!({ "deleted": deleted }), &text)?;
         }
         Ok(exit)
     }

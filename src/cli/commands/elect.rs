@@ -55,10 +55,8 @@ impl CliCommand for Args {
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let value = self.value.map(|it| values::bytes("VALUE", it)).transpose()?;
-        Ok(ValidatedTask::client(ElectTask {
-            lock: LockRequest::new(self.election, self.options)?,
-            value,
-        }))
+        let lock = LockRequest::new(self.election, self.options)?;
+        Ok(ValidatedTask::client(ElectTask { lock, value }))
     }
 }
 

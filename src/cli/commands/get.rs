@@ -180,18 +180,13 @@ impl ClientTask for GetManyTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_reads(self.from);
         let mut out = BufWriter::new(io::stdout().lock());
+        let format = context.format.of_lines();
         let mut exit = Exit::Success;
         for keys in self.keys.chunks(BATCH_KEYS_MAX) {
             let reads = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
             for (key, answer) in keys.iter().zip(block_on(session.batch(reads))) {
                 if let Answer::Found { value, revision, .. } = answer? {
-                    output::record(
-                        &mut out,
-                        context.format.of_lines(),
-                        key,
-                        Some(&value),
-                        revision,
-                    )?;
+                    output::record(&mut out, format, key, Some(&value), revision)?;
                 } else {
                     exit = Exit::NotFound;
                     print_stderr(format_args!("tandem: key {} not found", text::in_quotes(key)));

@@ -60,7 +60,6 @@ impl ClientTask for IncrTask {
         let session = context.session().with_writes(self.to);
         let count = block_on(session.incr(self.key.clone(), self.by))?;
         let json = || json!({ "position": output::position(count.position), "value": count.value });
-        context.print(json, &count.value.to_string())?;
-        Ok(Exit::Success)
+        context.succeed(json, &count.value.to_string())
     }
 }

@@ -72,20 +72,12 @@ impl CliCommand for Args {
             ValueSourceArgs { file: Some(path), .. } => ValueSource::File(path),
             ValueSourceArgs { value, .. } => ValueSource::parse(value.unwrap_or_default())?,
         };
-        Ok(match self.lease {
-            Some(lease) => ValidatedTask::client(PutWithLeaseTask {
-                key,
-                value,
-                lease: values::bytes("--lease", lease)?,
-                if_absent: self.if_absent,
-            }),
-            None => ValidatedTask::client(PutTask {
-                key,
-                value,
-                ttl: self.ttl.ttl,
-                to: self.acks.write_to(),
-            }),
-        })
+        let Some(lease) = self.lease else {
+            let to = self.acks.write_to();
+            return Ok(ValidatedTask::client(PutTask { key, value, ttl: self.ttl.ttl, to }));
+        };
+        let lease = values::bytes("--lease", lease)?;
+        Ok(ValidatedTask::client(PutWithLeaseTask { key, value, lease, if_absent: self.if_absent }))
     }
 }
 
@@ -108,8 +100,7 @@ impl ClientTask for PutTask {
         let revision = output::revision(written.revision());
         let json =
             || json!({ "position": output::position(written.position), "revision": revision });
-        context.print(json, &format!("stored, revision {revision}"))?;
-        Ok(Exit::Success)
+        context.succeed(json, &format!("stored, revision {revision}"))
     }
 }
 

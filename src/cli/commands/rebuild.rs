@@ -113,9 +113,7 @@ fn print(
             for gap in gaps {
                 print_stderr(format_args!("tandem: {gap}"));
             }
-            print_stderr(format_args!(
-                "tandem: nothing was written, and the servers are unaffected"
-            ));
+            print_stderr("tandem: nothing was written, and the servers are unaffected");
         }
     }
     Ok(exit)
@@ -146,11 +144,8 @@ fn write_rebuilt(
     let lost_before: Vec<KeySet> =
         rebuilt.lost.iter().filter(|it| !rebuilt.given_up.contains(it)).copied().collect();
     if !lost_before.is_empty() {
-        writeln!(
-            out,
-            "{}: LOST before the rebuild, and still LOST",
-            format_key_sets(&lost_before)
-        )?;
+        let sets = format_key_sets(&lost_before);
+        writeln!(out, "{sets}: LOST before the rebuild, and still LOST")?;
     }
     if !rebuilt.given_up.is_empty() {
         writeln!(

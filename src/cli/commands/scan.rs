@@ -78,13 +78,8 @@ impl ClientTask for ScanTask {
                 output::collection(&mut out, context.format, &record)?;
             } else {
                 let value = (!keys_only).then_some(&record.value);
-                output::record(
-                    &mut out,
-                    context.format.of_lines(),
-                    &record.key,
-                    value,
-                    record.revision,
-                )?;
+                let format = context.format.of_lines();
+                output::record(&mut out, format, &record.key, value, record.revision)?;
             }
         }
         out.flush()?;

@@ -57,7 +57,6 @@ impl ClientTask for StatTask {
         let length = output::counted(found.length, unit);
         let ttl = found.expires_in.map(|it| format!("TTL {}", format_duration(it)));
         let ttl = ttl.as_deref().unwrap_or("no TTL");
-        context.print(json, &format!("{}, {length}, revision {revision}, {ttl}", found.kind))?;
-        Ok(Exit::Success)
+        context.succeed(json, &format!("{}, {length}, revision {revision}, {ttl}", found.kind))
     }
 }

@@ -61,23 +61,17 @@ Examples:
 fn watch_interval(text: &str) -> Result<Duration, String> {
     let every = values::duration(text)?;
     if every < INTERVAL_MIN {
-        return Err(format!(
-            "the interval must be at least {}",
-            humantime::format_duration(INTERVAL_MIN)
-        ));
+        let shortest = humantime::format_duration(INTERVAL_MIN);
+        return Err(format!("the interval must be at least {shortest}"));
     }
     Ok(every)
 }
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        TaskProfile {
-            workload: if self.watch.is_some() {
-                TaskWorkload::Sustained
-            } else {
-                TaskWorkload::Brief
-            },
-            ..TaskProfile::STATUS
+        match self.watch {
+            Some(_) => TaskProfile { workload: TaskWorkload::Sustained, ..TaskProfile::STATUS },
+            None => TaskProfile::STATUS,
         }
     }
 

@@ -47,7 +47,6 @@ impl ClientTask for PrintTtlTask {
         let ttl = measure.expires_in;
         let json = || json!({ "expires_in_ms": ttl.map(|it| it.as_millis() as u64) });
         let message = ttl.map_or("no TTL".to_owned(), |it| format_duration(it).to_string());
-        context.print(json, &message)?;
-        Ok(Exit::Success)
+        context.succeed(json, &message)
     }
 }

@@ -185,10 +185,8 @@ impl TxnStep {
             (b"incr", 2) => Ok(TxnStep::Incr(key(1)?, 1)),
             (b"incr", 3) => {
                 let by = std::str::from_utf8(&words[2]).ok().and_then(|it| it.parse().ok());
-                by.map_or_else(
-                    || Err("the increment of `incr` must be a 64-bit integer".to_owned()),
-                    |by| Ok(TxnStep::Incr(key(1)?, by)),
-                )
+                let by = by.ok_or("the increment of `incr` must be a 64-bit integer")?;
+                Ok(TxnStep::Incr(key(1)?, by))
             }
             (b"expect", 3) => Ok(TxnStep::Expect(key(1)?, Some(words[2].clone()))),
             (b"absent", 2) => Ok(TxnStep::Expect(key(1)?, None)),

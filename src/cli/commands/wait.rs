@@ -114,9 +114,7 @@ impl ClientTask for Args {
 fn wait_for_certificates(context: &CommandContext, deadline: Time) -> Result<Exit, CommandError> {
     let CredentialFiles { certificate, key } = &context.credentials.files;
     let own = TlsCredentials::load(&context.config.ca_file, certificate, key);
-    let own = own
-        .map_err(|error| CommandError { exit: Exit::Usage, message: error.to_string() })?
-        .facts();
+    let own = own.map_err(|error| CommandError::usage(error.to_string()))?.facts();
     loop {
         let left = deadline.since(clock::now()).into();
         let overview = block_on(status::fetch(context, EXPLANATION_TIMEOUT.max(left)))?;

@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::{Value as Json, json};
+use serde_json::{Map, Value, json};
 use tandem_client::{Error, ErrorKind, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
 use tandem_protocol::text;
-use tandem_protocol::types::{Key, Revision, Value};
+use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
 use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
@@ -70,12 +70,10 @@ impl CliCommand for Args {
             None if self.state => WatchFrom::State,
             None => WatchFrom::Now,
         };
+        let prefix = self.prefix.unwrap_or_default();
         let scope = match self.key {
             Some(key) => WatchedKeyOrPrefix::Key(values::key(key)?),
-            None => WatchedKeyOrPrefix::Prefix(values::bytes(
-                "--prefix",
-                self.prefix.unwrap_or_default(),
-            )?),
+            None => WatchedKeyOrPrefix::Prefix(values::bytes("--prefix", prefix)?),
         };
         Ok(ValidatedTask::client(WatchTask { scope, from, limit: self.limit }))
     }
@@ -204,11 +202,12 @@ fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
     };
     match format {
         OutputFormat::Json => {
-            let mut object = object(kind, key, value, revision);
-            if let Some(name) = collection {
-                object["type"] = name.into();
-            }
-            writeln!(out, "{object}")?;
+            let mut object = Map::from_iter([("change".to_owned(), kind.into())]);
+            object.extend(key.into_iter().flat_map(|key| output::bytes_field("key", key)));
+            object.extend(value.into_iter().flat_map(|value| output::bytes_field("value", value)));
+            object.extend(revision.map(|it| ("revision".to_owned(), output::revision(it).into())));
+            object.extend(collection.map(|name| ("type".to_owned(), name.into())));
+            writeln!(out, "{}", Value::Object(object))?;
         }
         OutputFormat::Table => {
             let parts = [key, value].into_iter().flatten();
@@ -221,23 +220,4 @@ fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
         }
     }
     out.flush()
-}
-
-fn object(
-    kind: &str,
-    key: Option<&Bytes>,
-    value: Option<&Value>,
-    revision: Option<Revision>,
-) -> Json {
-    let mut object = json!({ "change": kind });
-    let parts = [("key", key), ("value", value)];
-    for (name, bytes) in parts.into_iter().filter_map(|(name, it)| Some((name, it?))) {
-        for (name, part) in output::bytes_field(name, bytes) {
-            object[name] = part;
-        }
-    }
-    if let Some(revision) = revision {
-        object["revision"] = output::revision(revision).into();
-    }
-    object
 }

@@ -90,10 +90,8 @@ fn unix_time(text: &str) -> Option<i128> {
         19 => 1_000_000_000,
         _ => return None,
     };
-    Some(
-        (i128::from(digits(whole, 1..=19)?) * 1_000 + i128::from(thousandths(fraction)?))
-            / per_second,
-    )
+    let scaled = i128::from(digits(whole, 1..=19)?) * 1_000 + i128::from(thousandths(fraction)?);
+    Some(scaled / per_second)
 }
 
 /// The parts of a date and time. Each may appear once.

@@ -79,20 +79,17 @@ pub fn means_months(duration: &str) -> bool {
 
 /// Parses the TTL of a key.
 pub fn ttl(text: &str) -> Result<Duration, String> {
-    let ttl = duration(text)?;
-    if ttl < Duration::from_millis(1) {
-        return Err("the TTL must be at least 1ms".to_owned());
-    }
-    Ok(ttl)
+    ttl_of_at_least(text, Duration::from_millis(1))
 }
 
 /// Parses the TTL of a lock or a lease, which must leave time for renewals.
 pub fn lease_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = duration(text)?;
-    if ttl < Duration::from_secs(1) {
-        return Err("the TTL must be at least 1s".to_owned());
-    }
-    Ok(ttl)
+    ttl_of_at_least(text, Duration::from_secs(1))
+}
+
+fn ttl_of_at_least(text: &str, shortest: Duration) -> Result<Duration, String> {
+    let ttl = Some(duration(text)?).filter(|ttl| *ttl >= shortest);
+    ttl.ok_or_else(|| format!("the TTL must be at least {shortest:?}"))
 }
 
 /// Parses a server ID such as `3` or `s3`.

@@ -156,35 +156,18 @@ impl Args {
         ] {
             path.iter().try_for_each(|it| CredentialFiles::check_path(option, it))?;
         }
-        let client_ca = self.resp_tls_client_ca;
-        let tls = self.resp_tls_cert.zip(self.resp_tls_key);
+        let client_ca = self.resp_tls_client_ca.clone();
+        let tls = self.resp_tls_cert.clone().zip(self.resp_tls_key.clone());
         let tls = tls.map(|(certificate, key)| TlsIdentity { certificate, key, client_ca });
         if tls.is_some() && matches!(listen, ListenAddress::Unix(_)) {
             return Err("--resp-tls-cert needs a TCP address in --resp".to_owned());
         }
-        let metrics = self.resp_metrics.map(|address| match listen_address(&address) {
+        let metrics = self.resp_metrics.as_deref().map(|address| match listen_address(address) {
             Ok(ListenAddress::Tcp(address)) => Ok(address),
             _ => Err(format!("--resp-metrics expects PORT or HOST:PORT, not {address}")),
         });
-        Ok(Some(RunSidecarTask {
-            listen,
-            tls,
-            metrics: metrics.transpose()?,
-            password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
-            database: self.resp_database,
-            channel_database: self.resp_channel_database,
-            may_flush: self.resp_flush,
-            flushable_databases: self.resp_flush_databases,
-            users_file: self.resp_users.filter(|it| !it.as_os_str().is_empty()),
-            is_unordered: self.resp_unordered,
-            reply_bytes_max: self.resp_reply_buffer,
-            script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
-            script_bytes_max: self.resp_script_memory,
-            transaction_bytes_max: self.resp_transaction_size,
-            slowlog_threshold: self.resp_slowlog.0,
-            clients_max: self.resp_clients,
-            threads: self.resp_threads,
-        }))
+        let metrics = metrics.transpose()?;
+        Ok(Some(RunSidecarTask { listen, tls, metrics, args: self }))
     }
 }
 
@@ -248,20 +231,7 @@ pub struct RunSidecarTask {
     tls: Option<TlsIdentity>,
     /// `HOST:PORT`.
     metrics: Option<String>,
-    password_file: Option<PathBuf>,
-    database: Database,
-    channel_database: Database,
-    may_flush: bool,
-    flushable_databases: Vec<Database>,
-    users_file: Option<PathBuf>,
-    is_unordered: bool,
-    reply_bytes_max: usize,
-    script_time_max: Duration,
-    script_bytes_max: usize,
-    transaction_bytes_max: usize,
-    slowlog_threshold: Option<Duration>,
-    clients_max: usize,
-    threads: NonZeroUsize,
+    args: Args,
 }
 
 impl LocalTask for RunSidecarTask {
@@ -271,12 +241,9 @@ impl LocalTask for RunSidecarTask {
         let warnings = config.cluster().into_iter().flat_map(|it| it.warnings());
         warnings.for_each(|warning| tracing::warn!("{warning}"));
         let prepared = inherited::prepare_for_storage().map_err(anyhow::Error::msg);
-        match prepared.and_then(|()| self.serve(&config, globals)) {
-            Ok(()) => Ok(Exit::Success),
-            Err(error) => {
-                Err(CommandError { exit: Exit::Unavailable, message: format!("{error:#}") })
-            }
-        }
+        let served = prepared.and_then(|()| self.serve(&config, globals));
+        served.map_err(|error| CommandError::unavailable(format!("{error:#}")))?;
+        Ok(Exit::Success)
     }
 }
 
@@ -288,12 +255,15 @@ impl RunSidecarTask {
         let credentials = ClientCredentials::select(config, RequiredRole::ClientOnly)?;
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
         let builder = users::client_builder(config, &credentials, timeout);
-        let load_users = |path: &PathBuf| {
-            let file = UsersFile { path: path.clone(), config: config.clone(), timeout };
+        let load_users = |path: &Path| {
+            let file = UsersFile { path: path.to_owned(), config: config.clone(), timeout };
             file.load(None).map(|(entries, users)| (file, entries, users.unwrap_or_default()))
         };
-        let users = self.users_file.as_ref().map(load_users).transpose()?;
-        let password = self.password_file.as_deref().map(read_password).transpose()?;
+        let args = &self.args;
+        let is_set = |path: &&Path| !path.as_os_str().is_empty();
+        let users = args.resp_users.as_deref().filter(is_set).map(load_users).transpose()?;
+        let password_file = args.resp_password_file.as_deref().filter(is_set);
+        let password = password_file.map(read_password).transpose()?;
         if password.is_none()
             && users.is_none()
             && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none())
@@ -310,19 +280,19 @@ impl RunSidecarTask {
         let metrics_address = self.metrics.as_deref().map(resolve).transpose()?;
         let serving = SidecarOptions {
             password,
-            database: self.database,
-            channel_database: self.channel_database,
-            may_flush: self.may_flush,
-            flushable_databases: self.flushable_databases.clone(),
+            database: args.resp_database,
+            channel_database: args.resp_channel_database,
+            may_flush: args.resp_flush,
+            flushable_databases: args.resp_flush_databases.clone(),
             has_users: users.is_some(),
-            is_unordered: self.is_unordered,
-            reply_bytes_max: self.reply_bytes_max,
-            script_time_max: self.script_time_max,
-            script_bytes_max: self.script_bytes_max,
-            transaction_bytes_max: self.transaction_bytes_max,
-            slowlog_threshold: self.slowlog_threshold,
-            clients_max: self.clients_max,
-            threads: self.threads,
+            is_unordered: args.resp_unordered,
+            reply_bytes_max: args.resp_reply_buffer,
+            script_time_max: args.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
+            script_bytes_max: args.resp_script_memory,
+            transaction_bytes_max: args.resp_transaction_size,
+            slowlog_threshold: args.resp_slowlog.0,
+            clients_max: args.resp_clients,
+            threads: args.resp_threads,
             timeout,
         };
         let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
@@ -481,10 +451,8 @@ mod tests {
             ("--resp 127.0.0.1:6379", local),
             ("--resp unix:/run/redis.sock", ListenAddress::Unix("/run/redis.sock".into())),
         ] {
-            assert!(
-                task(line).contains(&format!("RunSidecarTask {{ listen: {listen:?},")),
-                "{line}"
-            );
+            let expected = format!("RunSidecarTask {{ listen: {listen:?},");
+            assert!(task(line).contains(&expected), "{line}");
         }
         for (line, part) in [
             ("--resp here", "not here"),

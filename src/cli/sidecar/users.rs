@@ -68,11 +68,8 @@ impl UsersFile {
         }
         let define = |entry: &RedisUser| {
             let user = self.define(entry).with_context(|| {
-                format!(
-                    "{}: the user {:?} has no usable certificate",
-                    self.path.display(),
-                    entry.name
-                )
+                let path = self.path.display();
+                format!("{path}: the user {:?} has no usable certificate", entry.name)
             })?;
             anyhow::Ok((entry.name.clone(), user))
         };

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tandem_server::status::{CertificateStatusReport, expiry_warning};
 
 use super::columns::{self, Align};
+use crate::output::counted;
 
 /// One line for each group of processes whose certificates expire on the same day.
 pub fn table(expiry: &CertificateStatusReport) -> String {
@@ -26,9 +27,7 @@ pub fn table(expiry: &CertificateStatusReport) -> String {
 
 pub fn in_days(days: i64) -> String {
     match days {
-        0 => "0 days".to_owned(),
-        1 => "1 day".to_owned(),
-        2.. => format!("{days} days"),
+        0.. => counted(days, "day"),
         ..0 => "EXPIRED".to_owned(),
     }
 }
@@ -92,10 +91,8 @@ mod tests {
             let certificates = certificates(days, authority);
             let table = table(&certificates);
             let json = certificates.server(ServerId(2)).expect("it is known");
-            assert_eq!(
-                (&json["days_left"], &json["authority_days_left"]),
-                (&Value::from(days), &Value::from(authority))
-            );
+            assert_eq!(json["days_left"], days);
+            assert_eq!(json["authority_days_left"], Value::from(authority));
             assert_eq!(json["warning"].is_string(), warned.is_some(), "{json}");
             assert_eq!(table.contains(": RE"), warned.is_some(), "{table}");
             assert!(table.contains(warned.unwrap_or_default()), "{table}");

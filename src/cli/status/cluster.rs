@@ -1,26 +1,19 @@
 //! The replication factor, the last backup and the tolerated failures in the status.
 
-use std::time::Duration;
-
-use tandem_os::clock;
 use tandem_protocol::message::Overview;
-use tandem_protocol::time::Span;
 use tandem_server::status::{
     DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, ToleratedFailures,
-    last_backup, read_only_sets, timestamp,
+    last_backup, read_only_sets,
 };
 
-use super::servers::age;
+use super::servers::time_with_age;
 use crate::output::counted;
 
 pub fn line(overview: &Overview) -> String {
     let Some(cluster) = &overview.cluster_details else {
         return "replicas: unknown; last backup: unknown\n".to_owned();
     };
-    let backup = last_backup(overview).map_or("none".to_owned(), |at| {
-        let elapsed = Duration::try_from(clock::wall_clock() - at).unwrap_or_default();
-        format!("{} ({} ago)", timestamp(at), age(Span::from(elapsed)))
-    });
+    let backup = last_backup(overview).map_or("none".to_owned(), time_with_age);
     let floor = match cluster.min_write_copies {
         0 | 1 => String::new(),
         floor => format!(" (writes need {floor})"),

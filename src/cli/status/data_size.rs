@@ -8,14 +8,10 @@ use crate::output::counted;
 
 pub fn line(overview: &Overview) -> String {
     let Some((size, unknown)) = total_size(overview) else { return String::new() };
-    let amount =
-        format!("data: about {keys}, {}", bytes(size.bytes), keys = counted(size.keys, "key"));
+    let amount = format!("data: about {}, {}", counted(size.keys, "key"), bytes(size.bytes));
     match unknown {
         0 => format!("{amount}\n"),
-        _ => format!(
-            "{amount}, plus {key_sets} of unknown size\n",
-            key_sets = counted(unknown, "key set")
-        ),
+        _ => format!("{amount}, plus {} of unknown size\n", counted(unknown, "key set")),
     }
 }
 

@@ -1,16 +1,12 @@
 //! The sections of the status about scrubs, repairs and damaged keys.
 
-use std::time::Duration;
-
 use tandem_os::clock;
 use tandem_protocol::message::{DamagedReplica, Overview, RepairTotals};
-use tandem_protocol::time::Span;
 use tandem_server::status::integrity::{
     DAMAGE_REMEDY, damaged_replicas, failing_sets, last_scrub, repairs,
 };
-use tandem_server::status::timestamp;
 
-use super::servers::age;
+use super::servers::time_with_age;
 use crate::output::counted;
 
 /// Further damaged replicas are only counted.
@@ -22,10 +18,7 @@ pub fn scrub_lines(overview: &Overview) -> String {
         return String::new();
     }
     let now = clock::wall_clock();
-    let last = last_scrub(overview).map_or("none".to_owned(), |at| {
-        let elapsed = Duration::try_from(now - at).unwrap_or_default();
-        format!("{} ({} ago)", timestamp(at), age(Span::from(elapsed)))
-    });
+    let last = last_scrub(overview).map_or("none".to_owned(), time_with_age);
     let is_running = overview.integrity.iter().any(|(_, report)| report.is_scrubbing);
     let running = if is_running { ", one is in progress" } else { "" };
     let mut text =

@@ -1,5 +1,6 @@
 //! The section of the status about lost key sets and lost writes.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use tandem_metaserver::rebuild::format_key_sets;
@@ -23,10 +24,8 @@ pub fn table(losses: &[SetLoss]) -> String {
             );
         }
     }
-    let mut holders: Vec<ServerId> =
+    let holders: BTreeSet<ServerId> =
         losses.iter().flat_map(|it| it.copies.iter().map(|(server, _)| *server)).collect();
-    holders.sort_unstable();
-    holders.dedup();
     for server in holders {
         let held = sets(&|it| it.copies.iter().any(|(id, _)| *id == server));
         let _ = writeln!(

@@ -2,11 +2,15 @@
 //!
 //! A cell is `-` if the server has no such value, and `unknown` if the value was not reported.
 
+use std::time::Duration;
+
+use tandem_os::clock;
 use tandem_protocol::message::{Overview, ServerActivity};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::Span;
-use tandem_server::status::{ServerSummary, of_server};
+use tandem_server::status::{ServerSummary, of_server, timestamp};
+use time::OffsetDateTime;
 
 use super::columns::{self, Align::Left, Align::Right, Column};
 use super::table::{bytes, space};
@@ -90,8 +94,14 @@ fn detail_cells(server: &ServerSummary) -> [String; DETAILS.len()] {
     ]
 }
 
+/// Formats a past time, followed by its age.
+pub fn time_with_age(at: OffsetDateTime) -> String {
+    let elapsed = Duration::try_from(clock::wall_clock() - at).unwrap_or_default();
+    format!("{} ({} ago)", timestamp(at), age(Span::from(elapsed)))
+}
+
 /// Formats a duration in its two largest units, such as `3d4h` or `59s`.
-pub fn age(span: Span) -> String {
+fn age(span: Span) -> String {
     let seconds = span.as_millis() / 1_000;
     let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
     match seconds {
@@ -155,12 +165,8 @@ mod tests {
                 activity: Some(ServerActivity { version, uptime, requests_per_second: 250_000 }),
             });
             let (address, state) = (Some("meta:4700".to_owned()), MetaserverState::Standby);
-            overview.metaservers.push(MetaserverStatus {
-                id: number,
-                address,
-                state,
-                process: None,
-            });
+            let metaserver = MetaserverStatus { id: number, address, state, process: None };
+            overview.metaservers.push(metaserver);
         }
         let ends = 4_000_000_000;
         let metaserver = CertificateValidity { ends, authority_ends: Some(ends), authorities: 1 };
@@ -206,10 +212,8 @@ mod tests {
             assert!(row.starts_with(&format!("s1 {health} ")) && row.contains(" - - "), "{row}");
             assert_eq!(table(&overview, false).contains("suspected"), health == "suspected");
             let server = &json(&overview)["servers"][0];
-            assert_eq!(
-                (&server["state"], &server["health"]),
-                (&"suspected".into(), &health.into())
-            );
+            assert_eq!(server["state"], "suspected");
+            assert_eq!(server["health"], health);
         }
     }
 

@@ -1,6 +1,5 @@
 //! The section of the status about missing replicas.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use tandem_client::block_on;
@@ -44,45 +43,32 @@ pub fn table_with_servers(shortages: &[ReplicaShortage], servers: &[ServerStatus
     let mut text = String::new();
     for ReplicaShortage { server, sets, next } in shortages {
         let is_up = servers.iter().any(|it| it.id == *server && it.state == ServerState::Up);
-        let (server, count) = (server.0, sets.len());
-        // Writing to a string does not fail.
-        let _ = match next {
-            ShortageAction::Copied => writeln!(
-                text,
-                "server {server}: rebuilding {replicas}",
-                replicas = counted(count, "replica")
-            ),
+        let server = server.0;
+        let replicas = counted(sets.len(), "replica");
+        let key_sets = counted(sets.len(), "key set");
+        let state = match next {
+            ShortageAction::Copied => format!("rebuilding {replicas}"),
             ShortageAction::Replaced { within } => {
                 let left = Duration::from_secs(within.as_millis().div_ceil(1_000));
-                writeln!(
-                    text,
-                    "server {server}: {replicas} missing; other servers take over if server \
-                     {server} does not return within {} (to start now, run `tandem admin replace \
-                     {server}`)",
-                    humantime::format_duration(left),
-                    replicas = counted(count, "replica")
+                format!(
+                    "{replicas} missing; other servers take over if server {server} does not \
+                     return within {} (to start now, run `tandem admin replace {server}`)",
+                    humantime::format_duration(left)
                 )
             }
-            ShortageAction::NoRoom => writeln!(
-                text,
-                "server {server}: {replicas} missing, and no other running server can take over \
-                 (each is full or already a replica); start server {server}, add a server, or \
-                 free space",
-                replicas = counted(count, "replica")
+            ShortageAction::NoRoom => format!(
+                "{replicas} missing, and no other running server can take over (each is full or \
+                 already a replica); start server {server}, add a server, or free space"
             ),
-            ShortageAction::Waited if is_up => writeln!(
-                text,
-                "server {server}: {key_sets} unavailable until another replica returns; this \
-                 server is running, but its disk may lack acknowledged writes",
-                key_sets = counted(count, "key set")
+            ShortageAction::Waited if is_up => format!(
+                "{key_sets} unavailable until another replica returns; this server is running, \
+                 but its disk may lack acknowledged writes"
             ),
-            ShortageAction::Waited => writeln!(
-                text,
-                "server {server}: {key_sets} unavailable until this server or another replica \
-                 returns",
-                key_sets = counted(count, "key set")
-            ),
+            ShortageAction::Waited => {
+                format!("{key_sets} unavailable until this server or another replica returns")
+            }
         };
+        text += &format!("server {server}: {state}\n");
     }
     if text.is_empty() { text } else { format!("\n{text}") }
 }

@@ -56,13 +56,9 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
     if lost > 0 {
-        let failovers = overview.lost_writes.len();
-        let _ = writeln!(
-            text,
-            "primary-only acknowledgement: at least {acknowledged_writes} lost in {failovers}",
-            acknowledged_writes = counted(lost, "acknowledged write"),
-            failovers = counted(failovers, "failover")
-        );
+        let writes = counted(lost, "acknowledged write");
+        let failovers = counted(overview.lost_writes.len(), "failover");
+        text += &format!("primary-only acknowledgement: at least {writes} lost in {failovers}\n");
     }
     overview.process_exits.iter().for_each(|it| exit_line(&mut text, it));
     text.push_str(&shortages::table_with_servers(&overview.shortages, &status.servers));
@@ -158,12 +154,11 @@ fn timeout_lines(text: &mut String, timeouts: &[(ServerId, Span)]) {
 /// Why a server that the metaserver spawns is not running.
 fn exit_line(text: &mut String, it: &ProcessExit) {
     let ProcessExit { server, status, words: last_line, log, .. } = it;
-    // Writing to a string does not fail.
-    let _ =
-        write!(text, "\nserver {}: its last process exited ({status}); its log {log}", server.0);
-    text.push_str(if last_line.is_empty() { " gives no reason\n" } else { " ends with\n  " });
-    if !last_line.is_empty() {
-        let _ = writeln!(text, "{last_line}");
+    *text += &format!("\nserver {}: its last process exited ({status}); its log {log}", server.0);
+    if last_line.is_empty() {
+        *text += " gives no reason\n";
+    } else {
+        *text += &format!(" ends with\n  {last_line}\n");
     }
 }
 
@@ -223,17 +218,15 @@ fn set_line(text: &mut String, it: &SetStatus) {
 }
 
 fn recovery_line(text: &mut String, it: &Recovery) {
-    let took = it.took_ms.map(|ms| ms.map_or("-".to_owned(), |ms| format!("{ms} ms")));
+    let [invalidate, primary, secondary, resume] =
+        it.took_ms.map(|ms| ms.map_or("-".to_owned(), |ms| format!("{ms} ms")));
     let _ = writeln!(
         text,
-        "{:<8}  {:<6}  {:>4}  {:<14}  {:>10}  {:>12}  {:>14}  {:>6}",
+        "{:<8}  {:<6}  {:>4}  {:<14}  {invalidate:>10}  {primary:>12}  {secondary:>14}  \
+         {resume:>6}",
         it.id.to_string(),
         it.failed.to_string(),
         it.primary_of.len() + it.secondary_of.len(),
-        step(it.step),
-        took[0],
-        took[1],
-        took[2],
-        took[3]
+        step(it.step)
     );
 }

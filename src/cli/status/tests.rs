@@ -2,8 +2,8 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    ElasticReport, MetaserverSpace, Overview, ProcessExit, ReplicaShortage, SetLoss,
-    ShortageAction, UnknownSection,
+    MetaserverSpace, Overview, ProcessExit, ReplicaShortage, SetLoss, ShortageAction,
+    UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
@@ -92,7 +92,7 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     });
     let full = SpaceUsage { level: SpaceLevel::Hard, of: Resource::Disk, used: 96, capacity: 100 };
     let directory = "/state/meta".to_owned();
-    let own = Some(MetaserverSpace { space: full, directory, waits: true });
+    let metaserver_space = Some(MetaserverSpace { space: full, directory, waits: true });
     let spaces = vec![(ServerId(3), full)];
     let gone = Some(LostOps { after: Op(70), through: Op(90) });
     let (set, lost, committed) = (KeySet(1), false, Op(0));
@@ -107,8 +107,7 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         ShortageAction::Waited,
     ];
     let shortages = shortages.map(away).to_vec();
-    let certificates = None;
-    let endings = vec![ProcessExit {
+    let process_exits = vec![ProcessExit {
         server: ServerId(3),
         process: 77,
         status: "exit status: 3".to_owned(),
@@ -120,13 +119,11 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     let overview = Overview {
         status,
         spaces,
-        metaserver_space: own,
-        certificates,
+        metaserver_space,
         losses,
         shortages,
-        process_exits: endings,
+        process_exits,
         failure_timeouts,
-        elastic: ElasticReport::default(),
         ..Overview::default()
     };
     let table = table(&overview, true);
@@ -146,11 +143,10 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         "2 key sets unavailable until",
         "(exit status: 3); its log state/server-3/server.log ends with\n  the address is",
         "server 2: heartbeats are sometimes late; failure timeout raised to 1200 ms",
-        "under-replicated",
     ] {
-        let expected = part != "under-replicated";
-        assert_eq!(table.contains(part), expected, "{part} in\n{table}");
+        assert!(table.contains(part), "{part} in\n{table}");
     }
+    assert!(!table.contains("under-replicated"), "{table}");
     let json = json(&overview);
     assert_eq!(json["servers"][0]["space"]["level"], "hard");
     assert_eq!(json["servers"][0]["suspected_after_ms"], 250);

@@ -77,9 +77,6 @@ impl MetaServer {
     fn on_message(&mut self, now: Time, link: LinkId, message: ToMeta) -> bool {
         match message {
             ToMeta::Register(registration) => self.on_register(now, link, registration),
-            ToMeta::RegisterWithDisk { registration, disk, logs } => {
-                self.on_enroll(now, link, PendingRegistration::from_logs(registration, disk, logs))
-            }
             ToMeta::RegisterWithSets { registration, disk, sets } => {
                 self.on_enroll(now, link, PendingRegistration::new(registration, disk, sets))
             }
@@ -241,7 +238,6 @@ impl MetaServer {
 
             // `on_message` handles these.
             ToMeta::Register(_)
-            | ToMeta::RegisterWithDisk { .. }
             | ToMeta::RegisterWithSets { .. }
             | ToMeta::RegisterAfterLoss { .. }
             | ToMeta::Clock { .. }
@@ -251,6 +247,8 @@ impl MetaServer {
             | ToMeta::EvictedKeys(_)
             | ToMeta::Integrity(_)
             | ToMeta::StateReport(_) => false,
+            // Only servers before version 0.2.0 send this, and the handshake refuses them.
+            ToMeta::RegisterWithDisk { .. } => false,
             // These belong to a stop that an earlier metaserver process started.
             ToMeta::Quiesced | ToMeta::Halted => false,
             // The driver handles these.

@@ -264,7 +264,7 @@ impl FailureDetector {
     }
 
     /// How long to wait for a report that `member` sends when it connects to a restarted
-    /// metaserver. A responsive server that has not sent the report runs an older version.
+    /// metaserver. A responsive server has connected already, so it gets no extra time.
     pub(crate) fn first_report_deadline(&self, ledger: &Ledger, member: Member) -> Time {
         let wait =
             if self.is_responsive(ledger, member) { Span::ZERO } else { IDLE_RECONNECT_WAIT };

@@ -1,8 +1,7 @@
 //! Space usage: how full each server is, and how large each key set is (rules 16 and 51).
 //!
 //! Nothing here is durable, because servers repeat their reports on every new link. A key set has
-//! no size while its members run an older version or are still counting. Placement then uses an
-//! estimate.
+//! no size while its members are still counting. Placement then uses an estimate.
 
 use std::collections::BTreeMap;
 

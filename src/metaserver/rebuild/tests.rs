@@ -14,6 +14,9 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const SET: KeySet = KeySet(0);
 
+/// By server.
+type Reports = BTreeMap<u16, WorkerStateReport>;
+
 fn member(server: u16) -> Member {
     Member { server: ServerId(server), incarnation: Incarnation(10 + u64::from(server)) }
 }
@@ -58,7 +61,7 @@ fn state_report(server: u16, known: Configuration) -> WorkerStateReport {
 }
 
 /// Servers 1 and 2 hold the key set in epoch 5; server 3 holds nothing.
-fn healthy_reports() -> BTreeMap<u16, WorkerStateReport> {
+fn healthy_reports() -> Reports {
     let known = || configuration(5, 1, &[2]);
     let mut reports: BTreeMap<_, _> = (1..=3).map(|it| (it, state_report(it, known()))).collect();
     let spare = reports.get_mut(&3).expect("it exists");
@@ -67,8 +70,15 @@ fn healthy_reports() -> BTreeMap<u16, WorkerStateReport> {
     reports
 }
 
-fn with_reports(reports: BTreeMap<u16, WorkerStateReport>) -> RebuildRound {
-    let mut rebuild = RebuildRound::new(RebuildSettings {
+/// The healthy reports, with a change to that of `server`.
+fn edited_reports(server: u16, edit: impl FnOnce(&mut WorkerStateReport)) -> Reports {
+    let mut reports = healthy_reports();
+    edit(reports.get_mut(&server).expect("it exists"));
+    reports
+}
+
+fn with_reports(reports: Reports) -> RebuildRound {
+    let rebuild = RebuildRound::new(RebuildSettings {
         servers: (1..=3).map(ServerId).collect(),
         key_sets: 1,
         copies: 2,
@@ -76,18 +86,25 @@ fn with_reports(reports: BTreeMap<u16, WorkerStateReport>) -> RebuildRound {
         without: Vec::new(),
         unix_ms: 0,
     });
-    for (server, state_report) in reports {
-        rebuild
-            .on_state_report(member(server), WorkerId(0), state_report)
-            .expect("the report is valid");
+    report_to(rebuild, 1, reports)
+}
+
+fn report_to(mut rebuild: RebuildRound, round: u64, reports: Reports) -> RebuildRound {
+    for (server, report) in reports {
+        let report = WorkerStateReport { round, ..report };
+        rebuild.on_state_report(member(server), WorkerId(0), report).expect("the report is valid");
     }
     rebuild
 }
 
-fn evaluate(
-    reports: BTreeMap<u16, WorkerStateReport>,
-) -> Result<RebuiltState, Vec<RebuildBlocker>> {
+fn evaluate(reports: Reports) -> Result<RebuiltState, Vec<RebuildBlocker>> {
     with_reports(reports).evaluate()
+}
+
+/// Asserts that `blocker` is the only reason why a rebuild from `reports` fails.
+#[track_caller]
+fn assert_blocked(reports: Reports, blocker: RebuildBlocker) {
+    assert_eq!(evaluate(reports), Err(vec![blocker]));
 }
 
 fn set_row(rebuilt: &RebuiltState) -> &SetRow {
@@ -177,30 +194,22 @@ fn a_missing_server_blocks_the_rebuild() {
     let mut reports = healthy_reports();
     reports.remove(&2);
     let gap = RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] };
-    assert_eq!(evaluate(reports), Err(vec![gap.clone()]));
+    assert_blocked(reports, gap.clone());
     assert!(gap.is_transient() && gap.to_string().contains("server 2 did not respond"), "{gap}");
     // The same applies if it holds nothing: it may be the only one that knows a later
     // configuration.
     let mut reports = healthy_reports();
     reports.remove(&3);
-    assert_eq!(
-        evaluate(reports),
-        Err(vec![RebuildBlocker::Silent { server: ServerId(3), sets: Vec::new() }])
-    );
+    assert_blocked(reports, RebuildBlocker::Silent { server: ServerId(3), sets: Vec::new() });
     // The same applies if one of its two workers did not respond.
-    let mut reports = healthy_reports();
     let second = ([127, 0, 0, 1], 8_000).into();
-    reports.get_mut(&2).expect("it exists").servers[1].workers.push(second);
-    assert_eq!(
-        evaluate(reports),
-        Err(vec![RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] }])
-    );
+    let reports = edited_reports(2, |it| it.servers[1].workers.push(second));
+    assert_blocked(reports, RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] });
 }
 
 #[test]
 fn an_unlisted_member_of_the_newest_configuration_is_required() {
-    let mut reports = healthy_reports();
-    reports.get_mut(&1).expect("it exists").sets[0] = set_entry(Some(configuration(6, 1, &[4])));
+    let reports = edited_reports(1, |it| it.sets[0] = set_entry(Some(configuration(6, 1, &[4]))));
     let rebuild = with_reports(reports);
     assert_eq!(rebuild.expected(), (1..=4).map(ServerId).collect::<Vec<_>>());
     assert_eq!(rebuild.silent(), [ServerId(4)]);
@@ -210,12 +219,8 @@ fn an_unlisted_member_of_the_newest_configuration_is_required() {
 
 #[test]
 fn a_member_without_its_data_does_not_count() {
-    let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it exists").replicas[0].is_complete = false;
-    assert_eq!(
-        evaluate(reports),
-        Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
-    );
+    let reports = edited_reports(2, |it| it.replicas[0].is_complete = false);
+    assert_blocked(reports, RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] });
     // A new process that reports no disk does not count either.
     let after = |gone: u16| {
         let mut rebuild = with_reports(healthy_reports());
@@ -359,30 +364,21 @@ fn a_different_or_dead_incarnation_does_not_count() {
     rebuild.on_state_report(later, WorkerId(0), second).expect("the report is valid");
     let gap = RebuildBlocker::Replaced { member: member(2), by: later, sets: vec![SET] };
     assert_eq!(rebuild.evaluate(), Err(vec![gap]));
-    let mut reports = healthy_reports();
-    reports.get_mut(&3).expect("it exists").dead.push(member(2));
-    assert_eq!(
-        evaluate(reports),
-        Err(vec![RebuildBlocker::DeclaredDead { member: member(2), sets: vec![SET] }])
-    );
+    let reports = edited_reports(3, |it| it.dead.push(member(2)));
+    assert_blocked(reports, RebuildBlocker::DeclaredDead { member: member(2), sets: vec![SET] });
 }
 
 #[test]
 fn a_proposed_learner_counts_as_a_member() {
-    let proposing = || {
-        let mut reports = healthy_reports();
-        reports.get_mut(&1).expect("it exists").replicas[0].proposed = Some(member(4));
-        reports
-    };
+    let proposing = || edited_reports(1, |it| it.replicas[0].proposed = Some(member(4)));
     let gap = RebuildBlocker::Silent { server: ServerId(4), sets: vec![SET] };
-    assert_eq!(evaluate(proposing()), Err(vec![gap]));
+    assert_blocked(proposing(), gap);
     let mut reports = proposing();
     reports.insert(4, state_report(4, configuration(5, 1, &[2])));
     let rebuilt = evaluate(reports).expect("the learner has reported");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     // Only the primary of the newest configuration proposes.
-    let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it exists").replicas[0].proposed = Some(member(4));
+    let reports = edited_reports(2, |it| it.replicas[0].proposed = Some(member(4)));
     assert!(evaluate(reports).is_ok());
 }
 
@@ -396,19 +392,15 @@ fn the_newest_configuration_counts_even_from_a_non_member() {
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(9 + JUMP, 2, &[])));
     assert_eq!(set_row(&rebuilt).target, [ServerId(2)]);
     reports.get_mut(&2).expect("it exists").replicas[0].is_complete = false;
-    assert_eq!(
-        evaluate(reports),
-        Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
-    );
+    assert_blocked(reports, RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] });
 }
 
 #[test]
 fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     let other = ClusterId([8; 16]);
-    let mut reports = healthy_reports();
-    reports.get_mut(&3).expect("it exists").cluster = other;
+    let reports = edited_reports(3, |it| it.cluster = other);
     let both = vec![(CLUSTER, vec![ServerId(1), ServerId(2)]), (other, vec![ServerId(3)])];
-    assert_eq!(evaluate(reports), Err(vec![RebuildBlocker::Clusters { clusters: both }]));
+    assert_blocked(reports, RebuildBlocker::Clusters { clusters: both });
     let mut rebuild = with_reports(healthy_reports());
     let mut foreign = newcomer(3);
     foreign.registration.cluster = Some(other);
@@ -416,9 +408,8 @@ fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     rebuild.on_disconnected(member(3), WorkerId(0));
     let gaps = rebuild.evaluate().expect_err("two clusters");
     assert!(matches!(gaps[..], [RebuildBlocker::Clusters { .. }]), "{gaps:?}");
-    let mut reports = healthy_reports();
     let more = SetEntry { set: KeySet(1), ..set_entry(None) };
-    reports.get_mut(&3).expect("it exists").sets.push(more);
+    let reports = edited_reports(3, |it| it.sets.push(more));
     let gaps = evaluate(reports).expect_err("they differ");
     assert!(matches!(gaps[..], [RebuildBlocker::KeySets { .. }]), "{gaps:?}");
     let copies = |it: u16| {
@@ -435,7 +426,7 @@ fn uninitialized_and_unknown_key_sets_are_not_invented() {
     let mut reports = healthy_reports();
     reports.values_mut().for_each(|it| it.sets[0] = set_entry(None));
     let nothing = RebuildBlocker::Nothing { silent: Vec::new(), restarted_empty: Vec::new() };
-    assert_eq!(evaluate(reports), Err(vec![nothing]));
+    assert_blocked(reports, nothing);
     // If all servers have restarted and report nothing, their disks may still hold everything.
     let rebuild = started((1..=3).map(newcomer).collect());
     let gaps = rebuild.evaluate().expect_err("no server has a standing");
@@ -445,7 +436,7 @@ fn uninitialized_and_unknown_key_sets_are_not_invented() {
     let mut reports = healthy_reports();
     let unknown = SetEntry { set: KeySet(1), ..set_entry(None) };
     reports.values_mut().for_each(|it| it.sets.push(unknown.clone()));
-    assert_eq!(evaluate(reports), Err(vec![RebuildBlocker::Unknown { sets: vec![KeySet(1)] }]));
+    assert_blocked(reports, RebuildBlocker::Unknown { sets: vec![KeySet(1)] });
 }
 
 #[test]
@@ -490,19 +481,9 @@ fn disconnects_and_changed_reports_require_another_round() {
     let (me, old) = (member(1), state_report(1, configuration(5, 1, &[2])));
     again.on_state_report(me, WorkerId(0), old).expect("an answer of the first round");
     assert_eq!(again.silent().len(), 3);
-    let said = |reports: BTreeMap<u16, WorkerStateReport>| {
-        let mut again = first.again();
-        for (server, state_report) in reports {
-            let state_report = WorkerStateReport { round: 2, ..state_report };
-            again
-                .on_state_report(member(server), WorkerId(0), state_report)
-                .expect("the report is valid");
-        }
-        again
-    };
+    let said = |reports| report_to(first.again(), 2, reports);
     assert!(said(healthy_reports()).repeats(&first));
-    let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it exists").sets[0] = set_entry(Some(configuration(6, 2, &[])));
+    let reports = edited_reports(2, |it| it.sets[0] = set_entry(Some(configuration(6, 2, &[]))));
     assert!(!said(reports).repeats(&first));
     let mut gone = said(healthy_reports());
     gone.on_disconnected(member(2), WorkerId(0));

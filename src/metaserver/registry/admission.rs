@@ -20,8 +20,8 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    DiskIdentity, LogEnd, Registration, RegistrationDelayReason, RegistrationRefusal,
-    StoredKeySetReport, ToServer,
+    DiskIdentity, Registration, RegistrationDelayReason, RegistrationRefusal, StoredKeySetReport,
+    ToServer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{DiskRow, ServerRow};
@@ -40,7 +40,7 @@ use crate::state::{Ledger, Outbox};
 pub(crate) struct PendingRegistration {
     pub(crate) registration: Registration,
     pub(crate) disk: DiskIdentity,
-    /// The key sets on the disk. Older versions report them without configurations.
+    /// The key sets on the disk.
     pub(crate) sets: Vec<StoredKeySetReport>,
     /// The key sets of which the disk may lack acknowledged writes (rule 75).
     pub(crate) lost: BTreeSet<KeySet>,
@@ -61,17 +61,6 @@ impl PendingRegistration {
             lost: BTreeSet::new(),
             reported_delay: None,
         }
-    }
-
-    /// The registration of an older version, which reports only the ends of its logs.
-    pub(crate) fn from_logs(
-        registration: Registration,
-        disk: DiskIdentity,
-        logs: Vec<LogEnd>,
-    ) -> PendingRegistration {
-        let stored =
-            |end: LogEnd| StoredKeySetReport { set: end.set, configuration: None, end: Some(end) };
-        PendingRegistration::new(registration, disk, logs.into_iter().map(stored).collect())
     }
 
     /// Whether the process reports the configurations on its disk.

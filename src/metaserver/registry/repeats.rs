@@ -20,7 +20,7 @@ use crate::state::{Ledger, Outbox};
 /// The processes that may register again.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct RegisteringProcesses {
-    /// The process at each link. Older versions report no nonce.
+    /// The process at each link. Version 0.2.0 reports no nonce.
     nonces: BTreeMap<LinkId, ProcessNonce>,
     /// The latest incarnation of a server and its process, until the first heartbeat.
     unconfirmed: BTreeMap<ServerId, (Member, ProcessNonce)>,

@@ -1,19 +1,15 @@
 //! Goal: a learner deletes a copy that will not be completed, once its primary has confirmed that.
 //! Method: server 3 reports a learner of the only key set, and the test answers for the primary.
 
-use tandem_protocol::message::{
-    ClusterRequest, ReplicaActivity, ReplicaHeartbeat, ToMeta, ToServer,
-};
-use tandem_protocol::space::{SpaceLevel, SpaceUsage};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{CopyRunId, Epoch, KeySet, Op, ServerId};
+use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat};
+use tandem_protocol::types::CopyRunId;
 
-use super::cluster::{MetaHarness, settings};
+use super::*;
 
 const SET: KeySet = KeySet(0);
 
 /// A cluster in which server 1 copies the key set to server 3, and never finishes.
-fn copying(request: ClusterRequest) -> MetaHarness {
+pub(super) fn copying(request: ClusterRequest) -> MetaHarness {
     let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
     cluster.fake(1).obeys = false;
     cluster.ask(request);
@@ -21,10 +17,6 @@ fn copying(request: ClusterRequest) -> MetaHarness {
         it.sent.iter().any(|(_, message)| matches!(message, ToServer::Copy { .. }))
     });
     cluster
-}
-
-fn drain(server: u16, drained: bool) -> ClusterRequest {
-    ClusterRequest::Drain { server: ServerId(server), drained }
 }
 
 fn until_cancelled(cluster: &mut MetaHarness) {

@@ -2,13 +2,8 @@
 //! Method: read the overview after each step of a drain, a metaserver restart, a handover whose new
 //! primary never opens, and a failure.
 
-use tandem_protocol::message::ClusterRequest;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
-use tandem_protocol::view::SetState;
-
-use super::cluster::{MetaHarness, settings};
-use super::targets::{is_settled, kill, share};
+use super::targets::{is_settled, share};
+use super::*;
 
 /// The key sets that the overview shows as unavailable.
 fn unavailable(cluster: &MetaHarness) -> Vec<KeySet> {
@@ -22,7 +17,7 @@ fn unavailable(cluster: &MetaHarness) -> Vec<KeySet> {
 #[test]
 fn a_drain_and_a_metaserver_restart_are_no_outage() {
     let mut cluster = MetaHarness::initialized(settings(3, 12, 2));
-    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
+    cluster.ask(drain(3, true));
     let mut paused = 0;
     for step in 0..200 {
         if step == 100 {
@@ -51,7 +46,7 @@ fn a_stuck_handover_is_an_outage() {
 #[test]
 fn a_failure_is_an_outage_at_once() {
     let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     assert_eq!(unavailable(&cluster), [KeySet(0)]);
 }
 

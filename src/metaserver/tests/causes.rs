@@ -2,14 +2,10 @@
 //! versions.
 //! Method: fake servers stop, crash or move replicas; the rows are edited to match other versions.
 
-use tandem_protocol::message::{CausesReport, ClusterAnswer, ClusterRequest, ToMeta};
-use tandem_protocol::records::{MetaRecord, PlannedCause};
-use tandem_protocol::status::ServerState;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::message::CausesReport;
+use tandem_protocol::records::PlannedCause;
 
-use super::cluster::{MetaHarness, settings};
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 
 fn report(cluster: &mut MetaHarness) -> CausesReport {
     match cluster.ask(ClusterRequest::Overview) {
@@ -26,8 +22,7 @@ fn failures(cluster: &mut MetaHarness) -> (u64, usize) {
 fn settle(cluster: &mut MetaHarness) {
     cluster.run(Span::from_millis(3_000));
     cluster.until("the work is done", |it| {
-        report(it).planned.iter().all(|it| it.is_done)
-            && it.status().sets.iter().all(|it| it.redundant)
+        report(it).planned.iter().all(|it| it.is_done) && it.is_redundant()
     });
 }
 
@@ -49,10 +44,9 @@ fn restart_gracefully(cluster: &mut MetaHarness, server: u16) {
 #[test]
 fn each_kind_of_move_has_its_cause() {
     let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
-    let drain = |drained| ClusterRequest::Drain { server: ServerId(3), drained };
     let steps = [
-        (drain(true), PlannedCause::Drain),
-        (drain(false), PlannedCause::Rebalance),
+        (drain(3, true), PlannedCause::Drain),
+        (drain(3, false), PlannedCause::Rebalance),
         (ClusterRequest::SetCopies { copies: 3 }, PlannedCause::AddReplicas),
     ];
     for (request, cause) in steps {
@@ -125,7 +119,7 @@ fn recoveries_of_an_earlier_version_are_accounted_for() {
     restart_gracefully(&mut cluster, 1);
     // An earlier version takes over, handles a drain and a crash, and leaves the row as it was.
     let stale = cluster.disk.iter().rfind(|it| is_causes(it)).cloned();
-    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
+    cluster.ask(drain(3, true));
     settle(&mut cluster);
     cluster.start(ServerId(2));
     settle(&mut cluster);

@@ -2,13 +2,10 @@
 //! metaserver or any server kept running (rule 30).
 //! Method: two durable fake servers, whose clock is far from the metaserver's wall clock.
 
-use tandem_protocol::message::{ToMeta, ToServer};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Expiry, Incarnation, WorkerId};
+use tandem_protocol::types::Expiry;
 
-use super::cluster::MetaHarness;
-use super::disks::{HERE, enroll, is_registered, pair};
-use crate::effect::MetaInput;
+use super::disks::{is_registered, pair, restart};
+use super::*;
 
 const ORIGIN: Incarnation = Incarnation(1);
 
@@ -18,11 +15,6 @@ fn true_time(cluster: &MetaHarness) -> Expiry {
 
 fn report(cluster: &mut MetaHarness, server: u16) {
     cluster.send(server, ToMeta::Clock { now: true_time(cluster), origin: ORIGIN });
-}
-
-fn restart(cluster: &mut MetaHarness, server: u16) {
-    let before = cluster.member(server);
-    enroll(cluster, server, Some(before), (HERE, 5), 0);
 }
 
 /// The last reading that `server` was sent, ahead of `Registered` if that was sent too.
@@ -55,9 +47,7 @@ fn a_restarted_metaserver_waits_for_a_survivor_that_reconnects_late() {
     restart(&mut cluster, 2);
     cluster.run(Span::from_millis(2_000));
     assert!(!is_registered(&cluster, 2));
-    let (link, member) = (cluster.new_link(), cluster.member(1));
-    cluster.fake(1).link = link;
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    cluster.reconnect(1);
     report(&mut cluster, 1);
     assert!(is_registered(&cluster, 2));
     assert_eq!(relayed(&mut cluster, 2), Some(true_time(&cluster)));
@@ -65,7 +55,7 @@ fn a_restarted_metaserver_waits_for_a_survivor_that_reconnects_late() {
 
 #[test]
 fn the_wait_ends_without_a_report() {
-    // Server 1 runs an older version, or is down.
+    // Server 1 sends no report, or is down.
     for (is_up, wait_ms) in [(true, 650), (false, 2_650)] {
         let mut cluster = pair();
         cluster.fake(1).up = is_up;

@@ -2,18 +2,9 @@
 //! exited, or lists those that have not.
 //! Method: servers keep sending their usual messages during the stop, and exit at different times.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ReconfigurationId, ReconfigurationKind,
-    Registration, StopPhase, StopReport, StopState, ToMeta, ToServer,
-};
-use tandem_protocol::records::MetaRecord;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{Incarnation, KeySet, LinkId, Member, ServerId, WorkerId};
+use tandem_protocol::message::{ReconfigurationId, StopPhase, StopReport, StopState};
 
-use super::cluster::{MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 
 const STOP: ClusterRequest = ClusterRequest::StopCluster { accept_loss: false };
 
@@ -41,9 +32,7 @@ fn was_sent(cluster: &MetaHarness, server: u16, message: &ToServer) -> bool {
 /// The server announces its exit, and exits.
 fn end(cluster: &mut MetaHarness, server: u16) {
     cluster.send(server, ToMeta::Halted);
-    let link = cluster.fake(server).link;
-    cluster.fake(server).up = false;
-    cluster.input(MetaInput::ServerDown { link });
+    cluster.disconnect(server);
 }
 
 /// Asserts that no key set row was persisted after the first `before` records.
@@ -134,9 +123,7 @@ fn a_server_that_does_not_exit_is_reported() {
 #[test]
 fn a_disconnected_server_is_awaited_and_then_reported() {
     let mut cluster = MetaHarness::initialized(durable(3));
-    let gone = cluster.fake(3).link;
-    cluster.fake(3).up = false;
-    cluster.input(MetaInput::ServerDown { link: gone });
+    cluster.disconnect(3);
     cluster.run(Span::from_millis(1_000));
     begin(&mut cluster);
     assert_eq!(state(&mut cluster, 3), StopState::Unreached);
@@ -146,9 +133,7 @@ fn a_disconnected_server_is_awaited_and_then_reported() {
     }
     // A server whose link broke reconnects, receives the exit command, and exits.
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
-    let (link, member) = (cluster.new_link(), cluster.member(3));
-    cluster.fake(3).link = link;
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let link = cluster.reconnect(3);
     assert!(was_sent(&cluster, 3, &ToServer::Halt));
     cluster.input(MetaInput::ServerDown { link });
     cluster.run(Span::from_millis(3_000));
@@ -185,10 +170,8 @@ fn spawned_servers_are_awaited_until_they_exit_and_are_not_restarted() {
 fn a_server_that_starts_during_a_stop_is_stopped_and_not_registered() {
     let mut cluster = MetaHarness::initialized(durable(2));
     begin(&mut cluster);
-    let (link, server) = (cluster.new_link(), ServerId(2));
-    let member = Member { server, incarnation: Incarnation(0) };
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-    let registration = cluster.registration(server, 777);
+    let link = cluster.connect(Member::unregistered(ServerId(2)));
+    let registration = cluster.registration(ServerId(2), 777);
     cluster.input(MetaInput::FromServer { link, message: ToMeta::Register(registration) });
     let to_it: Vec<_> = cluster.sent.iter().filter(|(to, _)| *to == link).collect();
     assert_eq!(to_it, [&(link, ToServer::Quiesce)]);

@@ -2,46 +2,26 @@
 //! requests of an older recovery are refused.
 //! Method: servers die and restart once or twice, or ignore commands.
 
-use tandem_protocol::message::{
-    ClusterRequest, ReconfigurationKind, ReconfigurationRefusal, ToServer,
-};
-use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, Member, ServerId};
-
-use super::cluster::{MetaHarness, settings};
-
-fn all_replicated(cluster: &mut MetaHarness) -> bool {
-    cluster.status().sets.iter().all(|set| set.redundant)
-}
+use super::*;
 
 fn all_done(cluster: &mut MetaHarness) -> bool {
     cluster.status().recoveries.iter().all(|it| it.step == RecoveryStep::Done)
 }
 
-fn kill(cluster: &mut MetaHarness, server: u16) -> Member {
-    let member = cluster.member(server);
-    cluster.fake(server).up = false;
-    cluster.ask(ClusterRequest::FenceAlive { member });
-    member
-}
-
 #[test]
 fn a_stale_recovery_is_refused() {
     let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(200));
     let stale = cluster.recovery().id;
     cluster.start(ServerId(1));
-    cluster.until("whole again", all_replicated);
+    cluster.until("whole again", MetaHarness::is_redundant);
     cluster.until("the recovery is over", all_done);
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(200));
     let current = cluster.recovery().id;
     assert_ne!(stale, current);
-    for server in 2..=3 {
-        cluster.fake(server).obeys = false;
-    }
+    set_obeys(&mut cluster, 2..=3, false);
     cluster.start(ServerId(1));
     let learner = cluster.member(1);
     let kind = ReconfigurationKind::Add { learner, recovery: stale };
@@ -56,12 +36,10 @@ fn a_stale_recovery_is_refused() {
 #[test]
 fn a_second_failure_of_the_same_server_in_its_recovery() {
     let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(200));
     // Its key sets are copied one at a time. It dies after it has rejoined some of them.
-    for server in 2..=3 {
-        cluster.fake(server).obeys = false;
-    }
+    set_obeys(&mut cluster, 2..=3, false);
     cluster.start(ServerId(1));
     let recovery = cluster.recovery();
     let learner = cluster.member(1);
@@ -70,10 +48,8 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
     cluster.start(ServerId(1));
     cluster.run(Span::from_millis(500));
     assert!(!cluster.configuration(0).contains(learner));
-    for server in 2..=3 {
-        cluster.fake(server).obeys = true;
-    }
-    cluster.until("whole again", all_replicated);
+    set_obeys(&mut cluster, 2..=3, true);
+    cluster.until("whole again", MetaHarness::is_redundant);
     cluster.until("all recoveries are over", all_done);
     assert_eq!(cluster.status().recoveries.len(), 2);
     assert_eq!(cluster.configuration(0).primary, cluster.member(1));
@@ -82,7 +58,7 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
 #[test]
 fn copies_to_one_learner_are_bounded() {
     let mut cluster = MetaHarness::initialized(settings(2, 200, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(500));
     cluster.fake(2).obeys = false;
     cluster.start(ServerId(1));
@@ -103,7 +79,7 @@ fn copies_to_one_learner_are_bounded() {
 #[test]
 fn handovers_wait_for_the_copies_and_are_bounded() {
     let mut cluster = MetaHarness::initialized(settings(2, 200, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(500));
     cluster.start(ServerId(1));
     let mut most = 0;

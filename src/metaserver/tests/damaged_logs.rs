@@ -2,15 +2,9 @@
 //! that keeps crashing waits for its primary roles (rule 9).
 //! Method: two durable servers crash, and register with intact or damaged disks.
 
-use tandem_protocol::message::{DiskIdentity, Registration, ToMeta};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{DiskGeneration, KeySet, Member};
-use tandem_protocol::view::SetState;
-
-use super::cluster::{MetaHarness, settings};
-use super::disks::{HERE, enroll};
-use crate::effect::MetaInput;
-use crate::{CRASH_BACKOFF, MetaOptions};
+use super::disks::{HERE, durable_cluster, restart};
+use super::*;
+use crate::CRASH_BACKOFF;
 
 /// Longer than every timeout of a failover.
 const LONG: Span = Span::from_millis(20_000);
@@ -24,11 +18,6 @@ fn restart_after_loss(cluster: &mut MetaHarness, member: Member) {
     cluster.start_with(member.server, 77, message);
 }
 
-fn restart(cluster: &mut MetaHarness, id: u16) {
-    let before = cluster.member(id);
-    enroll(cluster, id, Some(before), (HERE, 5), 0);
-}
-
 fn crash(cluster: &mut MetaHarness, member: Member) {
     let (server, process) = (member.server, cluster.process(member.server.0));
     cluster.fake(server.0).up = false;
@@ -37,14 +26,9 @@ fn crash(cluster: &mut MetaHarness, member: Member) {
 
 /// Two durable servers whose exits the metaserver sees.
 fn spawned_pair(key_sets: u16, copies: u16) -> MetaHarness {
-    let mut options = MetaOptions { durable: true, ..settings(2, key_sets, copies) };
-    options.crash_backoff = CRASH_BACKOFF;
+    let mut options = MetaOptions { crash_backoff: CRASH_BACKOFF, ..settings(2, key_sets, copies) };
     options.servers.iter_mut().for_each(|it| it.1 = true);
-    let mut cluster = MetaHarness::empty(options);
-    enroll(&mut cluster, 1, None, (HERE, 1), 0);
-    enroll(&mut cluster, 2, None, (HERE, 1), 0);
-    cluster.until("the key sets are open", |it| it.status().sets.iter().all(|set| set.open));
-    cluster
+    durable_cluster(options)
 }
 
 #[test]

@@ -2,18 +2,10 @@
 //! predecessor may run elsewhere (rules 10 and 11).
 //! Method: two durable servers register with disks that are older or in other locations.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, DiskIdentity, LogEnd, Registration,
-    RegistrationDelayReason, StoredKeySetReport, ToMeta, ToServer,
-};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{
-    DiskGeneration, Epoch, Incarnation, KeySet, Member, Op, ServerId, StateDirectoryId, WorkerId,
-};
+use tandem_protocol::message::{RegistrationDelayReason, StoredKeySetReport};
+use tandem_protocol::types::StateDirectoryId;
 
-use super::cluster::{CLUSTER, MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 use crate::rebuild::JUMP;
 
 pub(super) const HERE: StateDirectoryId = StateDirectoryId([1; 16]);
@@ -32,17 +24,31 @@ pub(super) fn enroll(
     let mut registration = cluster.registration(server, process);
     registration.inherits = inherits.map(|it| it.incarnation);
     let disk = DiskIdentity { directory_id: disk.0, generation: DiskGeneration(disk.1) };
-    let logs = vec![LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(op) }];
+    let end = Some(LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(op) });
+    let sets = vec![StoredKeySetReport { set: KeySet(0), configuration: None, end }];
     cluster.sent.clear();
-    cluster.start_with(server, process, ToMeta::RegisterWithDisk { registration, disk, logs });
+    cluster.start_with(server, process, ToMeta::RegisterWithSets { registration, disk, sets });
+}
+
+/// Restarts server `id` in place, with its data at generation 5.
+pub(super) fn restart(cluster: &mut MetaHarness, id: u16) {
+    let before = cluster.member(id);
+    enroll(cluster, id, Some(before), (HERE, 5), 0);
+}
+
+/// A cluster of durable servers with new disks, whose key sets are open.
+pub(super) fn durable_cluster(options: MetaOptions) -> MetaHarness {
+    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..options });
+    for (server, _) in cluster.settings.servers.clone() {
+        enroll(&mut cluster, server.0, None, (HERE, 1), 0);
+    }
+    cluster.until_open();
+    cluster
 }
 
 /// Two durable servers that both hold the only key set. Their disks have generation 5.
 pub(super) fn pair() -> MetaHarness {
-    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(2, 1, 2) });
-    enroll(&mut cluster, 1, None, (HERE, 1), 0);
-    enroll(&mut cluster, 2, None, (HERE, 1), 0);
-    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    let mut cluster = durable_cluster(settings(2, 1, 2));
     for id in [1, 2] {
         cluster.send(id, ToMeta::DiskGeneration { generation: DiskGeneration(5) });
     }
@@ -64,8 +70,7 @@ fn delays(cluster: &MetaHarness) -> Vec<RegistrationDelayReason> {
 #[test]
 fn the_same_disk_location_proves_the_predecessor_dead() {
     let mut cluster = pair();
-    let before = cluster.member(2);
-    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    restart(&mut cluster, 2);
     assert!(is_registered(&cluster, 2), "{:?}", cluster.sent);
     let (now, configuration) = (cluster.member(2), cluster.configuration(0));
     assert!(configuration.contains(now), "it stands for its predecessor: {configuration:?}");
@@ -110,8 +115,7 @@ fn a_cloned_disk_waits_while_the_original_may_hold_a_lease() {
 fn a_moved_disk_is_admitted_once_the_old_process_times_out() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
-    cluster.fake(1).up = false;
-    cluster.fake(2).up = false;
+    set_up(&mut cluster, 1..=2, false);
     cluster.run(Span::from_millis(1_000));
     enroll(&mut cluster, 2, Some(members[1]), (ELSEWHERE, 5), 0);
     cluster.until("the moved disk is taken", |it| is_registered(it, 2));
@@ -121,9 +125,7 @@ fn a_moved_disk_is_admitted_once_the_old_process_times_out() {
 
 #[test]
 fn a_moved_disk_is_admitted_after_its_stalled_process_was_reinstated() {
-    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(1, 1, 1) });
-    enroll(&mut cluster, 1, None, (HERE, 1), 0);
-    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    let mut cluster = durable_cluster(settings(1, 1, 1));
     let (original, epoch) = (cluster.member(1), cluster.configuration(0).epoch);
     cluster.fake(1).serves = false;
     cluster.until("it is reinstated", |it| it.configuration(0).epoch > epoch);
@@ -136,8 +138,7 @@ fn a_moved_disk_is_admitted_after_its_stalled_process_was_reinstated() {
 fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
-    cluster.fake(1).up = false;
-    cluster.fake(2).up = false;
+    set_up(&mut cluster, 1..=2, false);
     cluster.run(Span::from_millis(1_000));
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
     cluster.run(Span::from_millis(10_000));
@@ -161,8 +162,7 @@ fn the_restarted_member_with_the_longest_log_becomes_primary() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     assert_eq!(cluster.configuration(0).primary, members[0]);
-    cluster.fake(1).up = false;
-    cluster.fake(2).up = false;
+    set_up(&mut cluster, 1..=2, false);
     enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
     cluster.fake(1).serves = false;
     enroll(&mut cluster, 2, Some(members[1]), (HERE, 5), 9);
@@ -185,9 +185,7 @@ fn a_surviving_member_is_preferred_to_a_restarted_one() {
 
 #[test]
 fn an_empty_disk_does_not_replace_the_only_replica() {
-    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(1, 1, 1) });
-    enroll(&mut cluster, 1, None, (HERE, 1), 0);
-    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    let mut cluster = durable_cluster(settings(1, 1, 1));
     let only = cluster.member(1);
     cluster.fake(1).up = false;
     enroll(&mut cluster, 1, None, (ELSEWHERE, 0), 0);
@@ -230,8 +228,7 @@ fn catch_up_completes_once_every_server_has_reported() {
     let mut cluster = pair();
     let mut older = MetaHarness::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
-    let before = cluster.member(2);
-    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    restart(&mut cluster, 2);
     cluster.until("server 2 is back", |it| is_registered(it, 2) && it.status().sets[0].open);
     let newest = cluster.configuration(0);
     older.servers = std::mem::take(&mut cluster.servers);
@@ -246,9 +243,8 @@ fn catch_up_completes_once_every_server_has_reported() {
     assert_eq!(older.notes.iter().filter(|it| silent(it)).count(), 1, "{:?}", older.notes);
     older.fake(2).reports_state = true;
     // The server is asked again on a new link.
-    let (link, member) = (older.new_link(), older.member(2));
-    older.fake(2).link = link;
-    older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    older.reconnect(2);
+    let member = older.member(2);
     older.run(Span::from_millis(5_000));
     assert!(caught_up(&older), "{:?}", older.notes);
     let configuration = older.configuration(0);
@@ -266,8 +262,7 @@ fn catch_up_uses_the_disks_of_restarting_servers() {
     let mut cluster = pair();
     let mut older = MetaHarness::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
-    let before = cluster.member(2);
-    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    restart(&mut cluster, 2);
     cluster.until("server 2 is back", |it| is_registered(it, 2) && it.status().sets[0].open);
     let newest = cluster.configuration(0);
     older.restart_meta();
@@ -301,8 +296,7 @@ fn is_proven_outdated(cluster: &MetaHarness) -> bool {
 fn an_incarnation_that_was_never_issued_proves_the_state_outdated() {
     let mut older = pair();
     let member = Member { server: ServerId(1), incarnation: Incarnation(99) };
-    let link = older.new_link();
-    older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let link = older.connect(member);
     assert!(!is_proven_outdated(&older), "a greeting alone is a claim");
     let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
     older.input(MetaInput::FromServer { link, message });

@@ -2,16 +2,9 @@
 //! loses nothing that was announced.
 //! Method: a slow disk, and metaservers that restart from its content.
 
-use tandem_protocol::message::{
-    ClusterRequest, ReconfigurationKind, ReconfigurationRefusal, ToServer,
-};
-use tandem_protocol::records::{MetaRecord, RecoveryStep};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{Epoch, KeySet, LinkId, RecoveryId, ServerId};
+use tandem_protocol::types::RecoveryId;
 
-use super::cluster::{MetaHarness, settings};
-use crate::effect::MetaInput;
+use super::*;
 
 #[test]
 fn nothing_is_announced_before_it_is_durable() {
@@ -108,25 +101,16 @@ fn restarted_in(step: RecoveryStep) {
         cluster.until("invalidated", |it| it.recovery_step() > Some(RecoveryStep::Invalidate));
         cluster.start(ServerId(1));
     }
-    if step == RecoveryStep::CopySecondary {
-        // Only the key sets that server 1 led are copied.
-        let sets = cluster.recovery().primary_of;
-        let recovery = cluster.recovery().id;
-        for set in sets {
-            let configuration = cluster.configuration(set.0);
-            let learner = cluster.member(1);
-            let kind = ReconfigurationKind::Add { learner, recovery };
-            let primary = configuration.primary.server.0;
-            assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
-        }
-    }
-    if step == RecoveryStep::Resume {
+    if matches!(step, RecoveryStep::CopySecondary | RecoveryStep::Resume) {
         let recovery = cluster.recovery();
-        for set in recovery.primary_of.iter().chain(&recovery.secondary_of) {
-            let configuration = cluster.configuration(set.0);
-            let kind =
-                ReconfigurationKind::Add { learner: cluster.member(1), recovery: recovery.id };
-            let primary = configuration.primary.server.0;
+        // The key sets that server 1 led are copied first.
+        let mut sets = recovery.primary_of;
+        if step == RecoveryStep::Resume {
+            sets.extend(recovery.secondary_of);
+        }
+        let kind = ReconfigurationKind::Add { learner: cluster.member(1), recovery: recovery.id };
+        for set in sets {
+            let primary = cluster.configuration(set.0).primary.server.0;
             assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
         }
     }
@@ -143,7 +127,7 @@ fn restarted_in(step: RecoveryStep) {
     }
     cluster.until("the recovery is done", |it| it.recovery_step() == Some(RecoveryStep::Done));
     assert_eq!(cluster.status().recoveries.len(), 1);
-    assert!(cluster.status().sets.iter().all(|set| set.redundant));
+    assert!(cluster.is_redundant());
     let member = cluster.member(1);
     assert_eq!(cluster.configuration(0).primary, member);
     assert_eq!(cluster.configuration(3).primary, member);
@@ -176,9 +160,7 @@ fn no_server_is_suspected_during_the_grace_period() {
     cluster.restart_meta();
     cluster.step();
     // Every server sends one heartbeat, and no more.
-    for server in 1..=3 {
-        cluster.fake(server).up = false;
-    }
+    set_up(&mut cluster, 1..=3, false);
     let timing = cluster.settings.timing;
     cluster.run(timing.suspect + timing.heartbeat + timing.heartbeat);
     assert!(cluster.status().recoveries.is_empty());

@@ -2,18 +2,12 @@
 //! dry run changes nothing, and predicts the effect of its command.
 //! Method: fake servers report a load for each key set every second.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, KeySetLoad,
-    MoveCommand, ToMeta,
-};
-use tandem_protocol::settings::{ElasticSettings, Scaling};
-use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::message::ElasticReport;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::Resource;
 
-use super::cluster::{MetaHarness, settings};
-use super::targets::{assert_even, is_settled, kill, share};
-use crate::MetaOptions;
+use super::targets::{assert_even, is_settled, share};
+use super::*;
 
 const SETS: u16 = 24;
 
@@ -40,7 +34,7 @@ fn serve(cluster: &mut MetaHarness, seconds: u32, requests: impl Fn(u16) -> u64)
     }
 }
 
-fn report(cluster: &mut MetaHarness) -> ElasticReport {
+pub(super) fn report(cluster: &mut MetaHarness) -> ElasticReport {
     match cluster.ask(ClusterRequest::Elastic(ElasticRequest::Report)) {
         ClusterAnswer::Elastic(report) => report,
         other => panic!("{other:?}"),
@@ -73,7 +67,7 @@ fn active_servers_follow_a_sustained_load() {
 #[test]
 fn a_spare_replaces_a_dead_server_even_in_dry_run_mode() {
     let mut cluster = born(5, ElasticSettings { is_dry: true, ..SCALING });
-    kill(&mut cluster, 2);
+    cluster.kill(2);
     cluster.run(Span::from_millis(30_000));
     assert_eq!(in_use(&mut cluster), [1, 3, 4]);
     assert!(is_settled(&mut cluster));
@@ -138,9 +132,7 @@ fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
     let ClusterAnswer::Plan(moves) = plan(MoveCommand::Rebalance) else { panic!("it is refused") };
     cluster.run(Span::from_millis(5_000));
     assert_eq!(cluster.disk.len(), written, "nothing has changed");
-    let rebalance = ClusterRequest::Elastic(ElasticRequest::Rebalance);
-    cluster
-        .until("it is done", |it| it.ask(rebalance.clone()) == ClusterAnswer::Moving { left: 0 });
+    until_moved(&mut cluster, "it is done", ClusterRequest::Elastic(ElasticRequest::Rebalance));
     assert_even(&mut cluster, &[1, 2, 3, 4]);
     let planned = moves.iter().filter(|it| it.to.contains(&ServerId(4))).count();
     assert_eq!((planned, share(&mut cluster, 4).1), (12, 12));
@@ -155,7 +147,7 @@ fn a_spare_receives_the_replicas_that_fit_nowhere_else() {
     cluster.until("a fourth one is used", |it| in_use(it).len() == 4);
     (1..=4).for_each(|server| cluster.send(server, space(SpaceLevel::Ok, 66)));
     cluster.run(Span::from_millis(10_000));
-    kill(&mut cluster, 4);
+    cluster.kill(4);
     (1..=3).for_each(|server| cluster.send(server, space(SpaceLevel::High, 93)));
     cluster.run(Span::from_millis(40_000));
     assert_eq!(in_use(&mut cluster), [1, 2, 3, 5]);
@@ -176,7 +168,7 @@ fn dry_run_mode_moves_no_hot_key_set_when_a_spare_is_activated() {
     let mut cluster = born(4, ElasticSettings { is_dry: true, ..SCALING });
     let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
     let hot: Vec<u16> = led.take(4).collect();
-    kill(&mut cluster, 2);
+    cluster.kill(2);
     cluster.run(Span::from_millis(1_000));
     serve(&mut cluster, 30, |set| if hot.contains(&set) { 2_000 } else { 10 });
     assert_eq!(in_use(&mut cluster), [1, 3, 4]);

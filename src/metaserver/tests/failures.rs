@@ -3,16 +3,7 @@
 //! Method: three fake servers time out, die or are partitioned, and the test reads the resulting
 //! configurations from the status.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ToMeta, ToServer};
-use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::status::ServerState;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Epoch, KeySet, Member, Op, ServerId, WorkerId};
-use tandem_protocol::view::SetState;
-
-use super::cluster::{MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 
 /// Three servers, three key sets and two replicas. Key set 0 is on servers 1 and 2.
 fn cluster() -> MetaHarness {
@@ -72,9 +63,7 @@ fn a_false_suspicion_is_dropped() {
     cluster.fake(1).up = true;
     cluster.until("it is over", |it| it.recovery().step == RecoveryStep::Done);
     assert_eq!(cluster.recovery().dropped, 2);
-    for set in 0..3 {
-        assert_eq!(cluster.configuration(set).epoch, Epoch(1));
-    }
+    assert_eq!([0, 1, 2].map(|set| cluster.configuration(set).epoch), [Epoch(1); 3]);
 }
 
 #[test]
@@ -163,8 +152,7 @@ fn a_late_or_unexpected_confirmation_is_ignored() {
     cluster.until("the primary is asked again", |it| question(it).is_some() || fresh.is_some());
     let fresh = fresh.or(question(&cluster)).expect("just seen");
     let (old, primary) = (cluster.fake(1).link, cluster.member(1));
-    let link = cluster.new_link();
-    cluster.input(MetaInput::ServerUp { link, member: primary, worker: WorkerId(0) });
+    let link = cluster.connect(primary);
     cluster.input(MetaInput::FromServer { link, message: confirm(fresh, Epoch(1)) });
     assert!(cluster.configuration(0).contains(member));
     assert_ne!(old, link);
@@ -202,18 +190,12 @@ fn a_complaint_is_only_a_reason_to_ask() {
 #[test]
 fn nothing_changes_when_all_servers_time_out() {
     let mut cluster = cluster();
-    for server in 1..=3 {
-        cluster.fake(server).up = false;
-    }
+    set_up(&mut cluster, 1..=3, false);
     cluster.run(Span::from_millis(5_000));
-    for set in 0..3 {
-        assert_eq!(cluster.configuration(set).epoch, Epoch(1));
-    }
+    assert_eq!([0, 1, 2].map(|set| cluster.configuration(set).epoch), [Epoch(1); 3]);
     assert!(cluster.status().sets.iter().all(|set| set.state == SetState::Unavailable));
-    for server in 1..=3 {
-        cluster.fake(server).up = true;
-    }
-    cluster.until("all are served", |it| it.status().sets.iter().all(|set| set.open));
+    set_up(&mut cluster, 1..=3, true);
+    cluster.until_open();
     assert_eq!(cluster.configuration(0).epoch, Epoch(1));
 }
 
@@ -238,11 +220,8 @@ fn a_metaserver_stall_causes_no_suspicion() {
 #[test]
 fn a_set_whose_members_are_all_dead_is_lost_until_it_is_revived() {
     let mut cluster = cluster();
-    for server in 1..=2 {
-        cluster.fake(server).up = false;
-        let member = cluster.member(server);
-        cluster.ask(ClusterRequest::FenceAlive { member });
-    }
+    cluster.kill(1);
+    cluster.kill(2);
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.status().sets[0].state, SetState::Lost);
     assert_eq!(cluster.configuration(1).members().count(), 1);
@@ -269,9 +248,8 @@ fn with_a_lagging_ex_member() -> (MetaHarness, Member) {
     complain(&mut cluster, member);
     cluster.until("2 is removed", |it| !it.configuration(0).contains(member));
     let survivor = cluster.member(1);
-    cluster.fake(1).up = false;
     cluster.fake(2).last_op = Op(8);
-    cluster.ask(ClusterRequest::FenceAlive { member: survivor });
+    cluster.kill(1);
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.configuration(0).primary, survivor);
     (cluster, member)

@@ -2,42 +2,29 @@
 //! fork or rebuild lowers the format (rule 35).
 //! Method: fake servers, and journals whose format is set back.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FormatStatus, ToMeta, ToServer,
-};
-use tandem_protocol::records::MetaRecord;
+use tandem_protocol::message::FormatStatus;
 use tandem_protocol::row::FormatVersion::{self, V1, V2};
-use tandem_protocol::settings::VersionedSettings;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
 
-use crate::harness::{MetaHarness, settings};
+use super::*;
 
 const LATEST: FormatVersion = FormatVersion::LATEST;
 const SETTLED: Span = Span::from_millis(5_000);
 
-fn without_servers() -> MetaHarness {
-    let mut cluster = MetaHarness::empty(settings(3, 2, 2));
-    cluster.read_file(cluster.file(&[1, 2, 3]));
-    cluster
-}
-
-fn is_open(cluster: &mut MetaHarness) -> bool {
-    cluster.status().sets.iter().all(|set| set.open)
-}
-
-fn created() -> MetaHarness {
-    let mut cluster = without_servers();
-    (1..=3).for_each(|server| cluster.start(ServerId(server)));
-    (1..=3).for_each(|server| confirm(&mut cluster, server));
-    cluster.until("all sets are open", is_open);
+/// A cluster whose servers have all confirmed the settings of its file.
+pub(super) fn created(options: MetaOptions) -> MetaHarness {
+    let servers = Vec::from_iter(options.servers.iter().map(|(server, _)| server.0));
+    let mut cluster = MetaHarness::empty(options);
+    cluster.read_file(cluster.file(&servers));
+    servers.iter().for_each(|&server| cluster.start(ServerId(server)));
+    servers.iter().for_each(|&server| confirm(&mut cluster, server));
+    cluster.until_open();
     cluster
 }
 
 /// The metaserver of a cluster that an earlier version has left at `format`, with no server up.
 fn stopped_at(format: FormatVersion) -> MetaHarness {
-    let mut cluster = created();
-    (1..=3).for_each(|server| cluster.fake(server).up = false);
+    let mut cluster = created(settings(3, 2, 2));
+    set_up(&mut cluster, 1..=3, false);
     cluster.disk.retain(|record| !matches!(record, MetaRecord::FormatGuard(_)));
     for record in &mut cluster.disk {
         if let MetaRecord::Settings(settings) = record {
@@ -49,12 +36,12 @@ fn stopped_at(format: FormatVersion) -> MetaHarness {
     cluster
 }
 
-fn current(cluster: &MetaHarness) -> VersionedSettings {
+pub(super) fn current(cluster: &MetaHarness) -> VersionedSettings {
     cluster.meta.cluster_settings().expect("a file was read").clone()
 }
 
 /// `server` reports that it has stored the current settings.
-pub(super) fn confirm(cluster: &mut MetaHarness, server: u16) {
+fn confirm(cluster: &mut MetaHarness, server: u16) {
     let held = current(cluster);
     cluster.send(server, ToMeta::Settings(Some(Box::new(held))));
 }
@@ -70,7 +57,8 @@ fn has_guard(cluster: &MetaHarness) -> bool {
 
 #[test]
 fn a_new_cluster_gets_the_latest_format_with_its_first_server() {
-    let mut cluster = without_servers();
+    let mut cluster = MetaHarness::empty(settings(3, 2, 2));
+    cluster.read_file(cluster.file(&[1, 2, 3]));
     restart(&mut cluster);
     assert!(!has_guard(&cluster), "a rebuild may still replace this state");
     let unborn = ClusterAnswer::Refused(ClusterRefusal::Unborn);
@@ -119,7 +107,7 @@ fn the_format_is_durable_before_a_server_is_admitted_although_others_are_down() 
 #[test]
 fn a_fork_of_the_settings_does_not_lower_the_format() {
     for offset in [-1, 0, 1] {
-        let mut cluster = created();
+        let mut cluster = created(settings(3, 2, 2));
         let mut report = |version, format| {
             let held = VersionedSettings { version, format, ..current(&cluster) };
             cluster.send(1, ToMeta::Settings(Some(Box::new(held.clone()))));

@@ -2,14 +2,7 @@
 //! change, and resumes automatically when there is space.
 //! Method: a server dies while the disk accepts no writes.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToMeta};
-use tandem_protocol::status::ServerState;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-
-use super::cluster::{MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::MetaInput;
+use super::*;
 
 fn fill_up(cluster: &mut MetaHarness) {
     cluster.slow_disk = true;

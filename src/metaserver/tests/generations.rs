@@ -3,15 +3,8 @@
 //! Method: fake durable servers report generations in virtual time, and the harness counts
 //! transactions.
 
-use tandem_protocol::message::{ClusterRequest, ToMeta};
-use tandem_protocol::records::MetaRecord;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{DiskGeneration, ServerId};
-
-use super::cluster::{MetaHarness, settings};
 use super::disks::{HERE, enroll, is_registered, pair};
-use crate::MetaOptions;
-use crate::effect::MetaInput;
+use super::*;
 
 const INTERVAL: Span = Span::from_millis(5_000);
 
@@ -85,8 +78,7 @@ fn a_restarted_metaserver_detects_a_rollback_behind_the_last_batch() {
 #[test]
 fn a_closed_connection_or_another_transaction_persists_the_ages_at_once() {
     let mut cluster = with_deferred_age();
-    let link = cluster.fake(2).link;
-    cluster.input(MetaInput::ServerDown { link });
+    cluster.disconnect(2);
     assert_eq!(durable_age(&cluster, 2), Some(DiskGeneration(6)));
 
     let mut cluster = with_deferred_age();
@@ -102,9 +94,7 @@ fn a_planned_stop_persists_the_last_ages() {
     for id in [1, 2] {
         cluster.send(id, ToMeta::DiskGeneration { generation: DiskGeneration(7) });
         cluster.send(id, ToMeta::Halted);
-        cluster.fake(id).up = false;
-        let link = cluster.fake(id).link;
-        cluster.input(MetaInput::ServerDown { link });
+        cluster.disconnect(id);
     }
     cluster.until("the metaserver may exit", |it| it.exited.is_some());
     assert_eq!([1, 2].map(|id| durable_age(&cluster, id)), [Some(DiskGeneration(7)); 2]);

@@ -3,18 +3,11 @@
 //! administrator acknowledges them.
 //! Method: two durable servers, one of which restarts with a disk that is too old.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, SetLoss, StaleReplica, ToMeta, ToServer,
-};
-use tandem_protocol::records::{LostOps, MetaRecord};
-use tandem_protocol::status::ServerState;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Epoch, KeySet, LossEpoch, Member, Op, ServerId};
-use tandem_protocol::view::SetState;
+use tandem_protocol::message::{SetLoss, StaleReplica};
+use tandem_protocol::records::LostOps;
 
-use super::cluster::MetaHarness;
 use super::disks::{ELSEWHERE, HERE, enroll, is_registered, pair};
-use crate::effect::MetaEvent;
+use super::*;
 
 const SET: KeySet = KeySet(0);
 const COPY: StaleReplica =
@@ -39,18 +32,15 @@ fn down() -> (MetaHarness, [Member; 2]) {
         cluster.fake(server).last_op = Op(9);
     }
     cluster.run(Span::from_millis(500));
-    for server in [1, 2] {
-        cluster.fake(server).up = false;
-    }
+    set_up(&mut cluster, 1..=2, false);
     (cluster, members)
 }
 
 /// The key set was committed up to op 9 and is lost. Server 1 is back with a replica as of op 7.
 fn lost() -> MetaHarness {
     let (mut cluster, members) = down();
-    for member in members {
-        cluster.ask(ClusterRequest::FenceAlive { member });
-    }
+    cluster.kill(1);
+    cluster.kill(2);
     cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
     cluster.until("the old disk's server is taken", |it| is_registered(it, 1));
@@ -149,9 +139,8 @@ fn reordered_reports_do_not_indicate_a_loss() {
 #[test]
 fn a_fenced_member_does_not_reopen_a_lost_key_set_after_a_rebuild() {
     let (mut cluster, members) = down();
-    for member in members {
-        cluster.ask(ClusterRequest::FenceAlive { member });
-    }
+    cluster.kill(1);
+    cluster.kill(2);
     cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
     let lost = cluster.configuration(0);
     // A rebuild learns that the key set is lost, but not which servers were fenced.

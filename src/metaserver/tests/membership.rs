@@ -2,12 +2,8 @@
 //! it.
 //! Method: fake servers, with a restart of the metaserver after each step.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Membership};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-
-use super::cluster::{MetaHarness, settings};
 use super::targets::{is_settled, share};
+use super::*;
 
 const NEW: ServerId = ServerId(7);
 

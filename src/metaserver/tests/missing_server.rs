@@ -2,15 +2,8 @@
 //! Method: restart the metaserver on rows as `rebuild --without 1` writes them: the lost key sets
 //! name server 1, which has no row.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, Membership, ShortageAction,
-};
-use tandem_protocol::records::MetaRecord;
-use tandem_protocol::types::ServerId;
-use tandem_protocol::view::SetState;
-
-use super::cluster::{MetaHarness, settings};
 use super::targets::{assert_even, is_settled};
+use super::*;
 
 const MISSING: ServerId = ServerId(1);
 
@@ -40,10 +33,7 @@ fn assert_replaced(cluster: &mut MetaHarness) {
     });
     let removed = cluster.set_membership(MISSING.0, Membership::Removed);
     assert_eq!(removed, ClusterAnswer::Moving { left: 0 });
-    cluster.until("the rebalance", |it| {
-        it.ask(ClusterRequest::Elastic(ElasticRequest::Rebalance))
-            == ClusterAnswer::Moving { left: 0 }
-    });
+    until_moved(cluster, "the rebalance", ClusterRequest::Elastic(ElasticRequest::Rebalance));
     assert_even(cluster, &[2, 3]);
 }
 

@@ -3,12 +3,7 @@
 //! moves back.
 //! Method: fake servers whose used space follows from the key sets that they hold.
 
-use tandem_protocol::message::{ToMeta, ToServer};
-use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
-use tandem_protocol::types::{Epoch, KeySet, ServerId};
-
-use super::cluster::{MetaHarness, settings};
-use crate::effect::MetaEvent;
+use super::*;
 
 /// The size of each key set.
 const SET_BYTES: u64 = 100;
@@ -103,13 +98,14 @@ impl Measured {
         moves.filter(|it| matches!(it, MetaEvent::Moving { .. })).count()
     }
 
-    /// Every key set is open, and has exactly its replicas, on its target servers.
     fn is_settled(&mut self) -> bool {
-        let copies = usize::from(self.cluster.settings.copies);
-        self.cluster.status().sets.iter().all(|it| {
-            let members = it.configuration.as_ref().map(|it| it.copies());
-            it.open && it.redundant && members == Some(copies)
-        })
+        super::targets::is_settled(&mut self.cluster)
+    }
+
+    /// A key set that has a third replica, because it is being moved.
+    fn moving_set(&mut self) -> Option<(KeySet, Configuration)> {
+        let sets = self.cluster.status().sets.into_iter();
+        sets.filter_map(|it| Some((it.set, it.configuration?))).find(|(_, it)| it.copies() == 3)
     }
 }
 
@@ -187,11 +183,7 @@ fn a_surplus_replica_is_removed_only_at_its_own_request() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
     measured.cluster.fake(1).departs = false;
     measured.run(100);
-    let status = measured.cluster.status().sets;
-    let three =
-        status.iter().find(|it| it.configuration.as_ref().is_some_and(|it| it.copies() == 3));
-    let (set, epoch) =
-        three.and_then(|it| Some((it.set, it.configuration.as_ref()?.epoch))).expect("a move");
+    let (set, Configuration { epoch, .. }) = measured.moving_set().expect("a move");
     measured.cluster.send(1, ToMeta::RequestRemoval { sets: vec![(set, Epoch(epoch.0 - 1))] });
     measured.run(50);
     assert_eq!(measured.held(1).len(), 8);
@@ -203,15 +195,8 @@ fn a_surplus_replica_is_removed_only_at_its_own_request() {
 fn no_replica_is_removed_while_a_target_server_is_suspected() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
     measured.cluster.fake(1).departs = false;
-    let has_three = |it: &mut Measured| {
-        let status = it.cluster.status();
-        status.sets.iter().any(|it| it.configuration.as_ref().is_some_and(|it| it.copies() == 3))
-    };
-    measured.until("the new copy is there", has_three);
-    let status = measured.cluster.status().sets;
-    let moved =
-        status.iter().find(|it| it.configuration.as_ref().is_some_and(|it| it.copies() == 3));
-    let moved = moved.and_then(|it| it.configuration.clone()).expect("a move");
+    measured.until("the new copy is there", |it| it.moving_set().is_some());
+    let (_, moved) = measured.moving_set().expect("a move");
     let silent = moved.secondaries.iter().find(|it| it.server != ServerId(1));
     measured.cluster.fake(silent.expect("the new replica").server.0).up = false;
     measured.run(20);
@@ -243,9 +228,7 @@ fn a_removed_server_is_notified_once_per_link() {
 #[test]
 fn a_move_to_a_server_that_fills_up_is_cancelled() {
     let mut measured = Measured::born(12, 2, &[850, 3_000, 10_000]);
-    for server in 1..=3 {
-        measured.cluster.fake(server).obeys = false;
-    }
+    set_obeys(&mut measured.cluster, 1..=3, false);
     measured.until("a set is to move", |it| it.moves() == 1);
     let moving = measured.cluster.notes.iter().find_map(|it| match it {
         MetaEvent::Moving { set, to, .. } => Some((set.0, to.0)),
@@ -254,9 +237,7 @@ fn a_move_to_a_server_that_fills_up_is_cancelled() {
     let (set, receiver) = moving.expect("it is noted");
     measured.capacities[usize::from(receiver) - 1] = 800;
     measured.until("the other is full", |it| it.level(receiver) == SpaceLevel::Hard);
-    for server in 1..=3 {
-        measured.cluster.fake(server).obeys = true;
-    }
+    set_obeys(&mut measured.cluster, 1..=3, true);
     measured.until("others have it", |it| it.level(1) < SpaceLevel::High && it.is_settled());
     assert!(!measured.held(receiver).contains(&set), "it had no room for it");
 }
@@ -264,9 +245,7 @@ fn a_move_to_a_server_that_fills_up_is_cancelled() {
 #[test]
 fn no_replica_is_removed_before_its_replacement_is_a_member() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
-    for server in 1..=3 {
-        measured.cluster.fake(server).obeys = false;
-    }
+    set_obeys(&mut measured.cluster, 1..=3, false);
     measured.until("a set is to move", |it| it.moves() == 1);
     measured.run(100);
     assert_eq!((measured.held(1).len(), measured.copies_min), (8, 2));

@@ -2,14 +2,9 @@
 //! attempt loses nothing (rule 31).
 //! Method: one key set on two fake servers, whose replies the test sends itself.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, KeySetSeal, ToMeta, ToServer,
-};
-use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LossEpoch, Op, ServerId};
+use tandem_protocol::message::KeySetSeal;
 
-use super::cluster::{MetaHarness, settings};
-use crate::effect::MetaInput;
+use super::*;
 
 const FLOOR: LossEpoch = LossEpoch(16);
 const RAISE: ClusterRequest = ClusterRequest::RaiseRevisions { floor: FLOOR };

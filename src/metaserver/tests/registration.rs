@@ -1,18 +1,9 @@
 //! Goal: each incarnation is issued once, and servers of different clusters do not mix.
 //! Method: send registrations of every kind, and check the replies on their links.
 
-use tandem_protocol::message::{
-    ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
-};
-use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{
-    ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
-};
-use tandem_protocol::view::SetState;
+use tandem_protocol::types::{ClusterId, ViewVersion};
 
-use super::cluster::{CLUSTER, MetaHarness, settings};
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 
 fn refusal(cluster: &mut MetaHarness, change: impl Fn(&mut Registration)) -> RegistrationRefusal {
     let mut registration = cluster.registration(ServerId(1), 50);
@@ -88,11 +79,10 @@ fn unknown_and_foreign_servers_are_refused() {
 #[test]
 fn a_server_that_registered_with_another_metaserver_is_refused() {
     let told = |cluster: &mut MetaHarness, incarnation: u64| {
-        let (link, server) = (cluster.new_link(), ServerId(1));
-        let member = Member { server, incarnation: Incarnation(incarnation) };
+        let member = Member { server: ServerId(1), incarnation: Incarnation(incarnation) };
         cluster.sent.clear();
         cluster.notes.clear();
-        cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        let link = cluster.connect(member);
         let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
         cluster.input(MetaInput::FromServer { link, message });
         let last = cluster.notes.last();
@@ -120,8 +110,7 @@ fn a_superseded_incarnation_is_ignored() {
     let again = cluster.registration(ServerId(1), 1);
     cluster.input(MetaInput::FromServer { link, message: ToMeta::Register(again) });
     cluster.input(MetaInput::FromServer { link, message: ToMeta::Leaving });
-    let link = cluster.new_link();
-    cluster.input(MetaInput::ServerUp { link, member: old, worker: WorkerId(0) });
+    cluster.connect(old);
     let superseded = ToServer::RegistrationRefused(RegistrationRefusal::Superseded);
     assert_eq!(cluster.sent.iter().filter(|(_, it)| *it == superseded).count(), 2);
     assert!(
@@ -136,9 +125,8 @@ fn a_superseded_incarnation_is_ignored() {
 #[test]
 fn the_delayed_registration_of_a_dead_process_does_not_supersede_its_successor() {
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
-    let (link, server) = (cluster.new_link(), ServerId(1));
-    let member = Member { server, incarnation: Incarnation(0) };
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let server = ServerId(1);
+    let link = cluster.connect(Member::unregistered(server));
     let delayed = cluster.registration(server, 1);
     cluster.start(server);
     let successor = cluster.member(1);
@@ -153,9 +141,7 @@ fn a_server_that_registered_on_an_older_link_has_to_reconnect() {
     // The server connects before it learns that it is registered. If the metaserver did not close
     // that link, the server would keep sending on it without ever registering there.
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
-    let (link, server) = (cluster.new_link(), ServerId(1));
-    let member = Member { server, incarnation: Incarnation(0) };
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let link = cluster.connect(Member::unregistered(ServerId(1)));
     let closed = |it: &MetaHarness| {
         it.notes.iter().any(
             |note| matches!(note, MetaEvent::ProtocolViolation { link: it, .. } if *it == link),
@@ -180,10 +166,7 @@ fn a_registration_repeated_on_its_link_gives_the_same_identity() {
 fn a_restarted_server_replaces_its_predecessor_in_the_next_epoch() {
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let predecessor = cluster.member(1);
-    let mut registration = cluster.registration(ServerId(1), 60);
-    registration.inherits = Some(predecessor.incarnation);
-    cluster.start_as(ServerId(1), registration);
-    let recovered = cluster.member(1);
+    let recovered = restart_with_data(&mut cluster, 60, predecessor.incarnation);
     assert_ne!(recovered, predecessor);
     for set in 0..2 {
         let configuration = cluster.configuration(set);
@@ -202,9 +185,7 @@ fn a_fenced_incarnation_does_not_return() {
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let predecessor = cluster.member(1);
     cluster.ask(ClusterRequest::FenceAlive { member: predecessor });
-    let mut registration = cluster.registration(ServerId(1), 60);
-    registration.inherits = Some(predecessor.incarnation);
-    cluster.start_as(ServerId(1), registration);
+    restart_with_data(&mut cluster, 60, predecessor.incarnation);
     let unheard = Member { incarnation: Incarnation(99), ..predecessor };
     for set in 0..2 {
         assert!(!cluster.configuration(set).contains(cluster.member(1)));

@@ -2,10 +2,7 @@
 //! to a repeated registration (rule 11).
 //! Method: two fake servers that register on several links, with a slow disk or a takeover between.
 
-use tandem_protocol::message::ToMeta;
-use tandem_protocol::types::{Member, ServerId};
-
-use super::cluster::{MetaHarness, settings};
+use super::*;
 
 fn register(cluster: &mut MetaHarness, id: u16, process: u32) -> Member {
     let registration = cluster.registration(ServerId(id), 1);
@@ -18,10 +15,6 @@ fn register_both(cluster: &mut MetaHarness) {
     register(cluster, 2, 2);
 }
 
-fn until_open(cluster: &mut MetaHarness) {
-    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
-}
-
 #[test]
 fn registrations_that_time_out_get_the_first_incarnation_once_it_is_durable() {
     let mut cluster = MetaHarness::empty(settings(2, 1, 2));
@@ -31,7 +24,7 @@ fn registrations_that_time_out_get_the_first_incarnation_once_it_is_durable() {
     cluster.slow_disk = false;
     cluster.finish_writing();
     assert_eq!([1, 2].map(|id| cluster.member(id).incarnation.0), [1, 2]);
-    until_open(&mut cluster);
+    cluster.until_open();
 }
 
 #[test]
@@ -42,7 +35,7 @@ fn a_takeover_before_the_replies_loses_no_key_set() {
     cluster.restart_meta();
     cluster.step();
     register_both(&mut cluster);
-    until_open(&mut cluster);
+    cluster.until_open();
 }
 
 #[test]

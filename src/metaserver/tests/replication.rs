@@ -4,17 +4,12 @@
 
 use std::num::NonZeroU16;
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicationChange, ToServer,
-};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Op, ServerId};
-use tandem_protocol::view::SetState;
+use tandem_protocol::message::ReplicationChange;
 
-use super::cluster::{MetaHarness, settings};
 use super::failures::complain;
+use super::format::created;
 use super::targets::share;
-use crate::MetaOptions;
+use super::*;
 
 fn set(cluster: &mut MetaHarness, change: ReplicationChange) -> ClusterAnswer {
     cluster.ask(ClusterRequest::SetReplication { change, dry_run: false })
@@ -22,16 +17,6 @@ fn set(cluster: &mut MetaHarness, change: ReplicationChange) -> ClusterAnswer {
 
 fn set_floor(cluster: &mut MetaHarness, floor: u16) -> ClusterAnswer {
     set(cluster, ReplicationChange::MinWriteCopies(NonZeroU16::new(floor).expect("not 0")))
-}
-
-/// A cluster of two servers.
-fn two_servers(options: MetaOptions) -> MetaHarness {
-    let mut cluster = MetaHarness::empty(options);
-    cluster.read_file(cluster.file(&[1, 2]));
-    (1..=2).for_each(|server| cluster.start(ServerId(server)));
-    (1..=2).for_each(|server| super::format::confirm(&mut cluster, server));
-    cluster.until("all sets are open", |it| it.status().sets.iter().all(|set| set.open));
-    cluster
 }
 
 #[test]
@@ -46,14 +31,12 @@ fn all_servers_hold_every_key_set_until_a_number_is_set() {
     cluster.restart_meta();
     cluster.start(ServerId(4));
     cluster.until("a new server has all", |it| (1..=4).all(|server| share(it, server).1 == 8));
-    cluster.until("two replicas", |it| {
-        it.ask(ClusterRequest::SetCopies { copies: 2 }) == ClusterAnswer::Moving { left: 0 }
-    });
+    until_moved(&mut cluster, "two replicas", ClusterRequest::SetCopies { copies: 2 });
 }
 
 #[test]
 fn an_unlisted_server_keeps_the_replicas_that_writes_need() {
-    let mut cluster = two_servers(settings(2, 2, 2));
+    let mut cluster = created(settings(2, 2, 2));
     assert_eq!(set(&mut cluster, ReplicationChange::Everywhere), ClusterAnswer::Moving { left: 0 });
     assert_eq!(set_floor(&mut cluster, 2), ClusterAnswer::Moving { left: 0 });
     cluster.read_file(cluster.file(&[1]));
@@ -65,9 +48,8 @@ fn an_unlisted_server_keeps_the_replicas_that_writes_need() {
 
 #[test]
 fn a_drain_ends_when_the_server_is_unlisted() {
-    let mut cluster = two_servers(settings(2, 4, 1));
-    let drain = ClusterRequest::Drain { server: ServerId(2), drained: true };
-    cluster.until("it is empty", |it| it.ask(drain.clone()) == ClusterAnswer::Moving { left: 0 });
+    let mut cluster = created(settings(2, 4, 1));
+    until_moved(&mut cluster, "it is empty", drain(2, true));
     cluster.read_file(cluster.file(&[1]));
     cluster.until("it is unlisted", |it| it.status().servers.len() == 1);
     cluster.read_file(cluster.file(&[1, 2]));
@@ -77,7 +59,7 @@ fn a_drain_ends_when_the_server_is_unlisted() {
 #[test]
 fn the_write_floor_is_checked_and_sent_on_every_link() {
     let refused = ClusterAnswer::Refused;
-    let mut cluster = two_servers(settings(2, 1, 2));
+    let mut cluster = created(settings(2, 1, 2));
     assert_eq!(set_floor(&mut cluster, 3), refused(ClusterRefusal::AboveReplicas { replicas: 2 }));
     assert_eq!(set_floor(&mut cluster, 2), ClusterAnswer::Moving { left: 0 });
     cluster.sent.clear();
@@ -97,8 +79,7 @@ fn an_ex_member_is_promoted_only_if_no_server_can_have_a_lower_floor() {
         (2, &[1, 2], &[], false),
         (1, &[2], &[], false),
     ] {
-        let mut cluster =
-            two_servers(MetaOptions { min_write_copies: in_file, ..settings(2, 1, 2) });
+        let mut cluster = created(MetaOptions { min_write_copies: in_file, ..settings(2, 1, 2) });
         let set_floors = |cluster: &mut MetaHarness, floors: &[u16]| {
             for &floor in floors {
                 assert_eq!(set_floor(cluster, floor), ClusterAnswer::Moving { left: 0 });

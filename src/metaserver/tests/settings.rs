@@ -2,19 +2,12 @@
 //! reverts a change (rule 34).
 //! Method: handwritten files and server reports, with restarts in between.
 
-use tandem_protocol::message::{
-    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Revocations, RevokedCertificate,
-    SettingsRequest, ToMeta, ToServer,
-};
-use tandem_protocol::records::MetaRecord;
+use tandem_protocol::message::{CertificateId, Revocations, RevokedCertificate, SettingsRequest};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::settings::{
-    SettingsError, SettingsFile, SettingsFileOrigin, VersionedSettings,
-};
-use tandem_protocol::time::Span;
+use tandem_protocol::settings::{SettingsError, SettingsFile, SettingsFileOrigin};
 
-use crate::effect::MetaInput;
-use crate::harness::{MetaHarness, settings};
+use super::format::current;
+use super::*;
 
 const SETTLED: Span = Span::from_millis(5_000);
 
@@ -47,10 +40,6 @@ fn edited() -> MetaHarness {
 fn restart(cluster: &mut MetaHarness, origin: (u64, u64), listed: &[&str]) {
     cluster.restart_meta();
     cluster.read_file(file(cluster, origin, listed));
-}
-
-fn current(cluster: &MetaHarness) -> VersionedSettings {
-    cluster.meta.cluster_settings().expect("a file was read").clone()
 }
 
 fn clients(cluster: &MetaHarness) -> (u64, String) {

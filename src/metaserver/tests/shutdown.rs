@@ -2,14 +2,7 @@
 //! Method: servers request a shutdown and their removal; the test delivers the process events
 //! itself.
 
-use tandem_protocol::message::{ClusterRequest, ToMeta};
-use tandem_protocol::status::ServerState;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-
-use super::cluster::{MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::MetaInput;
+use super::*;
 
 fn holds_nothing(cluster: &mut MetaHarness, server: u16) -> bool {
     let member = cluster.member(server);
@@ -27,15 +20,13 @@ fn a_leaving_server_hands_over_and_is_removed() {
     assert_eq!(cluster.status().servers[0].state, ServerState::Dead);
     cluster.fake(1).up = false;
     cluster.start(ServerId(1));
-    cluster.until("whole again", |it| it.status().sets.iter().all(|set| set.redundant));
+    cluster.until("whole again", MetaHarness::is_redundant);
 }
 
 #[test]
 fn the_last_replica_does_not_leave_before_a_substitute_exists() {
     let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
-    let dead = cluster.member(2);
-    cluster.fake(2).up = false;
-    cluster.ask(ClusterRequest::FenceAlive { member: dead });
+    cluster.kill(2);
     cluster.run(Span::from_millis(200));
     assert_eq!(cluster.configuration(0).copies(), 1);
     cluster.fake(1).obeys = false;

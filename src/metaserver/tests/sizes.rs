@@ -2,15 +2,9 @@
 //! a missing size does not prevent a repair (rule 51).
 //! Method: the test reports space and sizes for fake servers with disks of 1,000 bytes.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, MoveCommand, ToMeta,
-};
-use tandem_protocol::settings::Scaling;
-use tandem_protocol::space::{DataSize, SpaceLevel, SpaceThresholds, SpaceUsage};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::space::DataSize;
 
-use super::cluster::{MetaHarness, settings};
+use super::*;
 
 const LONG: Span = Span::from_millis(15_000);
 
@@ -46,17 +40,11 @@ fn holders(cluster: &mut MetaHarness, set: u16) -> Vec<u16> {
     holders
 }
 
-fn kill(cluster: &mut MetaHarness, server: u16) {
-    let member = cluster.member(server);
-    cluster.fake(server).up = false;
-    cluster.ask(ClusterRequest::FenceAlive { member });
-}
-
 #[test]
 fn a_repair_chooses_the_server_with_space_for_the_real_size() {
     for (bytes, expected) in [(50, vec![2, 3]), (150, vec![2, 4]), (250, vec![2])] {
         let mut cluster = sized(2, &[700, 700, 800, 700], &[bytes]);
-        kill(&mut cluster, 1);
+        cluster.kill(1);
         cluster.run(LONG);
         assert_eq!(holders(&mut cluster, 0), expected, "{bytes} bytes");
     }
@@ -66,13 +54,13 @@ fn a_repair_chooses_the_server_with_space_for_the_real_size() {
 fn without_sizes_a_server_takes_one_missing_replica_at_a_time() {
     let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     report_space(&mut cluster, &[800; 3]);
-    kill(&mut cluster, 1);
-    cluster.until("both replicas are rebuilt", |it| it.status().sets.iter().all(|it| it.redundant));
+    cluster.kill(1);
+    cluster.until("both replicas are rebuilt", MetaHarness::is_redundant);
 
     let mut cluster = MetaHarness::initialized(settings(2, 2, 1));
     report_space(&mut cluster, &[800; 2]);
     cluster.ask(ClusterRequest::SetCopies { copies: 2 });
-    cluster.until("each has taken one", |it| it.status().sets.iter().all(|it| it.redundant));
+    cluster.until("each has taken one", MetaHarness::is_redundant);
 
     let mut cluster = MetaHarness::initialized(settings(2, 4, 1));
     report_space(&mut cluster, &[800; 2]);
@@ -128,11 +116,7 @@ fn scaling_retires_a_server_if_its_key_sets_fit_elsewhere() {
         cluster.read_file(file);
         cluster.run(LONG);
         assert_eq!(holders(&mut cluster, 2) == [3], expected, "{bytes} bytes");
-        let ClusterAnswer::Elastic(report) =
-            cluster.ask(ClusterRequest::Elastic(ElasticRequest::Report))
-        else {
-            panic!("a report was requested");
-        };
+        let report = super::elastic::report(&mut cluster);
         assert_eq!(report.decisions.len(), usize::from(!expected), "{report:?}");
     }
 }
@@ -148,7 +132,7 @@ fn the_primary_takes_precedence_and_other_servers_are_ignored() {
         assert_eq!(cluster.meta.size_of(KeySet(0)).map(|it| it.bytes), expected);
     }
     report_space(&mut cluster, &[1; 3]);
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(LONG);
     report_size(&mut cluster, 2, 0, 22);
     cluster.until("the smaller size allows the repair", |it| holders(it, 0) == [2, 3]);

@@ -2,12 +2,7 @@
 //! reports free space; the status shows how full each server is.
 //! Method: an empty server is nearly full while a member stays down; a full server restarts.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ToMeta};
-use tandem_protocol::space::{SpaceLevel, SpaceUsage};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-
-use super::cluster::{MetaHarness, settings};
+use super::*;
 
 fn space(level: SpaceLevel) -> SpaceUsage {
     SpaceUsage { level, capacity: 1_000, ..SpaceUsage::default() }
@@ -15,16 +10,6 @@ fn space(level: SpaceLevel) -> SpaceUsage {
 
 fn report_level(cluster: &mut MetaHarness, server: u16, level: SpaceLevel) {
     cluster.send(server, ToMeta::Space(space(level)));
-}
-
-fn all_replicated(cluster: &mut MetaHarness) -> bool {
-    cluster.status().sets.iter().all(|set| set.redundant)
-}
-
-fn kill(cluster: &mut MetaHarness, server: u16) {
-    let member = cluster.member(server);
-    cluster.fake(server).up = false;
-    cluster.ask(ClusterRequest::FenceAlive { member });
 }
 
 #[test]
@@ -35,20 +20,20 @@ fn nothing_new_is_placed_on_a_server_that_is_nearly_full() {
     cluster.until("born on two servers", |it| it.status().sets[0].configuration.is_some());
     cluster.start(ServerId(3));
     report_level(&mut cluster, 3, SpaceLevel::High);
-    cluster.until("served", |it| it.status().sets.iter().all(|set| set.open));
-    kill(&mut cluster, 2);
+    cluster.until_open();
+    cluster.kill(2);
     cluster.run(Span::from_millis(20_000));
     for set in 0..4 {
         assert!(!cluster.configuration(set).contains(cluster.member(3)), "it is nearly full");
     }
     report_level(&mut cluster, 3, SpaceLevel::Soft);
-    cluster.until("the third server has joined", all_replicated);
+    cluster.until("the third server has joined", MetaHarness::is_redundant);
 }
 
 #[test]
 fn a_full_server_receives_no_copies_until_it_has_space() {
     let mut cluster = MetaHarness::initialized(settings(2, 4, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(500));
     // Copy commands are ignored until the server has reported its space.
     cluster.fake(2).obeys = false;
@@ -57,9 +42,9 @@ fn a_full_server_receives_no_copies_until_it_has_space() {
     cluster.run(Span::from_millis(100));
     cluster.fake(2).obeys = true;
     cluster.run(Span::from_millis(5_000));
-    assert!(!all_replicated(&mut cluster), "it is full");
+    assert!(!cluster.is_redundant(), "it is full");
     report_level(&mut cluster, 1, SpaceLevel::High);
-    cluster.until("what is placed on it comes back", all_replicated);
+    cluster.until("what is placed on it comes back", MetaHarness::is_redundant);
 }
 
 #[test]

@@ -3,18 +3,10 @@
 //! Method: fake servers die permanently, join, or leave the settings, and the test reads their
 //! replicas from the status.
 
-use tandem_protocol::message::ToServer;
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ShortageAction, ToMeta,
-};
-use tandem_protocol::space::SpaceUsage;
-use tandem_protocol::status::{ServerState, SetStatus};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::status::SetStatus;
 
-use super::cluster::{MetaHarness, settings};
-use crate::MetaOptions;
-use crate::effect::MetaEvent;
+use super::abandoned::copying;
+use super::*;
 
 /// A server's number of primaries, and its number of replicas.
 pub(super) fn share(cluster: &mut MetaHarness, server: u16) -> (usize, usize) {
@@ -37,12 +29,6 @@ pub(super) fn is_settled(cluster: &mut MetaHarness) -> bool {
     cluster.status().sets.iter().all(whole)
 }
 
-pub(super) fn kill(cluster: &mut MetaHarness, server: u16) {
-    let member = cluster.member(server);
-    cluster.fake(server).up = false;
-    cluster.ask(ClusterRequest::FenceAlive { member });
-}
-
 pub(super) fn assert_even(cluster: &mut MetaHarness, servers: &[u16]) {
     let shares: Vec<_> = servers.iter().map(|&server| share(cluster, server)).collect();
     let spread = |of: fn(&(usize, usize)) -> usize| {
@@ -60,7 +46,7 @@ fn replaced(cluster: &MetaHarness) -> usize {
 fn survivors_replace_each_dead_server_until_there_are_too_few() {
     let mut cluster = MetaHarness::initialized(settings(6, 24, 2));
     for dead in 1..=4 {
-        kill(&mut cluster, dead);
+        cluster.kill(dead);
         cluster.run(Span::from_millis(5_000));
         assert_eq!(replaced(&cluster), usize::from(dead) - 1, "it may return");
         cluster.until("all is whole", is_settled);
@@ -69,7 +55,7 @@ fn survivors_replace_each_dead_server_until_there_are_too_few() {
         let left: Vec<_> = (dead + 1..=6).collect();
         assert_even(&mut cluster, &left);
     }
-    kill(&mut cluster, 5);
+    cluster.kill(5);
     cluster.run(Span::from_millis(20_000));
     assert_eq!(share(&mut cluster, 6), (24, 24), "the last one has everything");
 }
@@ -82,7 +68,7 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
         other => panic!("{other:?}"),
     };
     assert_eq!(shortages(&mut cluster), []);
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(2_000));
     let found = shortages(&mut cluster);
     assert_eq!((found.len(), found[0].server, found[0].sets.len()), (1, ServerId(1), 12));
@@ -100,7 +86,7 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
     cluster.until("all is whole", is_settled);
     assert_eq!(shortages(&mut cluster), []);
     // Each of the two others holds every key set, so neither can replace another server.
-    kill(&mut cluster, 2);
+    cluster.kill(2);
     cluster.run(Span::from_millis(15_000));
     assert!(shortages(&mut cluster).iter().all(|it| it.next == ShortageAction::NoRoom));
 }
@@ -108,7 +94,7 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
 #[test]
 fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
     let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.until("all is whole", is_settled);
     assert_eq!(share(&mut cluster, 1).1, 0);
     cluster.start(ServerId(1));
@@ -124,7 +110,7 @@ fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
 fn a_server_that_returns_in_time_stays_in_its_targets() {
     let mut cluster = MetaHarness::initialized(settings(4, 16, 2));
     let before = share(&mut cluster, 1);
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.run(Span::from_millis(8_000));
     cluster.start(ServerId(1));
     cluster.until("it leads again what it led", |it| is_settled(it) && share(it, 1) == before);
@@ -145,9 +131,7 @@ fn a_new_server_gets_its_share() {
 #[test]
 fn an_unlisted_server_serves_until_its_replicas_have_moved() {
     let mut cluster = MetaHarness::initialized(settings(4, 16, 2));
-    let left =
-        MetaOptions { servers: settings(4, 16, 2).servers[1..].to_vec(), ..settings(4, 16, 2) };
-    cluster.settings = left;
+    cluster.settings.servers.remove(0);
     cluster.restart_meta();
     let state = |it: &mut MetaHarness| {
         let found = it.status().servers.into_iter().find(|it| it.id == ServerId(1));
@@ -170,30 +154,21 @@ fn an_unlisted_server_serves_until_its_replicas_have_moved() {
 #[test]
 fn a_drained_server_is_emptied_and_gets_its_share_again() {
     let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
-    let drain = |cluster: &mut MetaHarness, server, drained| {
-        cluster.ask(ClusterRequest::Drain { server: ServerId(server), drained })
-    };
     let unknown = ClusterAnswer::Refused(ClusterRefusal::UnknownServer(ServerId(9)));
-    assert_eq!(drain(&mut cluster, 9, true), unknown);
-    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 12 });
+    assert_eq!(cluster.ask(drain(9, true)), unknown);
+    assert_eq!(cluster.ask(drain(1, true)), ClusterAnswer::Moving { left: 12 });
     let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(ServerId(2)));
-    assert_eq!(drain(&mut cluster, 2, true), needed, "two replicas need two servers");
+    assert_eq!(cluster.ask(drain(2, true)), needed, "two replicas need two servers");
     cluster.restart_meta();
     cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_settled(cluster));
-    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
-    assert_eq!(drain(&mut cluster, 1, false), ClusterAnswer::Moving { left: 0 });
+    assert_eq!(cluster.ask(drain(1, true)), ClusterAnswer::Moving { left: 0 });
+    assert_eq!(cluster.ask(drain(1, false)), ClusterAnswer::Moving { left: 0 });
     cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_settled(cluster));
 }
 
 #[test]
 fn a_copy_is_cancelled_when_its_learner_leaves_the_target() {
-    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
-    cluster.fake(1).obeys = false;
-    let drain = |server, drained| ClusterRequest::Drain { server: ServerId(server), drained };
-    cluster.ask(drain(2, true));
-    cluster.until("the copy starts", |it| {
-        it.sent.iter().any(|(_, message)| matches!(message, ToServer::Copy { .. }))
-    });
+    let mut cluster = copying(drain(2, true));
     cluster.ask(drain(2, false));
     cluster.ask(drain(3, true));
     cluster.until("the recovery ends", |it| {
@@ -245,7 +220,7 @@ fn replicas_are_in_different_zones() {
     let mut cluster = MetaHarness::initialized(zoned(&[1, 1, 2, 2], 16, 2));
     assert_eq!(zone_conflicts(&mut cluster), 0);
     // One server of zone 2 is left, and receives all replicas of the other.
-    kill(&mut cluster, 4);
+    cluster.kill(4);
     cluster.until("all is whole", is_settled);
     assert_eq!((zone_conflicts(&mut cluster), share(&mut cluster, 3).1), (0, 16));
     cluster.run(Span::from_millis(20_000));
@@ -296,7 +271,7 @@ fn everywhere_places_every_key_set_on_every_server() {
     cluster.restart_meta();
     cluster.start(ServerId(4));
     cluster.until("the new server has all", |it| share(it, 4).1 == 8 && is_served(it));
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     cluster.until("nothing is missing without it", |it| is_served(it) && share(it, 1).1 == 0);
     assert_eq!(cluster.ask(ClusterRequest::Shortages), ClusterAnswer::Shortages(Vec::new()));
     cluster.start(ServerId(1));

@@ -4,14 +4,10 @@
 
 use std::net::Ipv4Addr;
 
-use tandem_protocol::message::{ClockOwner, DiskIdentity, ToMeta, ToServer};
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
+use tandem_protocol::message::ClockOwner;
 
-use super::cluster::{MetaHarness, settings};
 use super::disks::is_registered;
-use crate::MetaOptions;
-use crate::effect::{MetaEvent, MetaInput};
+use super::*;
 
 const FAST: i64 = 600_000;
 
@@ -21,7 +17,7 @@ fn start(cluster: &mut MetaHarness, id: u16, host: u32, skew_ms: i64) {
     registration.workers[0].set_ip(Ipv4Addr::from_bits(host).into());
     registration.inherits = cluster.meta.registered(server).map(|(member, _)| member.incarnation);
     let message =
-        ToMeta::RegisterWithDisk { registration, disk: DiskIdentity::default(), logs: Vec::new() };
+        ToMeta::RegisterWithSets { registration, disk: DiskIdentity::default(), sets: Vec::new() };
     cluster.start_reporting(server, process, skew_ms, message);
 }
 
@@ -29,7 +25,7 @@ fn start(cluster: &mut MetaHarness, id: u16, host: u32, skew_ms: i64) {
 fn after_power_loss(hosts: [u32; 3], skew_ms: i64) -> MetaHarness {
     let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(3, 1, 2) });
     (1..).zip(hosts).for_each(|(id, host)| start(&mut cluster, id, host, 0));
-    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    cluster.until_open();
     cluster.servers.clear();
     cluster.restart_meta();
     let ahead_ms = cluster.settings.wall_ahead_ms.saturating_add_signed(skew_ms);

@@ -2,16 +2,8 @@
 //! number of workers is refused.
 //! Method: fake servers with several workers, in new clusters and in the layout of older versions.
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, KeySetLoad, RegistrationRefusal, ToMeta,
-    ToServer,
-};
-use tandem_protocol::records::MetaRecord;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-
-use super::cluster::{MetaHarness, settings};
-use super::targets::{assert_even, is_settled, kill};
+use super::targets::{assert_even, is_settled};
+use super::*;
 
 const SETS: u16 = 64;
 
@@ -121,7 +113,7 @@ fn a_server_with_another_number_of_workers_is_refused() {
     assert_eq!(refusal(&mut cluster, 3, 4), refused, "a new server");
     assert_eq!(refusal(&mut cluster, 2, 4), refused, "a known server");
     assert_eq!(cluster.status().servers.len(), 2);
-    kill(&mut cluster, 1);
+    cluster.kill(1);
     assert_eq!(refusal(&mut cluster, 2, 4), None, "no other server has a replica");
 }
 

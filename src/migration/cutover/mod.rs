@@ -83,9 +83,8 @@ pub fn run(
         let _ = block_on(lock.release());
         outcome
     };
-    cut_over().map_err(|error| BackupError {
-        message: format!("cannot cut over from {}: {}", server.url, error.message),
-        ..error
+    cut_over().map_err(|error: BackupError| {
+        error.reworded(|cause| format!("cannot cut over from {}: {cause}", server.url))
     })
 }
 
@@ -246,11 +245,8 @@ impl<'a> Cutover<'a> {
         self.check_databases(&scope)?;
         // A failover since the lookup would have left another primary.
         let mut current = Source { timeout: pause_max / 4, ..self.source.clone() };
-        if !current
-            .unconfirmed_primaries()?
-            .iter()
-            .eq(self.shards.iter().map(|shard| &shard.primary))
-        {
+        let known = self.shards.iter().map(|shard| &shard.primary);
+        if !current.unconfirmed_primaries()?.iter().eq(known) {
             return Err(failure("the source has failed over"));
         }
 

@@ -61,15 +61,8 @@ impl SourceNode {
             at(url, &io::Error::other(cause))
         })?;
         let (replicas, was_fenced) = (value % FENCE_REPLICAS, value >= FENCE_REPLICAS);
-        Ok(SourceNode {
-            url: url.clone(),
-            is_primary,
-            was_fenced,
-            report,
-            connection,
-            needs_pause,
-            replicas,
-        })
+        let url = url.clone();
+        Ok(SourceNode { url, is_primary, was_fenced, report, connection, needs_pause, replicas })
     }
 
     /// Fails if the server would refuse a later step. It changes nothing.

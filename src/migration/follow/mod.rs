@@ -113,13 +113,12 @@ pub fn run(task: &FollowTask<'_>) -> Result<(), BackupError> {
         runtime: runtime.map_err(|error| BackupError::local(format!("cannot start: {error}")))?,
         tasks: LocalSet::new(),
     };
-    let end = follower.follow();
-    end.map_err(|error| {
-        let cause = error.message.strip_prefix(&format!("cannot import {}: ", task.server.url));
-        let message =
-            format!("cannot follow {}: {}", task.server.url, cause.unwrap_or(&error.message));
-        BackupError { message, ..error }
-    })
+    let url = &task.server.url;
+    let reword = |message: &str| {
+        let cause = message.strip_prefix(&format!("cannot import {url}: ")).unwrap_or(message);
+        format!("cannot follow {url}: {cause}")
+    };
+    follower.follow().map_err(|error| error.reworded(reword))
 }
 
 impl Interruption {
@@ -134,10 +133,9 @@ impl Interruption {
 
 impl From<FollowEnd> for Interruption {
     fn from(end: FollowEnd) -> Interruption {
-        if end == FollowEnd::SlotsMoved {
-            Interruption::slots_moved()
-        } else {
-            Interruption::Ended(end)
+        match end {
+            FollowEnd::SlotsMoved => Interruption::slots_moved(),
+            end => Interruption::Ended(end),
         }
     }
 }
@@ -225,11 +223,8 @@ impl Follower<'_> {
                 skips_unsupported: import.skips_unsupported,
                 warn: Box::new(move |message| warnings.warn(message)),
             };
-            match self.block_on(StreamApplier::take_over(
-                context.client.clone(),
-                options,
-                found.as_ref(),
-            )) {
+            let taking = StreamApplier::take_over(context.client.clone(), options, found.as_ref());
+            match self.block_on(taking) {
                 Err(FollowEnd::Superseded | FollowEnd::CutOver) => {}
                 result => return Ok(Some(result?)),
             }
@@ -295,11 +290,8 @@ impl Follower<'_> {
                 applied: StreamPosition { offset: head.offset, database: 0 },
             };
             files.push(RdbFile { file, slots: primary.slots.clone(), clock });
-            shards.push(ShardFollower::new(
-                shards.len(),
-                links.add(primary, connection, head, clock),
-                &position,
-            ));
+            let link = links.add(primary, connection, head, clock);
+            shards.push(ShardFollower::new(shards.len(), link, &position));
             positions.push(position);
         }
         drop(progress);
@@ -382,9 +374,8 @@ impl Follower<'_> {
             (status.lag_bytes, status.lag) =
                 (status.lag_bytes + lag.bytes, status.lag.max(lag.time));
         }
-        applier.forget_deadlines_before(
-            shards.iter().map(|shard| shard.horizon_ms).min().unwrap_or(0),
-        );
+        let horizon_ms = shards.iter().map(|shard| shard.horizon_ms).min().unwrap_or(0);
+        applier.forget_deadlines_before(horizon_ms);
         status.applied = applier.applied;
         status.skipped = applier.checkpoint().skipped + applier.checkpoint().omitted_keys();
         status.stale_keys = applier.stale_keys().len() as u64;

@@ -41,10 +41,8 @@ pub fn fetch(
                     return Err(io::Error::other("the source has failed over"));
                 }
                 bytes += args.iter().map(Bytes::len).sum::<usize>();
-                stream.insert_repair(
-                    head.offset,
-                    vec![ReplicatedCommand { database, args: args.into() }],
-                );
+                let command = ReplicatedCommand { database, args: args.into() };
+                stream.insert_repair(head.offset, vec![command]);
             }
             if bytes > BYTES_MAX {
                 return Ok(());
@@ -67,14 +65,13 @@ fn read_reply(
     let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
     let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
     let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
-    let mut args = vec![if payload.is_some() { "RESTORE" } else { "DEL" }.into(), name.clone()];
-    if let Some(payload) = payload {
-        args.extend([
-            deadline.to_string().into(),
-            payload.into(),
-            "REPLACE".into(),
-            "ABSTTL".into(),
-        ]);
-    }
+    let args = match payload {
+        Some(payload) => {
+            let deadline = Bytes::from(deadline.to_string());
+            let command = ["RESTORE".into(), name.clone(), deadline, payload.into()];
+            command.into_iter().chain(["REPLACE", "ABSTTL"].map(Bytes::from)).collect()
+        }
+        None => vec!["DEL".into(), name.clone()],
+    };
     Ok((args, StreamHead::of(&report)?))
 }

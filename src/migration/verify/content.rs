@@ -109,11 +109,8 @@ impl KeyContent {
             (Present(source), Present(tandem)) => (source, tandem),
         };
         let both = |what: &str, describe: &dyn Fn(&KeySummary) -> String| {
-            Some(format!(
-                "has {what} {} on the source, and {} in Tandem",
-                describe(source),
-                describe(tandem)
-            ))
+            let [source, tandem] = [source, tandem].map(describe);
+            Some(format!("has {what} {source} on the source, and {tandem} in Tandem"))
         };
         let has_same_ttl = match (source.deadline_ms, tandem.deadline_ms) {
             (Some(one), Some(other)) => one.abs_diff(other) <= TTL_TOLERANCE_MS.unsigned_abs(),

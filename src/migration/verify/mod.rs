@@ -185,31 +185,27 @@ impl Verifier<'_> {
         loop {
             let next = block_on(scan.next_key()).map_err(BackupError::from)?;
             let is_last = next.is_none();
-            keys.extend(
-                next.map(|found| found.key)
-                    .filter(|key| self.scope.has_key(key) && !is_functions_key(key)),
-            );
+            let key = next.map(|found| found.key);
+            keys.extend(key.filter(|key| self.scope.has_key(key) && !is_functions_key(key)));
             if is_last || keys.len() == BATCH_KEYS {
-                let mut missing = Vec::new();
-                let foreign =
-                    self.for_groups(&std::mem::take(&mut keys), |client, keys, names| {
-                        client
-                            .connection
-                            .send_all(names.iter().map(|name| [&b"EXISTS"[..], name]))?;
-                        for key in keys {
-                            missing
-                                .extend((client.connection.number(':')? == 0).then(|| key.clone()));
-                        }
-                        Ok(())
-                    })?;
-                self.suspect(
-                    missing.into_iter().chain(foreign).map(|key| (key, KeyContent::Absent)),
-                )?;
+                self.suspect_missing(&std::mem::take(&mut keys))?;
             }
             if is_last {
                 return Ok(());
             }
         }
+    }
+
+    fn suspect_missing(&mut self, keys: &[Bytes]) -> Result<(), VerifyError> {
+        let mut missing = Vec::new();
+        let foreign = self.for_groups(keys, |client, keys, names| {
+            client.connection.send_all(names.iter().map(|name| [&b"EXISTS"[..], name]))?;
+            for key in keys {
+                missing.extend((client.connection.number(':')? == 0).then(|| key.clone()));
+            }
+            Ok(())
+        })?;
+        self.suspect(missing.into_iter().chain(foreign).map(|key| (key, KeyContent::Absent)))
     }
 
     fn suspect(
@@ -264,10 +260,8 @@ impl Verifier<'_> {
             match (difference, connection.number('*')?) {
                 (None, _) => return Ok(()),
                 (Some(KeyDifference { difference, .. }), 0) => {
-                    self.add_difference(format!(
-                        "{} {difference}",
-                        describe_key(name, database.index().into())
-                    ));
+                    let key = describe_key(name, database.index().into());
+                    self.add_difference(format!("{key} {difference}"));
                     return Ok(());
                 }
                 (Some(_), _) => {}
@@ -294,10 +288,8 @@ impl Verifier<'_> {
                 for key in &keys[pipeline] {
                     let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
                     let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
-                    found.push((
-                        key.clone(),
-                        KeyContent::of_payload(payload.as_deref(), deadline_ms),
-                    ));
+                    let content = KeyContent::of_payload(payload.as_deref(), deadline_ms);
+                    found.push((key.clone(), content));
                 }
             }
             Ok(())

@@ -55,11 +55,13 @@ pub trait FrameHandler {
     /// this reason.
     fn on_frame(&mut self, lane: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason>;
 
-    /// Handles one datagram. Datagrams may be reordered.
+    /// Handles one datagram. Datagrams may be reordered. By default, they are a protocol violation.
     ///
     /// # Errors
     /// As for `on_frame`.
-    fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason>;
+    fn on_datagram(&mut self, _frame: Frame<'_>) -> Result<(), CloseReason> {
+        Err(CloseReason::ProtocolViolation("unexpected datagram"))
+    }
 
     /// Called for a client request that exceeds the size limit. If the handler replies to the
     /// request and returns true, the frame is skipped and the connection stays open.
@@ -68,7 +70,7 @@ pub trait FrameHandler {
     }
 
     /// Called after the last frame of a batch, for work that is done once per batch.
-    fn on_batch_end(&mut self);
+    fn on_batch_end(&mut self) {}
 
     /// Whether `on_batch_end` has deferred work in order to yield. If so, `on_batch_end` is called
     /// again after other tasks have run, and before further frames are delivered.

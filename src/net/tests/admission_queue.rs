@@ -3,15 +3,12 @@
 //! Method: real initial packets arrive at a queue that the test drives. No handshake is started.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use tandem_protocol::identity::NODE_NAME;
 use tandem_protocol::time::Span;
 
 use super::fixture::*;
 use crate::admission::queue::AdmissionQueue;
-use crate::tls::verifier::CertificateRefusalSlot;
 use crate::*;
 
 /// An admission queue, and a server and a client endpoint that feed it.
@@ -25,20 +22,12 @@ struct QueueFixture {
 
 impl QueueFixture {
     fn new(options: EndpointOptions) -> QueueFixture {
-        let (authority, rejections) =
-            (TestCa::new("demo"), || CertificateRefusalSlot::new(String::new()));
-        let tls =
-            authority.credentials(SERVER_1).server_config(rejections()).expect("a configuration");
-        let tls = Arc::new(QuicServerConfig::try_from(tls).expect("QUIC's suite"));
-        let server = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(tls), loopback());
-        let tls =
-            authority.credentials(CLIENT).client_config(rejections()).expect("a configuration");
-        let tls = Arc::new(QuicClientConfig::try_from(tls).expect("QUIC's suite"));
+        let authority = TestCa::new("demo");
         QueueFixture {
             queue: AdmissionQueue::new(Rc::new(options)),
-            server: server.expect("a free port"),
+            server: bare_server(&authority),
             client: quinn::Endpoint::client(loopback()).expect("a free port"),
-            config: quinn::ClientConfig::new(tls),
+            config: bare_client_config(&authority, CLIENT),
             dials: Vec::new(),
         }
     }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SignatureAlgorithm, date_time_ymd,
@@ -21,6 +22,7 @@ use tandem_protocol::wire::{self, AcceptingNode, Frame, FrameBuf, HelloRefusal};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::tls::verifier::CertificateRefusalSlot;
 use crate::*;
 
 /// The timeout of each test.
@@ -220,6 +222,29 @@ pub(super) fn dialler(
     options: EndpointOptions,
 ) -> QuicEndpoint {
     QuicEndpoint::bind(loopback(), credentials, options).expect("a free port")
+}
+
+/// Server 1 and an endpoint of `uri`, which trust the same CA and have the default options.
+pub(super) fn server_and_dialler(uri: &str) -> (TestServer, QuicEndpoint) {
+    let authority = TestCa::new("demo");
+    let server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
+    (server, dialler(authority.credentials(uri), EndpointOptions::default()))
+}
+
+/// A bare QUIC endpoint with the certificate of server 1.
+pub(super) fn bare_server(authority: &TestCa) -> quinn::Endpoint {
+    let rejections = CertificateRefusalSlot::new(String::new());
+    let tls = authority.credentials(SERVER_1).server_config(rejections).expect("a configuration");
+    let tls = QuicServerConfig::try_from(tls).expect("QUIC's suite");
+    let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+    quinn::Endpoint::server(config, loopback()).expect("a free port")
+}
+
+/// The configuration of a bare QUIC client with the certificate of `uri`.
+pub(super) fn bare_client_config(authority: &TestCa, uri: &str) -> quinn::ClientConfig {
+    let rejections = CertificateRefusalSlot::new(String::new());
+    let tls = authority.credentials(uri).client_config(rejections).expect("a configuration");
+    quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("QUIC's suite")))
 }
 
 /// A call of the handler.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{ClientConnection, NamedGroup, ServerConnection};
 use tandem_protocol::identity::NODE_NAME;
 use tandem_protocol::message::{Hello, LinkPurpose};
@@ -57,10 +56,7 @@ fn alert(error: &HandshakeError) -> u8 {
 #[test]
 fn a_valid_peer_is_accepted() {
     on_one_thread(async {
-        let authority = TestCa::new("demo");
-        let options = EndpointOptions::default();
-        let mut server = listen(authority.credentials(SERVER_1), options.clone());
-        let dialler = dialler(authority.credentials(SERVER_2), options);
+        let (mut server, dialler) = server_and_dialler(SERVER_2);
         let expected = identity(SERVER_1);
         let dialled = dialler.dial(server.address, &expected, hello()).await.expect("accepted");
         let accepted = server.connections.recv().await.expect("a connection");
@@ -74,11 +70,8 @@ fn a_valid_peer_is_accepted() {
 #[test]
 fn a_server_that_shuts_down_does_not_signal_overload() {
     on_one_thread(async {
-        let authority = TestCa::new("demo");
-        let options = EndpointOptions::default();
-        let server = listen(authority.credentials(SERVER_1), options.clone());
+        let (server, dialler) = server_and_dialler(SERVER_2);
         server.endpoint.shutdown().await;
-        let dialler = dialler(authority.credentials(SERVER_2), options);
         let error = dialler.dial(server.address, &identity(SERVER_1), hello()).await.err();
         assert!(matches!(error, Some(HandshakeError::TimedOut)), "{error:?}");
     });
@@ -268,17 +261,22 @@ fn an_incompatible_hello_is_refused() {
     });
 }
 
+/// Completes TLS as server 2, and sends nothing.
+async fn connect_without_hello(
+    authority: &TestCa,
+    address: SocketAddr,
+) -> (quinn::Endpoint, quinn::Connection) {
+    let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
+    let config = bare_client_config(authority, SERVER_2);
+    let connecting = endpoint.connect_with(config, address, NODE_NAME);
+    (endpoint, connecting.expect("a good address").await.expect("TLS is fine"))
+}
+
 /// Server 1's error when a peer with a valid certificate sends `bytes` instead of a `Hello`.
 async fn instead_of_hello(bytes: &[u8]) -> HandshakeError {
     let authority = TestCa::new("demo");
     let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
-    let tls =
-        authority.credentials(SERVER_2).client_config(CertificateRefusalSlot::new(String::new()));
-    let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("QUIC's suite");
-    let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
-    let config = quinn::ClientConfig::new(Arc::new(tls));
-    let connecting = endpoint.connect_with(config, server.address, NODE_NAME);
-    let connection = connecting.expect("a good address").await.expect("TLS is fine");
+    let (_endpoint, connection) = connect_without_hello(&authority, server.address).await;
     let (mut send, _recv) = connection.open_bi().await.expect("one stream");
     send.write_all(bytes).await.expect("capacity for a few bytes");
     send.finish().expect("not finished yet");
@@ -315,18 +313,10 @@ fn bytes_that_are_not_a_hello_are_refused_with_the_reason() {
 fn a_dialler_that_sends_no_hello_times_out() {
     on_one_thread(async {
         let authority = TestCa::new("demo");
-        let handshake_time_max = Duration::from_millis(300);
-        let options =
-            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
+        let handshake_timeout = Duration::from_millis(300);
+        let options = EndpointOptions { handshake_timeout, ..EndpointOptions::default() };
         let mut server = listen(authority.credentials(SERVER_1), options);
-        let tls = authority
-            .credentials(SERVER_2)
-            .client_config(CertificateRefusalSlot::new(String::new()));
-        let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("a suite");
-        let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
-        let config = quinn::ClientConfig::new(Arc::new(tls));
-        let connecting = endpoint.connect_with(config, server.address, NODE_NAME);
-        let connection = connecting.expect("a good address").await.expect("TLS is fine");
+        let (_endpoint, connection) = connect_without_hello(&authority, server.address).await;
         assert_eq!(server.failures.recv().await, Some(HandshakeError::TimedOut));
         connection.closed().await;
     });
@@ -338,9 +328,8 @@ fn a_dial_without_an_answer_fails_before_the_handshake_limit() {
         let authority = TestCa::new("demo");
         let silent = std::net::UdpSocket::bind(loopback()).expect("a free port");
         let address = silent.local_addr().expect("a bound socket");
-        let handshake_time_max = Duration::from_secs(3_600);
-        let options =
-            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
+        let handshake_timeout = Duration::from_secs(3_600);
+        let options = EndpointOptions { handshake_timeout, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
         let dialled = dialler.dial(address, &identity(SERVER_1), client_hello()).await;
         // Without that limit, the attempt would last until QUIC's idle timeout.
@@ -351,15 +340,12 @@ fn a_dial_without_an_answer_fails_before_the_handshake_limit() {
 #[test]
 fn garbage_datagrams_do_not_disturb_a_server() {
     on_one_thread(async {
-        let authority = TestCa::new("demo");
-        let options = EndpointOptions::default();
-        let server = listen(authority.credentials(SERVER_1), options.clone());
+        let (server, dialler) = server_and_dialler(CLIENT);
         let socket = std::net::UdpSocket::bind(loopback()).expect("a free port");
         for length in 1..1_400_usize {
             let garbage: Vec<u8> = (0..length).map(|i| (i * 131 + length * 7) as u8).collect();
             socket.send_to(&garbage, server.address).expect("loopback takes it");
         }
-        let dialler = dialler(authority.credentials(CLIENT), options);
         let dialled = dialler.dial(server.address, &identity(SERVER_1), client_hello()).await;
         assert!(dialled.is_ok());
     });
@@ -383,10 +369,8 @@ fn no_handshake_starts_beyond_the_limit() {
 #[test]
 fn a_dialler_waits_until_the_acceptor_is_ready() {
     on_one_thread(async {
-        let authority = TestCa::new("demo");
-        let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
+        let (mut server, dialler) = server_and_dialler(CLIENT);
         server.ready.set(false);
-        let dialler = dialler(authority.credentials(CLIENT), EndpointOptions::default());
         let expected = identity(SERVER_1);
         let mut dialled = pin!(dialler.dial(server.address, &expected, client_hello()));
         let soon = tokio::time::timeout(Duration::from_millis(60), &mut dialled).await;
@@ -399,15 +383,6 @@ fn a_dialler_waits_until_the_acceptor_is_ready() {
         }
         server.connections.recv().await.expect("a connection");
     });
-}
-
-/// A bare QUIC endpoint with the certificate of server 1.
-fn bare_server(authority: &TestCa) -> quinn::Endpoint {
-    let tls =
-        authority.credentials(SERVER_1).server_config(CertificateRefusalSlot::new(String::new()));
-    let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
-    let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-    quinn::Endpoint::server(config, loopback()).expect("a free port")
 }
 
 /// Starts `count` queued dials.
@@ -470,9 +445,8 @@ fn a_queued_dial_times_out_once_its_handshake_stalls() {
         let authority = TestCa::new("demo");
         let server = bare_server(&authority);
         let address = server.local_addr().expect("a bound socket");
-        let handshake_time_max = Duration::from_millis(300);
-        let options =
-            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
+        let handshake_timeout = Duration::from_millis(300);
+        let options = EndpointOptions { handshake_timeout, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
         let (expected, mode) = (identity(SERVER_1), DialMode::Queued { waited: Span::ZERO });
         let dial = dialler.dial_with(address, &expected, client_hello(), mode);

@@ -11,8 +11,7 @@ use crate::*;
 fn an_address_of_the_other_ip_version_fails_with_the_remedy() {
     on_one_thread(async {
         let credentials = TestCa::new("ours").credentials(SERVER_2);
-        let endpoint = QuicEndpoint::bind(loopback(), credentials, EndpointOptions::default());
-        let endpoint = endpoint.expect("a free port");
+        let endpoint = dialler(credentials, EndpointOptions::default());
         let to = SocketAddr::from((Ipv6Addr::LOCALHOST, endpoint.address().expect("bound").port()));
         let Err(error) = endpoint.dial(to, &identity(SERVER_1), hello()).await else {
             panic!("an IPv4 socket has reached {to}");

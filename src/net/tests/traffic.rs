@@ -109,10 +109,6 @@ impl FrameHandler for SlowHandler {
         Ok(())
     }
 
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Ok(())
-    }
-
     fn on_batch_end(&mut self) {
         if let Some(number) = self.waiting.pop_front() {
             // The receiver exists until all frames have arrived.
@@ -349,28 +345,8 @@ fn crashable_server(
     (address_of.recv().expect("it listens"), crash, thread)
 }
 
-#[test]
-fn a_restart_is_noticed_at_once() {
-    let authority = TestCa::new("demo");
-    let server = authority.credentials(SERVER_1);
-    let (address, crash, thread) = crashable_server(loopback(), server.clone());
-    on_one_thread(async {
-        let options = EndpointOptions::default();
-        let dialler = dialler(authority.credentials(SERVER_2), options);
-        let dialled = dialler.dial(address, &identity(SERVER_1), hello()).await.expect("accepted");
-        let mut events = tap(dialled);
-        crash.send(()).expect("it runs");
-        thread.join().expect("it finishes");
-        let (_, crash, thread) = crashable_server(address, server);
-        assert_eq!(end(&mut events).await, CloseReason::Restarted);
-        crash.send(()).expect("it runs");
-        thread.join().expect("it finishes");
-    });
-}
-
-#[test]
-fn a_thousand_connections_notice_a_restart_at_once() {
-    const CONNECTIONS: usize = 1_000;
+/// Restarts a server that has `count` connections, and checks the close reason of each.
+fn assert_restart_is_noticed(count: usize) {
     const AT_A_TIME: usize = 25;
     let authority = TestCa::new("demo");
     let server = authority.credentials(SERVER_1);
@@ -379,9 +355,9 @@ fn a_thousand_connections_notice_a_restart_at_once() {
         let dialler = dialler(authority.credentials(SERVER_2), EndpointOptions::default());
         let dialler = std::rc::Rc::new(dialler);
         let mut connections = Vec::new();
-        while connections.len() < CONNECTIONS {
+        while connections.len() < count {
             let mut dials = tokio::task::JoinSet::new();
-            for _ in 0..AT_A_TIME {
+            for _ in 0..AT_A_TIME.min(count) {
                 let dialler = dialler.clone();
                 dials.spawn_local(async move {
                     dialler.dial(address, &identity(SERVER_1), hello()).await.expect("accepted")
@@ -399,4 +375,14 @@ fn a_thousand_connections_notice_a_restart_at_once() {
         crash.send(()).expect("it runs");
         thread.join().expect("it finishes");
     });
+}
+
+#[test]
+fn a_restart_is_noticed_at_once() {
+    assert_restart_is_noticed(1);
+}
+
+#[test]
+fn a_thousand_connections_notice_a_restart_at_once() {
+    assert_restart_is_noticed(1_000);
 }

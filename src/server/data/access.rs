@@ -30,8 +30,8 @@ pub struct AccessControl(watch::Sender<Arc<AccessSnapshot>>);
 #[derive(Clone, Default)]
 pub struct AccessSnapshot {
     pub access: Access,
-    /// `[[keys]]`. `None` under an older metaserver, which sends them to each worker directly.
-    pub keys: Option<KeyRules>,
+    /// `[[keys]]`.
+    pub keys: KeyRules,
     pub caches: CacheRules,
     /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
@@ -61,7 +61,7 @@ impl RateLimiter {
 
 impl AccessControl {
     /// Replaces the rules. The rate limiters are reset only if `access` has changed.
-    pub fn set(&self, access: Access, keys: Option<KeyRules>) {
+    pub fn set(&self, access: Access, keys: KeyRules) {
         self.0.send_if_modified(|rules| {
             if rules.access == access && rules.keys == keys {
                 return false;

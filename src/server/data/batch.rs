@@ -228,7 +228,7 @@ fn prefetch<'a>(
         .iter()
         .filter_map(|&(set, it)| Some(machine.replica(set)?.dedup().touch(it.session)));
     black_box(records.fold(0, u64::wrapping_add));
-    runtime.prefetch(&wanted);
+    runtime.engine.prefetch(&wanted);
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 //! A name gets its slot when it first connects, and keeps the slot until the process exits. The
 //! number of slots is fixed, which bounds the cardinality of the label `client`.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::identity::{Identity, IdentityRole};
 
 use crate::metrics::{MetricsSnapshot, add_unshared};
+use crate::mutex::lock;
 
 /// The number of names that have their own time series.
 const NAMES_MAX: usize = 256;
@@ -38,16 +39,12 @@ impl Default for ClientLabels {
 }
 
 impl ClientLabels {
-    fn all(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The slot for a new connection.
     pub fn slot(&self, identity: &Identity) -> ClientSlot {
         if matches!(identity.role, IdentityRole::Server | IdentityRole::Meta) {
             return ClientSlot::SERVERS;
         }
-        let mut labels = self.all();
+        let mut labels = lock(&self.0);
         let index = labels.iter().position(|it| *it == identity.id).unwrap_or(labels.len());
         if index == SHARED_LABELS.len() + NAMES_MAX {
             return ClientSlot::OTHER;
@@ -59,7 +56,7 @@ impl ClientLabels {
     }
 
     pub fn label(&self, slot: ClientSlot) -> String {
-        self.all()[usize::from(slot.0)].clone()
+        lock(&self.0)[usize::from(slot.0)].clone()
     }
 }
 
@@ -98,7 +95,7 @@ pub fn add_metrics<'a>(
     labels: &ClientLabels,
     workers: impl Iterator<Item = &'a ClientUsage> + Clone,
 ) {
-    let labels = labels.all().clone();
+    let labels = lock(&labels.0).clone();
     let mut add = |name, help, counter: fn(&ClientCounters) -> &AtomicU64| {
         let rows = labels.iter().enumerate().map(|(slot, label)| {
             let sum = workers.clone().map(|it| counter(&it.0[slot]).load(Relaxed)).sum();

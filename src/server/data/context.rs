@@ -174,9 +174,7 @@ impl ServerContext {
         settings::load(&context, state);
         Ok(context)
     }
-}
 
-impl ServerContext {
     pub fn accepts(&self) -> SizeLimits {
         *self.accepts.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -41,7 +41,7 @@ pub struct WorkerMetrics {
     pub usage: ClientUsage,
     /// The time from the first batch that waits for the disk until it is durable. The worker's log
     /// thread writes it.
-    syncs: LatencyHistogram,
+    pub syncs: LatencyHistogram,
     watches: AtomicU64,
     replicated: AtomicU64,
     copied: AtomicU64,
@@ -67,12 +67,6 @@ pub struct WorkerMetrics {
 }
 
 impl WorkerMetrics {
-    /// The histogram of sync latencies.
-    #[must_use]
-    pub fn syncs(&self) -> LatencyHistogram {
-        self.syncs.clone()
-    }
-
     /// Counts bytes that were sent for resyncs.
     pub fn on_copied(&self, bytes: u64) {
         add(&self.copied, bytes);

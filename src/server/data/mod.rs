@@ -459,6 +459,7 @@ fn refusal_message(reason: RegistrationRefusal) -> String {
 }
 
 /// The worker threads.
+#[derive(Default)]
 struct WorkerChannels {
     /// Starts the registration by worker 0. `None` once it has been used.
     register: Option<tokio::sync::oneshot::Sender<thread::RecoveredDataSummary>>,
@@ -472,8 +473,7 @@ impl WorkerChannels {
         reports: &WorkerReportSender,
         mut start_thread: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
     ) -> Result<WorkerChannels> {
-        let mut workers =
-            WorkerChannels { register: None, starts: Vec::new(), commands: Vec::new() };
+        let mut workers = WorkerChannels::default();
         for index in 0..context.server.workers.len() {
             let worker = WorkerId(u16::try_from(index).context("too many workers")?);
             let (command, commands) = mpsc::unbounded_channel();
@@ -590,8 +590,7 @@ mod tests {
     #[test]
     fn the_final_age_is_granted_after_all_other_workers_have_ended() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut workers =
-            WorkerChannels { register: None, starts: Vec::new(), commands: Vec::new() };
+        let mut workers = WorkerChannels::default();
         let (command, mut commands) = mpsc::unbounded_channel();
         workers.commands.push(command);
         let mut main = MainThread {

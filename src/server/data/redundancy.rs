@@ -5,7 +5,7 @@
 //! metaserver together. `safety` has the metaserver's check, which also knows of suspicions.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tandem_protocol::types::Member;
@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
+use crate::mutex::lock;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -42,10 +43,6 @@ struct RedundancySample {
 }
 
 impl RedundancyMonitor {
-    fn latest(&self) -> MutexGuard<'_, RedundancySample> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn on_metaserver_message(&self) {
         self.has_heard_metaserver.store(true, Relaxed);
     }
@@ -57,7 +54,7 @@ impl RedundancyMonitor {
 
     /// A shortage matters only to a server that has replicas to hand over.
     fn reason_to_wait(&self) -> Option<String> {
-        let latest = self.latest();
+        let latest = lock(&self.latest);
         latest.shortage.clone().filter(|_| latest.has_replicas)
     }
 
@@ -67,7 +64,7 @@ impl RedundancyMonitor {
         if self.was_complete.load(Relaxed) {
             return Ok(());
         }
-        Err(self.latest().shortage.clone().unwrap_or_else(|| "still starting".to_owned()))
+        Err(lock(&self.latest).shortage.clone().unwrap_or_else(|| "still starting".to_owned()))
     }
 
     /// Waits until this server can hand over its key sets, for at most `limit`.
@@ -79,8 +76,8 @@ impl RedundancyMonitor {
             while safe < SAFE_SAMPLES || !is_answered {
                 sleep(SAMPLE_INTERVAL).await;
                 // The link to a metaserver that has crashed stays open until it times out.
-                is_answered =
-                    self.has_heard_metaserver.swap(false, Relaxed) || !self.latest().has_replicas;
+                is_answered = self.has_heard_metaserver.swap(false, Relaxed)
+                    || !lock(&self.latest).has_replicas;
                 // One sample without replicas proves nothing: it may predate their arrival.
                 let shortage = self.reason_to_wait();
                 safe = if shortage.is_none() { safe + 1 } else { 0 };
@@ -116,16 +113,16 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>) {
         if current.shortage.is_none() {
             break;
         }
-        *monitor.latest() = current;
+        *lock(&monitor.latest) = current;
         sleep(SAMPLE_INTERVAL).await;
     }
     // The server may receive replicas while no samples are taken.
-    *monitor.latest() = RedundancySample { has_replicas: true, shortage: None };
+    *lock(&monitor.latest) = RedundancySample { has_replicas: true, shortage: None };
     monitor.was_complete.store(true, Relaxed);
     monitor.stop_requested.notified().await;
     loop {
         let current = sample();
-        *monitor.latest() = current;
+        *lock(&monitor.latest) = current;
         sleep(SAMPLE_INTERVAL).await;
     }
 }

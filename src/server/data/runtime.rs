@@ -48,8 +48,8 @@ use crate::driver::EffectRuntime;
 use crate::process;
 use crate::summary;
 
-/// The number of streams that older servers share among all key sets of a replication link, in both
-/// directions.
+/// The streams that the dialler of a replication link opens at once. The acceptor cannot open a
+/// stream, so it shares these among the key sets that have no stream yet.
 const SHARED_LANES: u16 = 2;
 
 /// The limit on the reply bytes that are queued for one client. Above it, the client's reads are
@@ -172,22 +172,12 @@ impl WorkerRuntime {
         links.find(|(_, it)| !it.dialled() && it.hello().from == Some(peer)).map(|(&link, _)| link)
     }
 
-    /// Loads the records of these keys into the CPU cache.
-    pub fn prefetch(&self, keys: &[(KeySet, &[u8])]) {
-        self.engine.prefetch(keys);
-    }
-
     /// Counts another page of `set` for the quotas. Returns false if none is left.
     pub fn count_page(&mut self, set: KeySet) -> bool {
         self.usage.scan(&self.engine, set).unwrap_or_else(|error| {
             self.fail(error);
             false
         })
-    }
-
-    /// The size of an in-memory engine, or 0 for a durable one.
-    pub fn memory_bytes(&self) -> u64 {
-        self.engine.memory_bytes()
     }
 
     /// Notifies the engine whether the server is nearly full. It then checkpoints earlier, to free
@@ -319,7 +309,7 @@ impl WorkerRuntime {
         }
     }
 
-    /// Opens the streams on which an older server replies, because such a server cannot open any.
+    /// Opens the streams on which the acceptor can send before this worker has sent anything.
     pub fn open_shared_lanes(connection: &QuicConnection) {
         for number in 0..SHARED_LANES {
             // If the link is closed already, its reader reports that.
@@ -498,8 +488,8 @@ impl EffectRuntime<Worker> for WorkerRuntime {
     }
 }
 
-/// The stream for the messages of `set`. On a link that an older server dialled, the key set may
-/// have to use a shared stream.
+/// The stream for the messages of `set`. On an accepted link, the key set uses a shared stream
+/// until the dialler has opened the key set's own stream.
 fn lane_of(connection: &QuicConnection, set: KeySet) -> net::StreamLane {
     if connection.dialled() || connection.has_lane(set) {
         net::StreamLane::Set(set)
@@ -537,12 +527,8 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             changed(Level::INFO, set, epoch, "stepped down as primary")
         }
         WorkerEvent::Adopted { set, epoch, role } => {
-            changed(
-                Level::INFO,
-                set,
-                epoch,
-                &format!("applied a new configuration (role: {role})"),
-            );
+            let message = format!("applied a new configuration (role: {role})");
+            changed(Level::INFO, set, epoch, &message);
         }
         WorkerEvent::ResyncStarted { set, learner } => {
             let message = format!("started copying key sets to {learner}");

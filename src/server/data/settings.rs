@@ -1,7 +1,7 @@
 //! A server's side of the cluster settings (rule 34): it stores them, reports them to each
 //! metaserver, and enforces them in all workers.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tandem_protocol::message::ToServer;
 use tandem_protocol::settings::{CacheRules, SettingsCache, VersionedSettings};
@@ -12,6 +12,7 @@ use super::WorkerReport;
 use super::access::AccessControl;
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
+use crate::mutex::lock;
 use crate::process::StateDir;
 
 /// Enforces the stored settings from the start. The metaserver replaces a damaged copy.
@@ -31,7 +32,7 @@ pub fn load(context: &ServerContext, state: &StateDir) {
     });
     let stored = stored.filter(|it| Some(it.cluster) == context.registration.cluster);
     stored.iter().for_each(|it| enforce(context, it));
-    *cache(context) = SettingsCache::new(stored);
+    *lock(&context.settings) = SettingsCache::new(stored);
 }
 
 /// Stores the settings durably. After a failure, the next control link causes a retry.
@@ -53,7 +54,7 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
 pub fn report(driver: &WorkerDriver) {
     driver.with(|_, runtime| {
         if runtime.worker() == WorkerId(0) {
-            let message = cache(runtime.context()).report();
+            let message = lock(&runtime.context().settings).report();
             runtime.send_meta(&message, false);
         }
     });
@@ -64,8 +65,9 @@ pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     let is_new_format = driver.with(|_, runtime| {
         let context = runtime.context();
         let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
-        let is_new_format = cache(context).get().is_none_or(|it| it.format < offered.format);
-        if !cache(context).accept(registered.or(context.registration.cluster), &offered) {
+        let is_new_format =
+            lock(&context.settings).get().is_none_or(|it| it.format < offered.format);
+        if !lock(&context.settings).accept(registered.or(context.registration.cluster), &offered) {
             return false;
         }
         enforce(context, &offered);
@@ -92,9 +94,8 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
             caches = current.caches.clone();
             driver.submit(WorkerInput::Caches(caches.clone()));
         }
-        let keys = current.keys.clone();
-        if let Some(keys) = keys.filter(|it| driver.with(|machine, _| machine.key_rules() != it)) {
-            driver.submit(WorkerInput::FromMeta(ToServer::Keys(keys)));
+        if driver.with(|machine, _| *machine.key_rules() != current.keys) {
+            driver.submit(WorkerInput::FromMeta(ToServer::Keys(current.keys.clone())));
         }
     }
 }
@@ -102,9 +103,5 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
 fn enforce(context: &ServerContext, current: &VersionedSettings) {
     context.credentials.set_revocations(&current.revocations);
     context.access.set_caches(&current.settings.caches);
-    context.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
-}
-
-fn cache(context: &ServerContext) -> MutexGuard<'_, SettingsCache> {
-    context.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    context.access.set(current.settings.access.clone(), current.settings.key_rules());
 }

@@ -238,7 +238,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         sleep(next.since(clock::now()).into()).await;
         next = clock::now() + if has_caches { CACHE_INTERVAL } else { INTERVAL };
         let progress = driver.with(|machine, runtime| {
-            context.gauge.hold(worker, runtime.memory_bytes());
+            context.gauge.hold(worker, runtime.engine.memory_bytes());
             let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
             *context.gauge.store(worker.0.into()) = store;
             let files = LOG_FILES_AHEAD * context.log_file_bytes;

@@ -248,7 +248,8 @@ fn spawn_tasks(
     spawn_local(activity::report(driver.clone()));
     spawn_local(transaction_stats::watch(driver.clone()));
     spawn_local(quotas::watch(driver.clone(), context.access.clone()));
-    let (listener, acceptor) = (endpoint.clone(), Rc::new(LinkAcceptor::new(driver.clone())));
+    let listener = endpoint.clone();
+    let acceptor = Rc::new(LinkAcceptor { driver: driver.clone() });
     spawn_local(async move { listener.serve(acceptor).await });
 }
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use tandem_os::clock;
 
 use super::error::{EtcdCallError, classify};
 use super::http::EtcdHttpClient;
+use crate::mutex::lock;
 
 /// The timeout of an attempt while etcd is fast. A lease survives one silent member.
 const TIMEOUT_MIN: Duration = Duration::from_millis(700);
@@ -204,8 +205,4 @@ impl EtcdAuthToken {
             EtcdAuthToken::NotRequested | EtcdAuthToken::NotNeeded => None,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,7 @@
 //! A lease can outlive its key, which an operator or a snapshot restore may remove. The active
 //! metaserver therefore also polls the key, and ends its term if the key is no longer its own.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tandem_protocol::time::Span;
 use super::api::{EtcdApi, EtcdKeyValue, TxnCompare, TxnPut, TxnResult};
 use super::backoff::RetryBackoff;
 use super::error::EtcdCallError;
+use crate::mutex::lock;
 
 /// The lease TTL in seconds. etcd grants at least 1.5 times its election timeout.
 const LEASE_SECONDS: u64 = 2;
@@ -144,7 +145,7 @@ impl LeadershipTerm {
 
     /// Calls `callback` with the reason once the term has ended.
     pub fn on_end(&self, callback: Box<dyn FnOnce(String) + Send>) {
-        match &mut *self.lease.lock() {
+        match &mut *lock(&self.lease.end) {
             EtcdLeaseState::Active(listener) => *listener = Some(callback),
             EtcdLeaseState::Ended(reason) => callback(reason.clone()),
         }
@@ -199,18 +200,15 @@ impl EtcdLease {
     }
 
     fn has_ended(&self) -> bool {
-        matches!(*self.lock(), EtcdLeaseState::Ended(_))
+        matches!(*lock(&self.end), EtcdLeaseState::Ended(_))
     }
 
     fn end(&self, reason: String) {
-        let before = std::mem::replace(&mut *self.lock(), EtcdLeaseState::Ended(reason.clone()));
+        let before =
+            std::mem::replace(&mut *lock(&self.end), EtcdLeaseState::Ended(reason.clone()));
         if let EtcdLeaseState::Active(Some(callback)) = before {
             callback(reason);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, EtcdLeaseState> {
-        self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -62,7 +62,6 @@ pub struct ClientListener {
     pub address: SocketAddr,
     pub credentials: LiveCredentials,
     pub facts: MetaStatusSources,
-    pub backups: LastBackup,
     pub limits: ServerLimits,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
@@ -198,7 +197,6 @@ impl ConnectionHandler for ClientListener {
             limits: self.limits,
             requests: self.requests.clone(),
             facts: self.facts.clone(),
-            backups: self.backups.clone(),
         };
         spawn_local(connection.run(reader));
     }
@@ -211,7 +209,6 @@ struct ClusterRequestReader {
     limits: ServerLimits,
     requests: mpsc::Sender<PendingClusterRequest>,
     facts: MetaStatusSources,
-    backups: LastBackup,
 }
 
 fn answer(connection: &QuicConnection, id: u64, answer: ClusterAnswer) {
@@ -229,56 +226,54 @@ impl FrameHandler for ClusterRequestReader {
         let id = frame.request;
         let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;
         let request = wire::compat::upgrade_cluster_request(request);
-        if request == ClusterRequest::Ping {
-            answer(&self.connection, id, ClusterAnswer::Noted);
-            return Ok(());
-        }
-        if let ClusterRequest::Sidecar(request) = request {
-            let (connection, sidecars) = (self.connection.clone(), self.facts.sidecars.clone());
-            spawn_local(async move {
-                answer(&connection, id, sidecars.answer(connection.identity(), request).await);
-            });
-            return Ok(());
-        }
-        if request == ClusterRequest::View {
-            let view = View::clone(&self.view.load());
-            answer(&self.connection, id, ClusterAnswer::View(view));
-            return Ok(());
-        }
-        if request == ClusterRequest::SizeLimits {
-            let limits = match (self.limits.sizes(), self.limits.paged_bytes_max) {
-                (rows, 0) => ClusterAnswer::SizeLimits(rows),
-                (rows, paged_bytes_max) => ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max },
-            };
-            answer(&self.connection, id, limits);
-            return Ok(());
-        }
-        if request == ClusterRequest::OwnSpace {
-            let measured = self.facts.own_space.measure();
-            answer(&self.connection, id, ClusterAnswer::OwnSpace(measured));
-            return Ok(());
-        }
-        if request == ClusterRequest::Credentials {
-            let report = self.facts.certificates.report();
-            answer(&self.connection, id, ClusterAnswer::Credentials(report));
-            return Ok(());
-        }
+        let response = match request {
+            ClusterRequest::Ping => ClusterAnswer::Noted,
+            ClusterRequest::View => ClusterAnswer::View(View::clone(&self.view.load())),
+            ClusterRequest::SizeLimits => {
+                match (self.limits.sizes(), self.limits.paged_bytes_max) {
+                    (rows, 0) => ClusterAnswer::SizeLimits(rows),
+                    (rows, paged_bytes_max) => {
+                        ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max }
+                    }
+                }
+            }
+            ClusterRequest::OwnSpace => ClusterAnswer::OwnSpace(self.facts.own_space.measure()),
+            ClusterRequest::Credentials => {
+                ClusterAnswer::Credentials(self.facts.certificates.report())
+            }
+            ClusterRequest::Endings => ClusterAnswer::Endings(self.facts.endings.report()),
+            ClusterRequest::Sidecar(request) => {
+                let connection = self.connection.clone();
+                let sidecars = self.facts.sidecars.clone();
+                spawn_local(async move {
+                    answer(&connection, id, sidecars.answer(connection.identity(), request).await);
+                });
+                return Ok(());
+            }
+            request => {
+                self.forward(id, request);
+                return Ok(());
+            }
+        };
+        answer(&self.connection, id, response);
+        Ok(())
+    }
+}
+
+impl ClusterRequestReader {
+    /// Passes a request to the control thread, and sends its response later.
+    fn forward(&self, id: u64, request: ClusterRequest) {
         if let ClusterRequest::BackedUp { at } = request
             && self.admin
         {
             // The state machine answers, once the time is durable.
-            self.backups.record(at);
-        }
-        if request == ClusterRequest::Endings {
-            answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));
-            return Ok(());
+            self.facts.backups.record(at);
         }
         let (reply, answered) = oneshot::channel();
         let pending = PendingClusterRequest { request, admin: self.admin, reply };
         // A closed queue drops the reply, as happens when the metaserver stops.
         if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
-            answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
-            return Ok(());
+            return answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
         }
         let (connection, facts, admin) = (self.connection.clone(), self.facts.clone(), self.admin);
         spawn_local(async move {
@@ -293,12 +288,5 @@ impl FrameHandler for ClusterRequestReader {
                 answer(&connection, id, response);
             }
         });
-        Ok(())
     }
-
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::ProtocolViolation("unexpected datagram from a client"))
-    }
-
-    fn on_batch_end(&mut self) {}
 }

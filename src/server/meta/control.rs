@@ -31,17 +31,12 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::SharedView;
-use super::clients::PendingClusterRequest;
+use super::clients::{MetaStatusSources, PendingClusterRequest};
 use super::majority::MajorityNode;
 use super::restart::RestartHandler;
 use crate::console::events::EventLog;
 use crate::driver::{DriverHandle, Tickable};
-use crate::meta::monitoring::activity::ActivityTracker;
-use crate::meta::monitoring::certificates::CertificateExpiries;
-use crate::meta::monitoring::integrity::IntegrityReports;
-use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::runtime::MetaRuntime;
-use crate::meta::servers::exits::LastServerExits;
 use crate::meta::servers::{port_probe, supervisor};
 use crate::meta::settings::file_watcher::ConfigFileWatcher;
 use crate::meta::settings::quotas::QuotaMetrics;
@@ -64,11 +59,7 @@ pub struct ControlThread {
     pub config: ClusterConfig,
     pub event_log: EventLog,
     pub credentials: LiveCredentials,
-    pub certificates: CertificateExpiries,
-    pub endings: LastServerExits,
-    pub transactions: TransactionReports,
-    pub integrity: IntegrityReports,
-    pub activity: ActivityTracker,
+    pub facts: MetaStatusSources,
     pub reset_seed: [u8; 32],
     pub settings: MetaOptions,
     pub records: Vec<MetaRecord>,
@@ -77,8 +68,6 @@ pub struct ControlThread {
     pub majority: Option<MajorityNode>,
     pub view: SharedView,
     pub requests: mpsc::Receiver<PendingClusterRequest>,
-    /// Shared with the client thread: whether decisions are blocked because the store is full.
-    pub waits: Arc<AtomicBool>,
     pub watchdog: Watchdog,
     /// The SIGCHLD stream. `None` on a simulated network, where this process has children other
     /// than servers. Port probes are then disabled too.
@@ -86,7 +75,6 @@ pub struct ControlThread {
     /// Counts server heartbeat timeouts, for the metrics.
     pub heartbeat_timeouts: Arc<AtomicU64>,
     pub quota_metrics: QuotaMetrics,
-    pub sidecars: super::sidecars::SidecarRegistry,
 }
 
 /// Why the control thread stopped.
@@ -135,11 +123,10 @@ pub fn run(
 /// Runs within the current `LocalSet` until `stop`, or until the journal fails.
 pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Result<StopReason> {
     let ControlThread { config, credentials, reset_seed, settings, records, disk, .. } = control;
-    let (view, mut requests, waits) = (control.view, control.requests, control.waits);
-    let (watchdog, child_ended) = (control.watchdog, control.child_ended);
+    let ControlThread { view, mut requests, watchdog, child_ended, majority, facts, .. } = control;
+    let waits = facts.own_space.waits.clone();
     let JournalThreadHandle { batches, mut events } = disk;
     let options = EndpointOptions { reset_seed: Some(reset_seed), ..EndpointOptions::default() };
-    let majority = control.majority;
     let endpoint = match &majority {
         Some(node) => node.endpoint.clone(),
         None => Rc::new(QuicEndpoint::bind(config.meta().listen, credentials.clone(), options)?),
@@ -165,13 +152,13 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         credentials,
     );
     runtime.quotas.metrics = control.quota_metrics;
-    runtime.sidecars = control.sidecars;
+    runtime.sidecars = facts.sidecars.clone();
     runtime.replicas = machine.replicas();
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
     driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));
     let mut servers =
-        supervisor::ServerSupervisor::new(driver.clone(), &config, control.endings.clone())?;
+        supervisor::ServerSupervisor::new(driver.clone(), &config, facts.endings.clone())?;
     servers.find();
     if child_ended.is_some() {
         let interval = Duration::from(heartbeat.scaled(1, 2));
@@ -182,17 +169,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     spawn_local(watchdog.clone().follow(0));
     spawn_local(watchdog.feed());
     spawn_local(driver.clone().run_timer());
-    let (certificates, endings) = (control.certificates, control.endings);
-    let acceptor = Rc::new(ServerAcceptor {
-        driver: driver.clone(),
-        file,
-        certificates,
-        endings,
-        transactions: control.transactions,
-        integrity: control.integrity,
-        activity: control.activity,
-        older_cluster,
-    });
+    let acceptor = Rc::new(ServerAcceptor { driver: driver.clone(), file, facts, older_cluster });
     if let Some(node) = &majority {
         let (driver, mut voters) = (driver.clone(), node.voters.clone());
         driver.with(|_, runtime| runtime.voters = *voters.borrow());
@@ -312,11 +289,7 @@ fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
 struct ServerAcceptor {
     driver: MetaDriver,
     file: ConfigFileWatcher,
-    certificates: CertificateExpiries,
-    endings: LastServerExits,
-    transactions: TransactionReports,
-    integrity: IntegrityReports,
-    activity: ActivityTracker,
+    facts: MetaStatusSources,
     /// Ends the process with this message.
     older_cluster: mpsc::UnboundedSender<String>,
 }
@@ -356,11 +329,10 @@ impl ConnectionHandler for ServerAcceptor {
     fn on_connection(&self, connection: QuicConnection) {
         let Some(member) = connection.hello().from else { return };
         let worker = connection.hello().from_worker;
-        self.endings.on_connect(member.server);
+        self.facts.endings.on_connect(member.server);
         self.file.on_connect(member.server);
-        let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
-        let (transactions, activity) = (self.transactions.clone(), self.activity.clone());
-        let integrity = self.integrity.clone();
+        let driver = self.driver.clone();
+        let facts = self.facts.clone();
         spawn_local(async move {
             let link = driver.with(|_, runtime| {
                 let link = runtime.next_link();
@@ -371,24 +343,20 @@ impl ConnectionHandler for ServerAcceptor {
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;
             if worker == WorkerId(0) {
-                certificates.on_connect(server, link, &connection);
+                facts.certificates.on_connect(server, link, &connection);
             }
-            let (driver_here, certificates_here) = (driver.clone(), certificates.clone());
             let reader = ServerMessageReader {
-                driver: driver_here,
-                certificates: certificates_here,
-                transactions: transactions.clone(),
-                integrity: integrity.clone(),
-                activity: activity.clone(),
+                driver: driver.clone(),
+                facts: facts.clone(),
                 server,
                 worker,
                 link,
             };
             let reason = connection.run(reader).await;
-            certificates.on_disconnect(server, link);
-            transactions.on_disconnect(link);
-            integrity.on_disconnect(link);
-            activity.on_disconnect(link);
+            facts.certificates.on_disconnect(server, link);
+            facts.transactions.on_disconnect(link);
+            facts.integrity.on_disconnect(link);
+            facts.activity.on_disconnect(link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.servers.remove(&link);
@@ -403,10 +371,7 @@ impl ConnectionHandler for ServerAcceptor {
 /// Reads a server's messages.
 struct ServerMessageReader {
     driver: MetaDriver,
-    certificates: CertificateExpiries,
-    transactions: TransactionReports,
-    integrity: IntegrityReports,
-    activity: ActivityTracker,
+    facts: MetaStatusSources,
     server: ServerId,
     worker: WorkerId,
     link: LinkId,
@@ -430,43 +395,29 @@ impl ServerMessageReader {
 
 impl FrameHandler for ServerMessageReader {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
-        if let ToMeta::Credentials(facts) = message {
-            self.certificates.on_report(self.server, self.link, facts);
-            return Ok(());
+        let ServerMessageReader { ref driver, ref facts, server, worker, link } = *self;
+        match wire::decode_to_meta(frame).map_err(CloseReason::Wire)? {
+            ToMeta::Credentials(validity) => facts.certificates.on_report(server, link, validity),
+            ToMeta::Transactions(report) => facts.transactions.on_report(link, *report),
+            ToMeta::Integrity(report) => facts.integrity.on_report(link, (server, worker), *report),
+            ToMeta::EvictedKeys(count) => facts.transactions.on_evicted_keys(link, count),
+            ToMeta::Activity(report) => {
+                facts.activity.on_report(clock::now(), link, (server, worker), &report);
+            }
+            ToMeta::QuotaUsage(stored) => driver.with(|_, runtime| runtime.on_stored(link, stored)),
+            ToMeta::SizeLimits { own, accepts } => self.on_sizes(own, accepts),
+            message => {
+                if let ToMeta::Process(_) = message {
+                    // The report is compared with this host's wall clock, which may have been
+                    // stepped.
+                    driver.input(MetaInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
+                }
+                if let ToMeta::Load(loads) = &message {
+                    facts.activity.on_load(clock::now(), link, loads);
+                }
+                driver.input(MetaInput::FromServer { link, message });
+            }
         }
-        if let ToMeta::Transactions(report) = message {
-            self.transactions.on_report(self.link, *report);
-            return Ok(());
-        }
-        if let ToMeta::Integrity(report) = message {
-            self.integrity.on_report(self.link, (self.server, self.worker), *report);
-            return Ok(());
-        }
-        if let ToMeta::EvictedKeys(count) = message {
-            self.transactions.on_evicted_keys(self.link, count);
-            return Ok(());
-        }
-        if let ToMeta::Activity(report) = message {
-            self.activity.on_report(clock::now(), self.link, (self.server, self.worker), &report);
-            return Ok(());
-        }
-        if let ToMeta::Process(_) = message {
-            // The report is compared with this host's wall clock, which may have been stepped.
-            self.driver.input(MetaInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
-        }
-        if let ToMeta::Load(loads) = &message {
-            self.activity.on_load(clock::now(), self.link, loads);
-        }
-        if let ToMeta::QuotaUsage(stored) = message {
-            self.driver.with(|_, runtime| runtime.on_stored(self.link, stored));
-            return Ok(());
-        }
-        if let ToMeta::SizeLimits { own, accepts } = message {
-            self.on_sizes(own, accepts);
-            return Ok(());
-        }
-        self.driver.input(MetaInput::FromServer { link: self.link, message });
         Ok(())
     }
 

@@ -40,7 +40,6 @@ mod state;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, Result, ensure};
 use arc_swap::ArcSwap;
@@ -162,10 +161,8 @@ impl StartingMetaserver {
         let StartingMetaserver { ref config, credentials, standbys, probes } = self;
         report_differences(config, &records)?;
         let settings = settings(config, new_cluster(config)?);
-        let (mut clients, control) =
-            parts(config, credentials, state.reset_seed()?, settings, records, disk);
-        clients.facts.standbys = standbys.clone();
-        clients.facts.own_space.standbys = standbys;
+        let (clients, control) =
+            parts(config, credentials, state.reset_seed()?, settings, records, disk, standbys);
         let cluster = ClusterMetrics {
             name: config.name().to_owned(),
             console: ConsoleSource::new(
@@ -240,7 +237,8 @@ pub async fn run_here(
     let settings = settings(config, new_cluster);
     let state = StateDir::lock(&config.meta().state)?;
     let reset_seed = state.reset_seed()?;
-    let (clients, control) = parts(config, credentials, reset_seed, settings, records, disk);
+    let (clients, control) =
+        parts(config, credentials, reset_seed, settings, records, disk, StandbyTracker::default());
     let (listening, _started) = std::sync::mpsc::channel();
     tokio::task::spawn_local(clients.serve(listening));
     control::serve(control, stop).await.map(drop)
@@ -260,6 +258,7 @@ fn parts(
     settings: MetaOptions,
     records: Vec<MetaRecord>,
     disk: JournalThreadHandle,
+    standbys: StandbyTracker,
 ) -> (clients::ClientListener, control::ControlThread) {
     // Clients can connect before the state machine runs.
     for record in &records {
@@ -268,69 +267,54 @@ fn parts(
         }
     }
     let view: SharedView = Arc::new(ArcSwap::from_pointee(View::default()));
-    let waits = Arc::new(AtomicBool::new(false));
     let watchdog = Watchdog::new(2);
     let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
-    let certificates = CertificateExpiries::new(credentials.clone());
-    let endings = LastServerExits::default();
-    let transactions = monitoring::transactions::TransactionReports::default();
-    let integrity = monitoring::integrity::IntegrityReports::default();
-    let activity = ActivityTracker::new();
-    let sidecars = sidecars::SidecarRegistry::default();
     let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
+    let facts = clients::MetaStatusSources {
+        own_space: clients::MetaDiskMonitor {
+            directory: config.meta().state.clone(),
+            thresholds: config.thresholds(),
+            waits: Arc::default(),
+            is_in_etcd: config.is_meta_in_etcd(),
+            standbys: standbys.clone(),
+        },
+        certificates: CertificateExpiries::new(credentials.clone()),
+        endings: LastServerExits::default(),
+        transactions: monitoring::transactions::TransactionReports::default(),
+        integrity: monitoring::integrity::IntegrityReports::default(),
+        activity: ActivityTracker::new(),
+        sidecars: sidecars::SidecarRegistry::default(),
+        backups,
+        sole_metaserver: monitoring::standbys::sole_metaserver(config),
+        standbys,
+    };
     let clients = clients::ClientListener {
         address: config.meta().client_listen,
         credentials: credentials.clone(),
-        backups: backups.clone(),
         limits: config.server_limits(),
         reset_seed,
         view: view.clone(),
         requests,
         watchdog: watchdog.clone(),
-        facts: clients::MetaStatusSources {
-            own_space: clients::MetaDiskMonitor {
-                directory: config.meta().state.clone(),
-                thresholds: config.thresholds(),
-                waits: waits.clone(),
-                is_in_etcd: config.is_meta_in_etcd(),
-                standbys: StandbyTracker::default(),
-            },
-            certificates: certificates.clone(),
-            endings: endings.clone(),
-            transactions: transactions.clone(),
-            integrity: integrity.clone(),
-            activity: activity.clone(),
-            sidecars: sidecars.clone(),
-            backups,
-            sole_metaserver: monitoring::standbys::sole_metaserver(config),
-            standbys: StandbyTracker::default(),
-        },
+        facts: facts.clone(),
     };
-    let config = config.clone();
-    let requests = inbox;
     let control = control::ControlThread {
-        config,
+        config: config.clone(),
         event_log: EventLog::new(&records, clock::wall_clock().unix_timestamp()),
         credentials,
-        certificates,
-        endings,
-        transactions,
-        integrity,
-        activity,
+        facts,
         reset_seed,
         settings,
         records,
         disk,
         majority: None,
         view,
-        requests,
-        waits,
+        requests: inbox,
         watchdog,
         child_ended: None,
         heartbeat_timeouts: Arc::default(),
         quota_metrics: QuotaMetrics::default(),
-        sidecars,
     };
     (clients, control)
 }

@@ -150,15 +150,12 @@ impl MetaRuntime {
         }
     }
 
-    /// A connected server that lacks `feature`, if there is one.
-    pub fn server_without(&self, feature: u64) -> Option<ServerId> {
-        let hellos = self.servers.values().map(QuicConnection::hello);
-        hellos.filter(|it| it.features & feature == 0).find_map(|it| Some(it.from?.server))
-    }
-
     /// Sends an administrator's request to every connected worker.
     pub fn forward_scrub(&self, request: ScrubRequest) -> ClusterAnswer {
-        if let Some(server) = self.server_without(FEATURE_SCRUB) {
+        // Servers of version 0.2.0 cannot decode the request.
+        let hellos = self.servers.values().map(QuicConnection::hello);
+        let mut older = hellos.filter(|hello| hello.features & FEATURE_SCRUB == 0);
+        if let Some(server) = older.find_map(|hello| Some(hello.from?.server)) {
             return ClusterAnswer::Refused(ClusterRefusal::OlderServer(server));
         }
         self.servers.keys().for_each(|link| self.send(*link, &ToServer::Scrub(request), false));

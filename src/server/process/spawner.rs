@@ -346,11 +346,8 @@ fn open_log(state: &Path) -> io::Result<File> {
 fn record(child: &Child, state: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     // The PID file is only a hint until the child holds its lock, so the child runs even without
     // /proc or disk space.
-    let written = match UniqueProcessId::of(child.id()) {
-        Ok(Some(record)) => record.write(&state.join(SPAWNED)),
-        Ok(None) => Ok(()),
-        Err(error) => Err(error),
-    };
+    let written = UniqueProcessId::of(child.id())
+        .and_then(|found| found.map_or(Ok(()), |record| record.write(&state.join(SPAWNED))));
     if let Err(error) = written {
         tracing::debug!(
             process = child.id(),

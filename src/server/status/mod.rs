@@ -49,7 +49,7 @@ pub fn is_in_etcd(overview: &Overview) -> bool {
     !overview.metaservers.is_empty() && overview.majority.is_none()
 }
 
-/// The active metaserver and its standbys. Empty if the metaserver is too old to report them.
+/// The active metaserver and its standbys.
 pub fn metaservers(overview: &Overview) -> &[MetaserverStatus] {
     let sole = overview.cluster_details.as_ref().and_then(|it| it.sole_metaserver.as_ref());
     sole.map_or(&overview.metaservers, std::slice::from_ref)

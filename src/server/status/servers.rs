@@ -51,7 +51,7 @@ impl ServerCondition {
 #[derive(Clone, Copy, Debug)]
 pub struct ServerSummary<'a> {
     pub health: ServerCondition,
-    /// `None` if the metaserver is too old to report them.
+    /// `None` if the overview lacks that section.
     pub details: Option<&'a ServerDetails>,
     /// The sum over all replicas on the server. `None` if the size of any of them is unknown.
     pub size: Option<DataSize>,

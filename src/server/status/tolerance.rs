@@ -92,7 +92,7 @@ struct ClusterGroups {
 }
 
 impl ClusterGroups {
-    /// `None` if the metaserver is too old to report locations, or has no key sets yet.
+    /// `None` if the overview lacks the locations, or the cluster has no key sets yet.
     fn of(overview: &Overview) -> Option<ClusterGroups> {
         let cluster = overview.cluster_details.as_ref()?;
         if overview.metaserver_locations.is_empty() || overview.status.sets.is_empty() {
@@ -137,7 +137,7 @@ pub fn metaserver_location(overview: &Overview, metaserver: u16) -> ProcessLocat
 fn running_servers(overview: &Overview) -> BTreeMap<ServerId, ProcessLocation> {
     let servers = overview.status.servers.iter().map(|it| (it.id, ServerSummary::of(overview, it)));
     let locate = |(id, server): (ServerId, ServerSummary)| {
-        // An older server reports no host.
+        // The server may not have reported its host to this metaserver yet.
         let address = || Some(server.address()?.ip().to_string());
         let host = server_host(overview, id).map(str::to_owned).or_else(address);
         (id, ProcessLocation { host, zone: server.zone().map(str::to_owned) })

@@ -67,10 +67,9 @@ impl CollectionLineParser {
         let kind = kind_of(object)
             .ok_or("has elements, but its type is not list, hash, set, zset or stream")?;
         let part = field("part").as_u64().unwrap_or(0);
-        let mut open = match self
-            .open
-            .take_if(|it| (&it.key, it.kind, it.next_part) == (&key, kind, part))
-        {
+        let continued =
+            self.open.take_if(|it| it.key == key && it.kind == kind && it.next_part == part);
+        let mut open = match continued {
             Some(open) => open,
             None => {
                 self.check_complete()?;
@@ -85,12 +84,8 @@ impl CollectionLineParser {
         let failed = |error| {
             format!("has the key {}, which {}", text::in_quotes(&key), describe(&error, bytes_max))
         };
-        for (index, element) in field("elements")
-            .as_array()
-            .ok_or("has elements that are not an array")?
-            .iter()
-            .enumerate()
-        {
+        let elements = field("elements").as_array().ok_or("has elements that are not an array")?;
+        for (index, element) in elements.iter().enumerate() {
             let element = decode(kind, element);
             let element =
                 element.ok_or_else(|| format!("has an invalid element at index {index}"))?;
@@ -104,11 +99,8 @@ impl CollectionLineParser {
         if content.view().is_none() {
             return Err(format!("has an empty {kind}, which cannot be stored"));
         }
-        out.push(ImportItem::Collection(Box::new(ImportCollection {
-            key,
-            content,
-            ttl: open.ttl,
-        })));
+        let collection = ImportCollection { key, content, ttl: open.ttl };
+        out.push(ImportItem::Collection(Box::new(collection)));
         Ok(())
     }
 }

@@ -92,18 +92,12 @@ impl<'a> JsonImportReader<'a> {
         Ok(())
     }
 
-    fn store(
-        &self,
-        ForeignExportEntry { key, value, is_leased }: ForeignExportEntry,
-        out: &mut ImportItemQueue,
-    ) {
+    fn store(&self, entry: ForeignExportEntry, out: &mut ImportItemQueue) {
+        let ForeignExportEntry { key, value, is_leased } = entry;
+        let record = |ttl| ImportItem::Record(ImportRecord { key: key.clone(), value, ttl });
         match if is_leased { self.leased } else { LeasedKeyPolicy::Keep } {
-            LeasedKeyPolicy::Keep => {
-                out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }))
-            }
-            LeasedKeyPolicy::Expire(ttl) => {
-                out.push(ImportItem::Record(ImportRecord { key, value, ttl: Some(ttl) }))
-            }
+            LeasedKeyPolicy::Keep => out.push(record(None)),
+            LeasedKeyPolicy::Expire(ttl) => out.push(record(Some(ttl))),
             LeasedKeyPolicy::Skip => {
                 out.note_once("leased", || "keys with a lease or session are skipped".to_owned());
                 out.push(ImportItem::Skipped);

@@ -103,10 +103,9 @@ impl<R: Read> RdbItemReader<R> {
     }
 
     fn read_key(&mut self, source: &RdbKey, out: &mut ImportItemQueue) -> Result<(), String> {
-        if self.options.database.is_some_and(|it| it != source.database) {
-            return self.reader.value(&mut drop);
-        }
-        if self.options.slots.as_ref().is_some_and(|it| !it.has_key(&source.name)) {
+        if self.options.database.is_some_and(|it| it != source.database)
+            || self.options.slots.as_ref().is_some_and(|it| !it.has_key(&source.name))
+        {
             return self.reader.value(&mut drop);
         }
         let value_max = self.options.limits.value_bytes_max as usize;

@@ -2,11 +2,8 @@
 //! file causes an error.
 //! Method: files from Valkey (see `fixtures/generate`), and handwritten records of other versions.
 
-use bytes::Bytes;
-use tandem_protocol::message::SizeLimits;
-
 use super::plan::{RdbImportOptions, items};
-use crate::import::tests::shown;
+use crate::import::tests::{rdb_options, shown};
 
 const ENCODINGS: &[u8] = include_bytes!("fixtures/encodings.rdb");
 
@@ -15,15 +12,7 @@ const NOW_MS: u64 = 4_102_444_799_000;
 
 /// The items of a file, sorted, and with single quotes.
 fn read(file: &[u8]) -> Vec<String> {
-    let limits = SizeLimits { key_bytes_max: 32, value_bytes_max: 40 };
-    let options = RdbImportOptions {
-        prefix: Bytes::new(),
-        database: None,
-        slots: None,
-        limits,
-        clock: Default::default(),
-        now_ms: || NOW_MS,
-    };
+    let options = RdbImportOptions { now_ms: || NOW_MS, ..rdb_options(40) };
     let items = items(file, options).unwrap_or_else(|it| Box::new(std::iter::once(Err(it))));
     let mut items: Vec<String> = items.map(|it| shown(it).replace('"', "'")).collect();
     items.sort();
@@ -41,15 +30,7 @@ fn assert_contain(items: &[String], parts: &[&str]) {
 
 #[test]
 fn the_encodings_of_valkey_are_read() {
-    let limits = SizeLimits { key_bytes_max: 32, value_bytes_max: 64 };
-    let options = RdbImportOptions {
-        prefix: "p/".into(),
-        database: Some(3),
-        slots: None,
-        limits,
-        clock: Default::default(),
-        now_ms: || 0,
-    };
+    let options = RdbImportOptions { prefix: "p/".into(), database: Some(3), ..rdb_options(64) };
     let selected: Vec<String> =
         items(ENCODINGS, options).expect("it is valid").map(shown).collect();
     assert_contain(&selected, &["tandem{db3}/p/other"]);

@@ -176,11 +176,8 @@ fn an_endless_record_is_refused() {
     let longest = "x".repeat(LENGTH_MAX - 2);
     let text = format!("a\t{longest}\nb\t{longest}x");
     let items = read(text.as_bytes(), reading(ImportTextFormat::Detect, None));
-    assert_items(
-        &items,
-        &[&format!("a={longest}"), "error: line 2 exceeds the maximum"],
-        "the limit",
-    );
+    let expected = [&format!("a={longest}"), "error: line 2 exceeds the maximum"];
+    assert_items(&items, &expected, "the limit");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Case, ImportReadOptions, ImportTextFormat, LeasedKeyPolicy, check, reading};
+use super::{ImportReadOptions, ImportTextFormat, LeasedKeyPolicy, check, check_detected, reading};
 
 const ETCD: &[u8] = br#"{"header":{"cluster_id":14841639068965178418,"revision":5},"kvs":[
 {"key":"Ymlu/w==","create_revision":4,"mod_revision":4,"version":1,"value":"AP8K"},
@@ -11,13 +11,9 @@ const ETCD: &[u8] = br#"{"header":{"cluster_id":14841639068965178418,"revision":
 {"key":"c3Zj","create_revision":5,"mod_revision":5,"version":1,"value":"dXA=",
 "lease":7587899832291821578}],"count":3}"#;
 
-fn check_json(cases: &[Case]) {
-    check(reading(ImportTextFormat::Detect, None), cases);
-}
-
 #[test]
 fn objects() {
-    check_json(&[
+    check_detected(&[
         (
             b"{\"key\":\"a\",\"value\":\"1\",\"revision\":\"0.1\"}\r\n\n\
               {\"key_hex\":\"E9\",\"value\":-2}",
@@ -48,7 +44,7 @@ fn objects() {
 
 #[test]
 fn ttls() {
-    check_json(&[
+    check_detected(&[
         (br#"{"key":1,"value":2,"ttl":60}"#, &["1=2 for 60s"]),
         (br#"{"key":1,"value":2,"TTL":0.3}"#, &["1=2 for 300ms"]),
         (br#"{"key":1,"value":2,"ttl":"2m"}"#, &["1=2 for 120s"]),
@@ -67,7 +63,7 @@ fn ttls() {
 
 #[test]
 fn consul() {
-    check_json(&[
+    check_detected(&[
         (
             b"[\n\t{\n\t\t\"key\": \"db/\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"\"\n\t},\n\t{\n\
               \t\t\"key\": \"db/port\",\n\t\t\"flags\": 42,\n\t\t\"value\": \"NTQzMg==\"\n\t}\n]\n",
@@ -95,7 +91,7 @@ fn consul() {
 
 #[test]
 fn etcd() {
-    check_json(&[
+    check_detected(&[
         (ETCD, &["note: etcd", r"$'bin\xff'=$'\x00\xff\n'", "empty=", "missing: --leased"]),
         (br#"{"header":{"revision":1}}"#, &[]),
         (
@@ -130,17 +126,15 @@ fn leased_keys_follow_the_option() {
     const LEASED: &[u8] = br#"{"kvs":[{"key":"YQ==","value":"MQ==","lease":"7"},{"key":"Yg=="}]}"#;
     let with = |leased| ImportReadOptions { leased, ..reading(ImportTextFormat::Detect, None) };
     check(with(LeasedKeyPolicy::Keep), &[(LEASED, &["note: etcd", "a=1", "b="])]);
-    check(
-        with(LeasedKeyPolicy::Skip),
-        &[(LEASED, &["note: etcd", "note: skipped", "skipped", "b="])],
-    );
+    let skipping = with(LeasedKeyPolicy::Skip);
+    check(skipping, &[(LEASED, &["note: etcd", "note: skipped", "skipped", "b="])]);
     let minute = LeasedKeyPolicy::Expire(Duration::from_secs(60));
     check(with(minute), &[(LEASED, &["note: etcd", "a=1 for 60s", "b="])]);
 }
 
 #[test]
 fn collections() {
-    check_json(&[
+    check_detected(&[
         (
             br#"{"key":"a","type":"list","elements":[1],"more":true,"ttl":2}
             {"key":"a","type":"list","elements":[{"hex":"ff"}],"part":1}"#,

@@ -8,10 +8,13 @@ mod tables;
 use std::io::Read;
 
 use encoding_rs::Encoding;
+use tandem_protocol::message::SizeLimits;
+use tandem_protocol::text::escaped;
 
 use super::decoding::PeekedInput;
 use super::detect::{ImportReadOptions, items};
 use super::item::{ImportItem, ImportRecord};
+use super::rdb::plan::RdbImportOptions;
 use super::{ImportTextFormat, LeasedKeyPolicy};
 
 /// A text and its items. A record is `key=value`, followed by its TTL. A message starts with
@@ -30,6 +33,18 @@ fn reading(layout: ImportTextFormat, encoding: Option<&'static Encoding>) -> Imp
     }
 }
 
+/// Selects all keys, at the Unix time zero.
+pub(super) fn rdb_options(value_bytes_max: u32) -> RdbImportOptions {
+    RdbImportOptions {
+        prefix: Default::default(),
+        database: None,
+        slots: None,
+        limits: SizeLimits { key_bytes_max: 32, value_bytes_max },
+        clock: Default::default(),
+        now_ms: || 0,
+    }
+}
+
 fn read(from: impl Read, reading: ImportReadOptions) -> Vec<String> {
     match items(PeekedInput::raw(from), reading) {
         Ok(items) => items.map(shown).collect(),
@@ -41,11 +56,7 @@ pub(super) fn shown(item: Result<ImportItem, String>) -> String {
     match item {
         Ok(ImportItem::Record(ImportRecord { key, value, ttl })) => {
             let ttl = ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
-            format!(
-                "{}={}{ttl}",
-                tandem_protocol::text::escaped(&key),
-                tandem_protocol::text::escaped(&value)
-            )
+            format!("{}={}{ttl}", escaped(&key), escaped(&value))
         }
         Ok(ImportItem::Collection(collection)) => {
             let view = collection.content.view().expect("a collection is not empty");
@@ -53,7 +64,7 @@ pub(super) fn shown(item: Result<ImportItem, String>) -> String {
             crate::transfer::json::print(&mut lines, serde_json::Map::new(), &view)
                 .expect("it is valid");
             let ttl = collection.ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
-            let key = tandem_protocol::text::escaped(&collection.key);
+            let key = escaped(&collection.key);
             format!("{key}={}{ttl}", String::from_utf8_lossy(&lines).trim_end())
         }
         Ok(ImportItem::Skipped) => "skipped".to_owned(),
@@ -75,6 +86,12 @@ fn assert_items(items: &[String], expected: &[&str], context: &str) {
     };
     let is_same = items.len() == expected.len() && items.iter().zip(expected).all(fits);
     assert!(is_same, "{context}\n     got {items:?}\nexpected {expected:?}");
+}
+
+/// Like `check`, for a format that is detected.
+#[track_caller]
+fn check_detected(cases: &[Case]) {
+    check(reading(ImportTextFormat::Detect, None), cases);
 }
 
 /// Checks each case as it is, and then with a buffer boundary at each of its bytes.

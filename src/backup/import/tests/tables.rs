@@ -3,46 +3,53 @@
 use bytes::Bytes;
 use tandem_protocol::types::{LossEpoch, Op, Revision};
 
-use super::{ImportTextFormat, assert_items, check, read, reading};
+use super::{Case, ImportTextFormat, assert_items, check, check_detected, read, reading};
 use crate::text::{LineFormat, record};
+
+#[track_caller]
+fn check_commas(cases: &[Case]) {
+    check(reading(ImportTextFormat::Csv(Some(b',')), None), cases);
+}
+
+/// Like `check`, for texts whose meaning depends on their start.
+#[track_caller]
+fn check_unshifted(layout: ImportTextFormat, cases: &[(&str, &[&str])]) {
+    for (text, expected) in cases {
+        assert_items(&read(text.as_bytes(), reading(layout, None)), expected, text);
+    }
+}
 
 #[test]
 fn tab_separated_lines() {
-    check(
-        reading(ImportTextFormat::Detect, None),
-        &[
-            (b"a\t1\r\n\r\n\t\t\r\nb\t\r\nc\t2", &["a=1", "b=", "c=2"]),
-            ("é\t1\r\r𝄞\t2\r".as_bytes(), &["é=1", "𝄞=2"]),
-            (b"$'caf\\xe9'\t$' \\n'", &[r"$'caf\xe9'=$' \n'"]),
-            (
-                b"a\t1\t\t\nb\t2\t3\nc\t4\t\t5",
-                &["a=1", "note: line 2 has more", r"b=$'2\t3'", r"c=$'4\t\t5'"],
-            ),
-            (b"a\t\nb\t", &["a=", "b="]),
-            (b"{7}state\topen\n[a]\t1", &["{7}state=open", "[a]=1"]),
-            (b"jobs\t\t(list)", &["error: lists a collection"]),
-            (b"REDIS0011\t1", &["REDIS0011=1"]),
-            (b"Export of May\na\t1", &["error: line 1 has no tab"]),
-            (b"a\t1\r\nb 2\r\nc\t3", &["a=1", "error: line 2 has no tab"]),
-            (b"a,1\n", &["error: --csv"]),
-            (b"a \t1", &["error: spaces around it"]),
-            (b"\t1", &["error: line 1 has no key"]),
-            (b"a\t$'\\q'", &["error: line 1 has invalid quoting"]),
-            (b"a\t\nb\tcaf\xe9", &["a=", "error: line 2 is not valid UTF-8"]),
-            (b"a\0\t\0", &["error: --encoding utf-16le"]),
-        ],
-    );
+    check_detected(&[
+        (b"a\t1\r\n\r\n\t\t\r\nb\t\r\nc\t2", &["a=1", "b=", "c=2"]),
+        ("é\t1\r\r𝄞\t2\r".as_bytes(), &["é=1", "𝄞=2"]),
+        (b"$'caf\\xe9'\t$' \\n'", &[r"$'caf\xe9'=$' \n'"]),
+        (
+            b"a\t1\t\t\nb\t2\t3\nc\t4\t\t5",
+            &["a=1", "note: line 2 has more", r"b=$'2\t3'", r"c=$'4\t\t5'"],
+        ),
+        (b"a\t\nb\t", &["a=", "b="]),
+        (b"{7}state\topen\n[a]\t1", &["{7}state=open", "[a]=1"]),
+        (b"jobs\t\t(list)", &["error: lists a collection"]),
+        (b"REDIS0011\t1", &["REDIS0011=1"]),
+        (b"Export of May\na\t1", &["error: line 1 has no tab"]),
+        (b"a\t1\r\nb 2\r\nc\t3", &["a=1", "error: line 2 has no tab"]),
+        (b"a,1\n", &["error: --csv"]),
+        (b"a \t1", &["error: spaces around it"]),
+        (b"\t1", &["error: line 1 has no key"]),
+        (b"a\t$'\\q'", &["error: line 1 has invalid quoting"]),
+        (b"a\t\nb\tcaf\xe9", &["a=", "error: line 2 is not valid UTF-8"]),
+        (b"a\0\t\0", &["error: --encoding utf-16le"]),
+    ]);
 }
 
 #[test]
 fn quotes_in_tab_separated_lines() {
-    check(
-        reading(ImportTextFormat::Detect, None),
-        &[
-            (b"a\t1\nb\t\"{\"\"c\"\": 1}\"", &["a=1", "error: line 2 uses CSV-style quoting"]),
-            (b"a\t\"1\"\nb\t\"2\"", &["note: line 1 has a cell in double", "a=\"1\"", "b=\"2\""]),
-        ],
-    );
+    check_detected(&[
+        (b"a\t1\nb\t\"{\"\"c\"\": 1}\"", &["a=1", "error: line 2 uses CSV-style quoting"]),
+        (b"a\t\"1\"\nb\t\"2\"", &["note: line 1 has a cell in double", "a=\"1\"", "b=\"2\""]),
+    ]);
     // The start of the text decides about these.
     let table: [(&str, &[&str]); 6] = [
         ("\"key\"\t\"value\"\n\"a\"\t\"one\"\n", &["error: --csv=tab"]),
@@ -52,13 +59,7 @@ fn quotes_in_tab_separated_lines() {
         (&"\"a\"\t\"one\"\r\n".repeat(5_000), &["error: --csv=tab"]),
         ("\"a\"\t1\nb\t2", &["note: line 1 has a cell in double quotes", "\"a\"=1", "b=2"]),
     ];
-    for (text, expected) in table {
-        assert_items(
-            &read(text.as_bytes(), reading(ImportTextFormat::Detect, None)),
-            expected,
-            text,
-        );
-    }
+    check_unshifted(ImportTextFormat::Detect, &table);
     check(
         reading(ImportTextFormat::Csv(Some(b'\t')), None),
         &[(b"\"key\"\t\"value\"\n\"a\"\t\"one\"\n", &["note: header", "a=one"])],
@@ -67,32 +68,26 @@ fn quotes_in_tab_separated_lines() {
 
 #[test]
 fn headers() {
-    check(
-        reading(ImportTextFormat::Detect, None),
-        &[
-            (b"Key\tValue\na\t1", &["note: line 1 is a header", "a=1"]),
-            (b"May\t\n\nkey\tvalue\na\t1", &["note: line 3 is a header (key, value)", "a=1"]),
-            (b"a\t1\nkey\tvalue\nb\t2", &["a=1", "note: line 2 is a header", "b=2"]),
-            (b"value\tkey\n1\ta\n\tb", &["note: (value, key)", "a=1", "b="]),
-            (b"value\tkey\n1\ta\tx", &["note: header", "error: line 2 has 3 columns"]),
-            (b"value\tkey\n1\t", &["note: header", "error: line 2 has no key"]),
-            (b"a\t1\nvalue\tkey\nb\t2", &["a=1", "value=key", "b=2"]),
-            (
-                b"key\tvalue\nvalue\tkey",
-                &["note: header", "error: line 2 is a header whose columns"],
-            ),
-            (
-                b"key\tvalue\tttl\na\t1\t60\nb\t2\t\nc\t\t1h\nkey\tvalue\t5",
-                &["note: header", "a=1 for 60s", "b=2", "c= for 3600s", "key=value for 5s"],
-            ),
-            (b"key\t1", &["note: line 1 looks like a header", "key=1"]),
-            (
-                b"name\tvalue\tttl",
-                &["note: looks like a header", "note: more than two", r"name=$'value\tttl'"],
-            ),
-            (b"key\tvalue\tcomment\na\t1\tx", &["error: line 1 is a header whose column 3"]),
-        ],
-    );
+    check_detected(&[
+        (b"Key\tValue\na\t1", &["note: line 1 is a header", "a=1"]),
+        (b"May\t\n\nkey\tvalue\na\t1", &["note: line 3 is a header (key, value)", "a=1"]),
+        (b"a\t1\nkey\tvalue\nb\t2", &["a=1", "note: line 2 is a header", "b=2"]),
+        (b"value\tkey\n1\ta\n\tb", &["note: (value, key)", "a=1", "b="]),
+        (b"value\tkey\n1\ta\tx", &["note: header", "error: line 2 has 3 columns"]),
+        (b"value\tkey\n1\t", &["note: header", "error: line 2 has no key"]),
+        (b"a\t1\nvalue\tkey\nb\t2", &["a=1", "value=key", "b=2"]),
+        (b"key\tvalue\nvalue\tkey", &["note: header", "error: line 2 is a header whose columns"]),
+        (
+            b"key\tvalue\tttl\na\t1\t60\nb\t2\t\nc\t\t1h\nkey\tvalue\t5",
+            &["note: header", "a=1 for 60s", "b=2", "c= for 3600s", "key=value for 5s"],
+        ),
+        (b"key\t1", &["note: line 1 looks like a header", "key=1"]),
+        (
+            b"name\tvalue\tttl",
+            &["note: looks like a header", "note: more than two", r"name=$'value\tttl'"],
+        ),
+        (b"key\tvalue\tcomment\na\t1\tx", &["error: line 1 is a header whose column 3"]),
+    ]);
     check(
         reading(ImportTextFormat::Csv(None), None),
         &[
@@ -113,51 +108,39 @@ fn headers() {
 
 #[test]
 fn csv() {
-    check(
-        reading(ImportTextFormat::Csv(Some(b',')), None),
-        &[
-            (
-                b"a,1\r\n,\r\n\"b\",\"x, \"\"y\"\"\r\nz\"\r\nc,\"\"",
-                &["a=1", r#"b=$'x, "y"\r\nz'"#, "c="],
-            ),
-            (b"a,24\" monitor\nb,2", &["a=24\" monitor", "b=2"]),
-            (b"a,\"first\nb,second\nc,third", &["error: line 1 has a quote that is never closed"]),
-            (b"a,1\rb,\"x\"\"", &["a=1", "error: line 2 has a quote that is never closed"]),
-            (b"d,\"24 inch\ne,2\nf,\"27 inch\ng,4\n", &["error: closing quote on line 3"]),
-            (b"h,\"Best\" offer\n", &["error: line 1 has a quoted cell with text after"]),
-            (b"a,\"24\nb,27\"\n", &["note: line 1 has a quoted cell that spans", r"a=$'24\nb,27'"]),
-            (b"a,\"1\r\n\r\n2\"\r\nb,2,3", &[r"a=$'1\r\n\r\n2'", "error: line 4 has 3 columns"]),
-            (b"a, 1", &["error: spaces around it"]),
-            (b"a", &["error: one column"]),
-            (b"a,caf\xe9", &["error: --encoding"]),
-        ],
-    );
+    check_commas(&[
+        (
+            b"a,1\r\n,\r\n\"b\",\"x, \"\"y\"\"\r\nz\"\r\nc,\"\"",
+            &["a=1", r#"b=$'x, "y"\r\nz'"#, "c="],
+        ),
+        (b"a,24\" monitor\nb,2", &["a=24\" monitor", "b=2"]),
+        (b"a,\"first\nb,second\nc,third", &["error: line 1 has a quote that is never closed"]),
+        (b"a,1\rb,\"x\"\"", &["a=1", "error: line 2 has a quote that is never closed"]),
+        (b"d,\"24 inch\ne,2\nf,\"27 inch\ng,4\n", &["error: closing quote on line 3"]),
+        (b"h,\"Best\" offer\n", &["error: line 1 has a quoted cell with text after"]),
+        (b"a,\"24\nb,27\"\n", &["note: line 1 has a quoted cell that spans", r"a=$'24\nb,27'"]),
+        (b"a,\"1\r\n\r\n2\"\r\nb,2,3", &[r"a=$'1\r\n\r\n2'", "error: line 4 has 3 columns"]),
+        (b"a, 1", &["error: spaces around it"]),
+        (b"a", &["error: one column"]),
+        (b"a,caf\xe9", &["error: --encoding"]),
+    ]);
 }
 
 #[test]
 fn concatenated_files_have_byte_order_marks() {
-    check(
-        reading(ImportTextFormat::Csv(Some(b',')), None),
-        &[
-            ("a,1\r\n\u{feff}b,2\r\n\u{feff}\u{feff}\r\n\u{feff}".as_bytes(), &["a=1", "b=2"]),
-            (
-                "key,value\na,1\n\u{feff}sep=,\n\u{feff}\"key\",value\n\u{feff}\"b,\",2".as_bytes(),
-                &["note: line 1 is a header", "a=1", "note: line 4 is a header", "b,=2"],
-            ),
-            (
-                "a,1\n\u{feff}value,key".as_bytes(),
-                &["a=1", "error: line 2 is a header whose columns"],
-            ),
-            ("a,\"1\n\u{feff}\"".as_bytes(), &[r"a=$'1\n\xef\xbb\xbf'"]),
-            // These keys begin with one and two bytes of a mark.
-            ("\u{ff21},1\n\u{fefb},2".as_bytes(), &["\u{ff21}=1", "\u{fefb}=2"]),
-        ],
-    );
+    check_commas(&[
+        ("a,1\r\n\u{feff}b,2\r\n\u{feff}\u{feff}\r\n\u{feff}".as_bytes(), &["a=1", "b=2"]),
+        (
+            "key,value\na,1\n\u{feff}sep=,\n\u{feff}\"key\",value\n\u{feff}\"b,\",2".as_bytes(),
+            &["note: line 1 is a header", "a=1", "note: line 4 is a header", "b,=2"],
+        ),
+        ("a,1\n\u{feff}value,key".as_bytes(), &["a=1", "error: line 2 is a header whose columns"]),
+        ("a,\"1\n\u{feff}\"".as_bytes(), &[r"a=$'1\n\xef\xbb\xbf'"]),
+        // These keys begin with one and two bytes of a mark.
+        ("\u{ff21},1\n\u{fefb},2".as_bytes(), &["\u{ff21}=1", "\u{fefb}=2"]),
+    ]);
     const LINES: &[u8] = "a\t1\n\u{feff}key\tvalue\n\u{fefb}\t2".as_bytes();
-    check(
-        reading(ImportTextFormat::Detect, None),
-        &[(LINES, &["a=1", "note: header", "\u{fefb}=2"])],
-    );
+    check_detected(&[(LINES, &["a=1", "note: header", "\u{fefb}=2"])]);
     check(
         reading(ImportTextFormat::Verbatim, None),
         &[(LINES, &["a=1", r"$'\xef\xbb\xbfkey'=value", "\u{fefb}=2"])],
@@ -176,13 +159,7 @@ fn the_separator_is_detected() {
         ("24\" screen;1\nb;x,y", &["24\" screen=1", "b=x,y"]),
         ("a;24\"\nb;27\",x", &["a=24\"", "b=27\",x"]),
     ];
-    for (text, expected) in table {
-        assert_items(
-            &read(text.as_bytes(), reading(ImportTextFormat::Csv(None), None)),
-            expected,
-            text,
-        );
-    }
+    check_unshifted(ImportTextFormat::Csv(None), &table);
 }
 
 #[test]

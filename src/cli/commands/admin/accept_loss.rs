@@ -32,7 +32,6 @@ impl ClientTask for Args {
             return metaserver::unexpected_response();
         };
         let text = "data loss accepted; `tandem status` no longer reports it";
-        context.print(|| json!({ "accepted": true }), text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "accepted": true }), text)
     }
 }

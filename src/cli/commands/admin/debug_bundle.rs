@@ -22,7 +22,7 @@ use tandem_server::{Exit, https};
 use crate::command::{CliCommand, LocalTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
+use crate::output::counted;
 use crate::parser::globals::GlobalOptions;
 use crate::runner::{self, AuthenticatedClient};
 use crate::status;
@@ -62,10 +62,9 @@ impl CliCommand for Args {
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (config, directory) = (&globals.client_config()?, &self.directory);
-        fs::create_dir_all(directory)
-            .map_err(|error| CommandError::unwritable(directory, &error))?;
-        let is_empty = fs::read_dir(directory).map(|mut it| it.next().is_none());
-        if !is_empty.map_err(|error| CommandError::unwritable(directory, &error))? {
+        let unwritable = |error| CommandError::unwritable(directory, &error);
+        fs::create_dir_all(directory).map_err(unwritable)?;
+        if fs::read_dir(directory).map_err(unwritable)?.next().is_some() {
             return Err(CommandError::usage(format!(
                 "{} is not empty; specify a new or empty directory",
                 directory.display()
@@ -100,26 +99,15 @@ impl LocalTask for Args {
         if !missing.is_empty() {
             fs::write(&path, &missing).map_err(|error| CommandError::unwritable(&path, &error))?;
         }
-        let summary = match globals.format {
-            OutputFormat::Json => {
-                let missing: Vec<&str> = missing.lines().collect();
-                format!("{}\n", json!({ "written": written, "missing": missing }))
-            }
-            OutputFormat::Table => {
-                let directory = directory.display();
-                let mut message = format!(
-                    "wrote {} to {directory}: {}\n",
-                    counted(written.len(), "file"),
-                    written.join(", ")
-                );
-                if !missing.is_empty() {
-                    let _ = write!(message, "could not collect:\n{missing}");
-                }
-                message
-                    + "systemd logs are not included; collect them with: journalctl -u 'tandem-*'\n"
-            }
-        };
-        output::flushed(summary.as_bytes())?;
+        let files = counted(written.len(), "file");
+        let mut text =
+            format!("wrote {files} to {}: {}\n", directory.display(), written.join(", "));
+        if !missing.is_empty() {
+            text += &format!("could not collect:\n{missing}");
+        }
+        text += "systemd logs are not included; collect them with: journalctl -u 'tandem-*'";
+        let json = || json!({ "written": written, "missing": Vec::from_iter(missing.lines()) });
+        globals.format.print(json, &text)?;
         Ok(Exit::Success)
     }
 }

@@ -2,15 +2,13 @@
 
 use serde_json::json;
 use tandem_protocol::message::{ClusterRequest, MoveCommand};
-use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use super::moves;
+use super::moves::{self, ServerMoveArgs};
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::counted;
-use crate::parser::values;
 
 /// Move all key sets off a server.
 ///
@@ -19,12 +17,8 @@ use crate::parser::values;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Server ID, such as 3.
-    #[arg(value_name = "SERVER", value_parser = values::server)]
-    server: ServerId,
-    /// Print the planned moves without making any change.
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    target: ServerMoveArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -35,12 +29,12 @@ Examples:
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        moves::profile(!self.dry_run)
+        moves::profile(!self.target.dry_run)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let server = self.server;
-        if self.dry_run {
+        let server = self.target.server;
+        if self.target.dry_run {
             return moves::dry_run(context, MoveCommand::Drain { server, drained: true });
         }
         let moved = moves::complete(context, &ClusterRequest::Drain { server, drained: true })?;
@@ -50,7 +44,6 @@ impl ClientTask for Args {
              {server}`",
             key_sets = counted(moved, "key set")
         );
-        context.print(|| json!({ "drained": server, "moved": moved }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "drained": server, "moved": moved }), &text)
     }
 }

@@ -52,7 +52,6 @@ impl ClientTask for Args {
             _ => return metaserver::unexpected_response(),
         }
         let text = format!("{member} is fenced and now considered dead");
-        context.print(|| json!({ "fenced": status::json::member(member) }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "fenced": status::json::member(member) }), &text)
     }
 }

@@ -15,12 +15,14 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::RESERVED_PREFIX;
 use tandem_protocol::text::in_quotes;
 use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver::{self, POLL_INTERVAL};
+use crate::status;
 use crate::status::format::listed;
 
 /// The most reserved keys that the error message names.
@@ -60,8 +62,7 @@ impl ClientTask for Args {
         let version = if dry_run { before } else { latest };
         let changed = is_change && !dry_run;
         let json = || json!({ "format": version.number(), "changed": changed, "dry_run": dry_run });
-        context.print(json, &text)?;
-        Ok(Exit::Success)
+        context.succeed(json, &text)
     }
 }
 
@@ -82,11 +83,7 @@ pub fn raise(context: &CommandContext, dry_run: bool) -> Result<FormatVersion, C
 fn current_status(context: &CommandContext) -> Result<FormatStatus, CommandError> {
     let deadline = clock::now() + Span::from(context.timeout);
     loop {
-        let ClusterAnswer::Overview(overview) =
-            metaserver::request(context, ClusterRequest::Overview, context.timeout)?
-        else {
-            return metaserver::unexpected_response();
-        };
+        let overview = block_on(status::fetch(context, context.timeout))?;
         if let Some(status) = overview.format {
             return Ok(status);
         }
@@ -144,12 +141,9 @@ fn finalize(context: &CommandContext) -> Result<(), CommandError> {
                     _ if status.version < FormatVersion::LATEST => {
                         (Exit::Unavailable, "the format has not changed".to_owned())
                     }
-                    Some(server) => (
+                    Some(ServerId(id)) => (
                         Exit::Unknown,
-                        format!(
-                            "the format is final, but server {} has not confirmed it",
-                            server.0
-                        ),
+                        format!("the format is final, but server {id} has not confirmed it"),
                     ),
                     None => return Ok(()),
                 }

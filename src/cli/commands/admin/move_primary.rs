@@ -41,7 +41,6 @@ impl ClientTask for Args {
         moves::complete(context, &ClusterRequest::ChoosePrimary { set, server })?;
         let (set, server) = (set.0, server.0);
         let text = format!("server {server} is now the primary of key set {set}");
-        context.print(|| json!({ "key_set": set, "primary": server }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "key_set": set, "primary": server }), &text)
     }
 }

@@ -21,7 +21,7 @@ use crate::output::{self, OutputFormat, counted};
 use crate::parser::values;
 
 /// The default timeout of a command that waits while data is copied.
-pub const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The interval between two requests for the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,12 +57,9 @@ pub fn print_plan(context: &CommandContext, request: ClusterRequest) -> Result<E
     for Move { set, from, to } in &moves {
         output::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
     }
-    let count = moves.len();
-    output::line(format_args!(
-        "dry run: would change {key_sets} and create {new_replicas}",
-        key_sets = counted(count, "key set"),
-        new_replicas = counted(replicas, "new replica")
-    ))?;
+    let key_sets = counted(moves.len(), "key set");
+    let replicas = counted(replicas, "new replica");
+    output::line(format_args!("dry run: would change {key_sets} and create {replicas}"))?;
     Ok(Exit::Success)
 }
 
@@ -114,42 +111,38 @@ pub fn submit(
     }
 }
 
-// The arguments of `remove`, `servers forbid` and `servers allow`.
+// The arguments of `drain`, `undrain`, `remove`, `servers forbid` and `servers allow`.
 #[derive(Debug, clap::Args)]
-pub struct MembershipArgs {
+pub struct ServerMoveArgs {
     /// Server ID, such as 3.
     #[arg(value_name = "SERVER", value_parser = values::server)]
-    server: ServerId,
+    pub server: ServerId,
     /// Print the planned moves without making any change.
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
 }
 
-impl MembershipArgs {
+impl ServerMoveArgs {
     pub fn into_task(self, membership: Membership) -> ValidatedTask {
-        ValidatedTask::client(ChangeMembershipTask {
-            server: self.server,
-            membership,
-            dry_run: self.dry_run,
-        })
+        ValidatedTask::client(ChangeMembershipTask { target: self, membership })
     }
 }
 
 #[derive(Debug)]
 struct ChangeMembershipTask {
-    server: ServerId,
+    target: ServerMoveArgs,
     membership: Membership,
-    dry_run: bool,
 }
 
 impl ClientTask for ChangeMembershipTask {
     fn profile(&self) -> TaskProfile {
-        profile(!self.dry_run)
+        profile(!self.target.dry_run)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let ChangeMembershipTask { server, membership, .. } = *self;
-        if self.dry_run {
+        let server = self.target.server;
+        let membership = self.membership;
+        if self.target.dry_run {
             return dry_run(context, MoveCommand::Membership(server, membership));
         }
         let moved = complete(context, &ClusterRequest::SetMembership { server, membership })?;
@@ -161,7 +154,6 @@ impl ClientTask for ChangeMembershipTask {
             Membership::Forbidden => ("forbidden", "to undo, run `tandem admin servers allow`"),
         };
         let message = format!("server {} is {state}; {next}", server.0);
-        context.print(|| json!({ state: server.0, "moved": moved }), &message)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ state: server.0, "moved": moved }), &message)
     }
 }

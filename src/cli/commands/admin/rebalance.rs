@@ -39,18 +39,13 @@ impl ClientTask for Args {
             return cancel(context);
         }
         let moved = moves::complete(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
-        let text = format!(
-            "the cluster is balanced: {key_sets} moved",
-            key_sets = counted(moved, "key set")
-        );
-        context.print(|| json!({ "moved": moved }), &text)?;
-        Ok(Exit::Success)
+        let text = format!("the cluster is balanced: {} moved", counted(moved, "key set"));
+        context.succeed(|| json!({ "moved": moved }), &text)
     }
 }
 
 fn cancel(context: &CommandContext) -> Result<Exit, CommandError> {
     metaserver::request(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout)?;
     let text = "rebalance cancelled; moves already in progress will finish";
-    context.print(|| json!({ "cancelled": true }), text)?;
-    Ok(Exit::Success)
+    context.succeed(|| json!({ "cancelled": true }), text)
 }

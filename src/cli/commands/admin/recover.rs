@@ -60,10 +60,7 @@ impl ClientTask for Args {
             return metaserver::unexpected_response();
         };
         let replica = |loss: &SetLoss| loss.copies.iter().find(|it| it.0 == from).map(|it| it.1);
-        let wanted = |loss: &SetLoss| match selected {
-            Some(set) => loss.set == set,
-            None => true,
-        };
+        let wanted = |loss: &SetLoss| selected.is_none_or(|set| loss.set == set);
         let found: Vec<(&SetLoss, StaleReplica)> = losses
             .iter()
             .filter(|it| it.lost && wanted(it))

@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::Membership;
 
-use super::moves::MembershipArgs;
+use super::moves::ServerMoveArgs;
 use crate::command::{CliCommand, ValidatedTask};
 use crate::parser::globals::GlobalOptions;
 
@@ -14,7 +14,7 @@ use crate::parser::globals::GlobalOptions;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    server: MembershipArgs,
+    server: ServerMoveArgs,
 }
 
 impl CliCommand for Args {

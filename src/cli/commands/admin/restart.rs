@@ -23,7 +23,7 @@ use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, OutputFormat, counted};
+use crate::output::{OutputFormat, counted};
 use crate::parser::values;
 use crate::status::{fetch, shortages};
 
@@ -64,7 +64,7 @@ Examples:
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { default_timeout: Some(moves::MOVE_TIMEOUT), ..TaskProfile::ADMIN }
+        moves::profile(true)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
@@ -95,10 +95,8 @@ impl ClientTask for Args {
         for (index, &server) in chosen.iter().enumerate() {
             let member = wait_until_safe(context, server, deadline)?;
             check_writable(context, deadline)?;
-            announce(
-                context,
-                &format!("restarting server {} ({} of {})", server.0, index + 1, { chosen.len() }),
-            );
+            let position = format!("{} of {}", index + 1, chosen.len());
+            announce(context, &format!("restarting server {} ({position})", server.0));
             restart_server(context, member, deadline)?;
         }
         let mut metaservers = None;
@@ -110,11 +108,8 @@ impl ClientTask for Args {
             restart_metaserver(context, run, deadline)?;
             wait_for_voters(context, deadline)?;
         }
-        wait_for_replicas(
-            context,
-            deadline,
-            "the restart finished, but replicas are still missing",
-        )?;
+        let timeout_message = "the restart finished, but replicas are still missing";
+        wait_for_replicas(context, deadline, timeout_message)?;
         print_result(context, &chosen, metaservers, false)
     }
 }
@@ -138,9 +133,8 @@ fn finalize_old_format(context: &CommandContext, dry_run: bool) -> Result<(), Co
 
 /// The servers to restart: `servers`, or all running servers if that list is empty.
 fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, CommandError> {
-    let up = |it: &ServerStatus| it.state == ServerState::Up;
-    let running: Vec<ServerId> =
-        status.servers.iter().filter(|it| up(it)).map(|it| it.id).collect();
+    let up = status.servers.iter().filter(|it| it.state == ServerState::Up);
+    let running: Vec<ServerId> = up.map(|it| it.id).collect();
     if let Some(down) = servers.iter().find(|it| !running.contains(it)) {
         let message =
             format!("server {} is not up; `tandem status` shows the state of each server", down.0);
@@ -315,11 +309,8 @@ fn restart_metaserver(
     let timeout_message =
         || "timed out waiting for the metaserver to restart; check its log".to_owned();
     poll(deadline, timeout_message, || {
-        match metaserver::request(
-            context,
-            ClusterRequest::RestartSelf { run: Some(run) },
-            REQUEST_TIMEOUT,
-        )? {
+        let request = ClusterRequest::RestartSelf { run: Some(run) };
+        match metaserver::request(context, request, REQUEST_TIMEOUT)? {
             ClusterAnswer::Runs { run: now } => Ok((now != run).then_some(())),
             _ => metaserver::unexpected_response(),
         }
@@ -359,18 +350,13 @@ fn print_result(
     dry_run: bool,
 ) -> Result<Exit, CommandError> {
     let servers: Vec<u16> = servers.iter().map(|it| it.0).collect();
-    if context.format == OutputFormat::Json {
-        let name = if dry_run { "would_restart" } else { "restarted" };
-        output::json(&json!({ name: servers, "metaserver": metaservers.is_some() }))?;
-        return Ok(Exit::Success);
-    }
-    let mut names: Vec<String> = servers.iter().map(|it| format!("server {it}")).collect();
-    names.extend(metaservers);
-    let names = names.join(", ");
-    if dry_run {
-        output::line(format_args!("would restart, one at a time: {names}"))?;
-    } else {
-        output::line(format_args!("restarted: {names}; all key sets are fully replicated"))?;
-    }
-    Ok(Exit::Success)
+    let field = if dry_run { "would_restart" } else { "restarted" };
+    let json = json!({ field: servers, "metaserver": metaservers.is_some() });
+    let names = servers.iter().map(|it| format!("server {it}")).chain(metaservers);
+    let names = Vec::from_iter(names).join(", ");
+    let text = match dry_run {
+        true => format!("would restart, one at a time: {names}"),
+        false => format!("restarted: {names}; all key sets are fully replicated"),
+    };
+    context.succeed(|| json, &text)
 }

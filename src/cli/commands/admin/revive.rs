@@ -11,7 +11,7 @@ use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, OutputFormat, counted};
+use crate::output::counted;
 
 /// Reopen lost key sets empty, discarding all of their data.
 ///
@@ -48,19 +48,11 @@ impl ClientTask for Args {
                 _ => return metaserver::unexpected_response(),
             }
         };
-        match context.format {
-            OutputFormat::Json => {
-                let sets: Vec<u16> = revived.iter().map(|set| set.0).collect();
-                output::json(&json!({ "revived": sets }))?;
-            }
-            OutputFormat::Table if revived.is_empty() => {
-                output::line(format_args!("no key set is lost"))?
-            }
-            OutputFormat::Table => output::line(format_args!(
-                "{key_sets} revived with no data",
-                key_sets = counted(revived.len(), "key set")
-            ))?,
-        }
-        Ok(Exit::Success)
+        let text = match revived.len() {
+            0 => "no key set is lost".to_owned(),
+            count => format!("{} revived with no data", counted(count, "key set")),
+        };
+        let numbers: Vec<u16> = revived.iter().map(|set| set.0).collect();
+        context.succeed(|| json!({ "revived": numbers }), &text)
     }
 }

@@ -189,8 +189,7 @@ fn revoke(
         shown
     };
     let verb = if was_revoked { "already revoked" } else { "revoked" };
-    context.print(json, &format!("{verb}: {}", line(id, details)))?;
-    Ok(Exit::Success)
+    context.succeed(json, &format!("{verb}: {}", line(id, details)))
 }
 
 fn list(context: &CommandContext) -> Result<Exit, CommandError> {
@@ -211,8 +210,7 @@ fn list(context: &CommandContext) -> Result<Exit, CommandError> {
             "not_enforced_by": numbers(&report.unsubscribed),
         })
     };
-    context.print(json, &lines.join("\n"))?;
-    Ok(Exit::Success)
+    context.succeed(json, &lines.join("\n"))
 }
 
 fn warn(unsubscribed: &[ServerId]) {

@@ -150,8 +150,7 @@ fn discard(poller: &Poller<'_>) -> Result<Exit, CommandError> {
         _ => format!("discarded {} of {}", counted(ranges, "key range"), format_key_sets(&sets)),
     };
     let numbers = Vec::from_iter(sets.iter().map(|set| set.0));
-    poller.context.print(|| json!({ "key_sets": numbers, "discarded_ranges": ranges }), &text)?;
-    Ok(Exit::Success)
+    poller.context.succeed(|| json!({ "key_sets": numbers, "discarded_ranges": ranges }), &text)
 }
 
 /// Polls the metaserver until the command's timeout.

@@ -99,8 +99,7 @@ impl Args {
              {copies}` in cluster.toml",
             replicas = counted(copies, "replica")
         );
-        context.print(|| json!({ "replicas": copies, "changed": changed }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "replicas": copies, "changed": changed }), &text)
     }
 
     fn set_everywhere(&self, context: &CommandContext) -> Result<Exit, CommandError> {
@@ -111,8 +110,7 @@ impl Args {
         }
         let changed = moves::complete(context, &request)?;
         let text = format!("every server now has a replica of every key set ({changed} changed)");
-        context.print(|| json!({ "replicas": "all", "changed": changed }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "replicas": "all", "changed": changed }), &text)
     }
 
     fn set_write_floor(
@@ -130,8 +128,7 @@ impl Args {
                 "writes now need {replicas}; also set `min_write_copies = {floor}` in cluster.toml"
             ),
         };
-        context.print(|| json!({ "min_write_copies": floor, "dry_run": dry_run }), &text)?;
-        Ok(Exit::Success)
+        context.succeed(|| json!({ "min_write_copies": floor, "dry_run": dry_run }), &text)
     }
 
     /// Tokens are derived from revisions (rule 32), so this raises the revisions.
@@ -156,7 +153,6 @@ impl Args {
             format!("all future fencing tokens exceed {token} (raised the revisions of {key_sets})")
         };
         let json = || json!({ "min_token": token, "changed": changed, "dry_run": dry_run });
-        context.print(json, &text)?;
-        Ok(Exit::Success)
+        context.succeed(json, &text)
     }
 }

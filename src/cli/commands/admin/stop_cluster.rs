@@ -121,19 +121,17 @@ fn print_result(context: &CommandContext, outcome: &StopReport) -> Result<Exit, 
     }
     if running.is_empty() {
         if context.format == OutputFormat::Table {
-            output::line(format_args!(
-                "cluster stopped: {servers} and the metaserver",
-                servers = counted(outcome.servers.len(), "server")
-            ))?;
+            let servers = counted(outcome.servers.len(), "server");
+            output::line(format_args!("cluster stopped: {servers} and the metaserver"))?;
         }
         return Ok(Exit::Success);
     }
-    let running = running.into_iter().map(|(server, process, state)| match state {
-        StopState::Unreached => format!("server {} (process {process}) was unreachable", server.0),
-        _ => format!(
-            "server {} (process {process}) was asked to exit and is still running",
-            server.0
-        ),
+    let running = running.into_iter().map(|(server, process, state)| {
+        let problem = match state {
+            StopState::Unreached => "was unreachable",
+            _ => "was asked to exit and is still running",
+        };
+        format!("server {} (process {process}) {problem}", server.0)
     });
     let running: Vec<String> = running.collect();
     let message = format!("the metaserver has exited, but {}", running.join(", and "));
@@ -144,28 +142,15 @@ fn progress(report: &StopReport) -> String {
     let count =
         |wanted: StopState| report.servers.iter().filter(|(_, _, state)| *state == wanted).count();
     let all = report.servers.len();
-    let mut message = match report.phase {
-        StopPhase::Quiescing => {
-            format!(
-                "{} of {servers} finished in-flight requests",
-                { all - count(StopState::Busy) - count(StopState::Unreached) },
-                servers = counted(all, "server")
-            )
-        }
-        StopPhase::Ending => format!(
-            "{} of {servers} exited",
-            count(StopState::Ended),
-            servers = counted(all, "server")
-        ),
-        StopPhase::Over => {
-            format!(
-                "{} of {servers} exited; stopping the metaserver",
-                count(StopState::Ended),
-                servers = counted(all, "server")
-            )
-        }
-    };
     let unreached = count(StopState::Unreached);
+    let (done, step) = match report.phase {
+        StopPhase::Quiescing => {
+            (all - count(StopState::Busy) - unreached, "finished in-flight requests")
+        }
+        StopPhase::Ending => (count(StopState::Ended), "exited"),
+        StopPhase::Over => (count(StopState::Ended), "exited; stopping the metaserver"),
+    };
+    let mut message = format!("{done} of {} {step}", counted(all, "server"));
     if unreached > 0 {
         message.push_str(&format!(", {unreached} unreachable"));
     }

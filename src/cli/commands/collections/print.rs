@@ -72,10 +72,6 @@ fn not_found(message: &str) -> CommandError {
     CommandError { exit: Exit::NotFound, message: message.to_owned() }
 }
 
-fn refused(message: String) -> CommandError {
-    CommandError::refused(message)
-}
-
 /// # Errors
 /// The reply is a failure, a requested element does not exist, or `out` cannot be written.
 pub fn reply(
@@ -116,7 +112,9 @@ pub fn reply(
         }
         Stream(StreamReply::Entries(all)) => all.iter().map(entry).try_for_each(write),
         Stream(StreamReply::Failed(StreamFailure::NoStream)) => Ok(()),
-        Stream(StreamReply::Failed(failure)) => return Err(refused(failure.to_string())),
+        Stream(StreamReply::Failed(failure)) => {
+            return Err(CommandError::refused(failure.to_string()));
+        }
         _ => {
             let message = "the server's response does not match the request".to_owned();
             return Err(CommandError { exit: Exit::Unknown, message });

@@ -71,15 +71,8 @@ impl CliCommand for Args {
         let (key, operation) = match self.command {
             SortedSetSubcommand::Get { key, start, stop } => {
                 let range = MemberRange::Rank { start, stop };
-                (
-                    key,
-                    SortedSetOperation::Range {
-                        range,
-                        is_reversed: false,
-                        offset: 0,
-                        limit: u64::MAX,
-                    },
-                )
+                let limit = u64::MAX;
+                (key, SortedSetOperation::Range { range, is_reversed: false, offset: 0, limit })
             }
             SortedSetSubcommand::Score { key, member } => {
                 (key, SortedSetOperation::Scores(vec![values::bytes("the member", member)?]))

@@ -1,9 +1,7 @@
 //! `tandem streams`: reads and changes a stream.
 
 use std::ffi::OsString;
-use std::time::SystemTime;
 
-use tandem_os::clock;
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::stream::{
     NewEntryId, StreamId, StreamIdRange, StreamOperation, StreamTrim, TrimThreshold,
@@ -63,39 +61,18 @@ impl CliCommand for Args {
         let (key, operation) = match self.command {
             StreamSubcommand::Get { key, after, limit } => {
                 let ids = after.map_or(StreamIdRange::ALL, StreamIdRange::after);
-                (
-                    key,
-                    StreamOperation::Range {
-                        ids,
-                        count: limit.unwrap_or(u64::MAX),
-                        is_reversed: false,
-                    },
-                )
+                let count = limit.unwrap_or(u64::MAX);
+                (key, StreamOperation::Range { ids, count, is_reversed: false })
             }
             StreamSubcommand::Add { key, words } => {
-                let now =
-                    SystemTime::from(clock::wall_clock()).duration_since(SystemTime::UNIX_EPOCH);
-                let id = NewEntryId::Automatic { now: now.unwrap_or_default().as_millis() as u64 };
-                (
-                    key,
-                    StreamOperation::Add {
-                        id,
-                        fields: pairs(words)?,
-                        creates_stream: true,
-                        trim: None,
-                    },
-                )
+                let id = NewEntryId::Automatic { now: tandem_backup::now_ms() };
+                let fields = pairs(words)?;
+                (key, StreamOperation::Add { id, fields, creates_stream: true, trim: None })
             }
             StreamSubcommand::Trim { key, length } => {
                 let threshold = TrimThreshold::MaxLen(length);
-                (
-                    key,
-                    StreamOperation::Trim(StreamTrim {
-                        threshold,
-                        is_approximate: false,
-                        limit: u64::MAX,
-                    }),
-                )
+                let trim = StreamTrim { threshold, is_approximate: false, limit: u64::MAX };
+                (key, StreamOperation::Trim(trim))
             }
         };
         task(key, Operation::Stream(operation))

@@ -18,7 +18,7 @@ use tandem_server::Exit;
 use crate::command::{ClientTask, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
+use crate::output::{OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
 use crate::parser::redis::check_tls_files;
 use crate::terminal::Terminal;
@@ -174,10 +174,7 @@ impl RedisExportTask {
                 target.write(&snapshot()?, prefix)?
             }
         };
-        match format {
-            OutputFormat::Json => output::json(&json!({ "keys": keys }))?,
-            OutputFormat::Table => output::line(format_args!("{} exported", counted(keys, "key")))?,
-        }
+        format.print(|| json!({ "keys": keys }), &format!("{} exported", counted(keys, "key")))?;
         require_complete("export", &omitted, &Terminal)?;
         Ok(Exit::Success)
     }

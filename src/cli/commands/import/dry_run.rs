@@ -33,19 +33,13 @@ impl ClientTask for DryRunTask {
         }
 
         let keys: u64 = preview.keys.values().sum();
-        let types =
-            Vec::from_iter(preview.keys.iter().map(|(kind, count)| format!(", {kind} {count}")));
-        let mut lines = vec![format!(
-            "can import {} of {}{}",
-            counted(keys, "key"),
-            HumanBytes(preview.bytes),
-            types.concat()
-        )];
-        lines.extend(
-            preview
-                .largest
-                .map(|(key, bytes)| format!("the largest is {key}, with {}", HumanBytes(bytes))),
-        );
+        let types: String =
+            preview.keys.iter().map(|(kind, count)| format!(", {kind} {count}")).collect();
+        let size = HumanBytes(preview.bytes);
+        let mut lines = vec![format!("can import {} of {size}{types}", counted(keys, "key"))];
+        if let Some((key, bytes)) = &preview.largest {
+            lines.push(format!("the largest is {key}, with {}", HumanBytes(*bytes)));
+        }
         lines.extend(notes.iter().map(|note| format!("note: {note}")));
         lines.extend(problems.iter().map(|problem| format!("problem: {problem}")));
         lines.push(format!("{}; nothing was written", counted(count, "problem")));

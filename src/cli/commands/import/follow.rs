@@ -54,15 +54,9 @@ impl ClientTask for FollowImportTask {
         };
         let FollowImportTask { import, server, replaces } = self;
         let backup = &context.for_backup();
-        follow::run(&FollowTask {
-            context: backup,
-            import,
-            server,
-            replaces: *replaces,
-            report: &report,
-        })?;
-        context.print(|| json!({ "state": "cut over" }), "cut over: the import has ended")?;
-        Ok(Exit::Success)
+        let replaces = *replaces;
+        follow::run(&FollowTask { context: backup, import, server, replaces, report: &report })?;
+        context.succeed(|| json!({ "state": "cut over" }), "cut over: the import has ended")
     }
 }
 
@@ -85,14 +79,8 @@ fn describe(status: FollowStatus) -> (Value, String) {
         FollowStatus::Loading { keys } => {
             (json!({ "state": state, "keys": keys }), format!("{state}: {}", counted(keys, "key")))
         }
-        FollowStatus::Streaming(StreamStatus {
-            lag,
-            lag_bytes,
-            stale_keys,
-            applied,
-            skipped,
-            ..
-        }) => {
+        FollowStatus::Streaming(stream) => {
+            let StreamStatus { lag, lag_bytes, stale_keys, applied, skipped, .. } = stream;
             let lag_ms = lag.as_millis() as u64;
             let json = json!({
                 "state": state, "lag_ms": lag_ms, "lag_bytes": lag_bytes, "applied": applied,

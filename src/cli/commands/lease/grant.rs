@@ -82,8 +82,7 @@ impl ClientTask for LeaseGrantTask {
             return Ok(Exit::NotFound);
         }
         let json = || json!({ "lifetime_ms": ttl.as_millis() as u64 });
-        context.print(json, &format!("lease granted, TTL {}", format_duration(ttl)))?;
-        Ok(Exit::Success)
+        context.succeed(json, &format!("lease granted, TTL {}", format_duration(ttl)))
     }
 }
 

@@ -32,10 +32,8 @@ pub struct Args {
 
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        Ok(ValidatedTask::client(LeaseKeepAliveTask {
-            name: values::bytes("NAME", self.lease)?,
-            once: self.once,
-        }))
+        let name = values::bytes("NAME", self.lease)?;
+        Ok(ValidatedTask::client(LeaseKeepAliveTask { name, once: self.once }))
     }
 }
 

@@ -165,11 +165,9 @@ impl LockKeeper {
             return self.terminate(NEVER, "the lock could not be renewed, and may be lost");
         }
         let killed = self.job.kill();
-        let before = std::mem::replace(
-            &mut self.phase,
-            TerminationPhase::Killed { again_at: now + KILL_INTERVAL },
-        );
-        if let TerminationPhase::Killed { .. } = before {
+        let was_killed = matches!(self.phase, TerminationPhase::Killed { .. });
+        self.phase = TerminationPhase::Killed { again_at: now + KILL_INTERVAL };
+        if was_killed {
             return Ok(());
         }
         self.link.set_deadline(None)?;

@@ -35,12 +35,11 @@ pub(super) fn supervise() -> Option<Exit> {
     if std::env::var_os(link::VARIABLE).is_some() {
         return None;
     }
-    Some(LockKeeperSupervisor::start().and_then(LockKeeperSupervisor::run).unwrap_or_else(
-        |error| {
-            print_stderr(format_args!("tandem: cannot supervise the command: {error}"));
-            Exit::Usage
-        },
-    ))
+    let supervised = LockKeeperSupervisor::start().and_then(LockKeeperSupervisor::run);
+    Some(supervised.unwrap_or_else(|error| {
+        print_stderr(format_args!("tandem: cannot supervise the command: {error}"));
+        Exit::Usage
+    }))
 }
 
 struct LockKeeperSupervisor {
@@ -64,13 +63,8 @@ impl LockKeeperSupervisor {
         let mut command = Command::new("/proc/self/exe");
         command.arg0(keeper::NAME.to_string_lossy().as_ref()).args(std::env::args_os().skip(1));
         let (link, child) = PipeFromKeeper::spawn(&mut command)?;
-        Ok(LockKeeperSupervisor {
-            descendants,
-            signals,
-            link,
-            keeper: Pid::from_child(&child),
-            status: None,
-        })
+        let keeper = Pid::from_child(&child);
+        Ok(LockKeeperSupervisor { descendants, signals, link, keeper, status: None })
     }
 
     fn run(mut self) -> io::Result<Exit> {

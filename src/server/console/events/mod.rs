@@ -9,7 +9,7 @@ mod tests;
 mod wording;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use tandem_metaserver::effect::MetaEvent;
@@ -18,6 +18,7 @@ use tandem_protocol::types::{RecoveryId, ServerId};
 
 use self::wording::{EventCategory, EventMessage, EventSubject};
 use super::counted;
+use crate::mutex::lock;
 
 const ENTRIES_PER_CATEGORY_MAX: usize = 100;
 
@@ -79,12 +80,8 @@ impl EventLog {
         EventLog(Arc::new(Mutex::new(state)))
     }
 
-    fn state(&self) -> MutexGuard<'_, EventLogState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn record(&self, event: &MetaEvent, now: i64) {
-        let mut state = self.state();
+        let mut state = lock(&self.0);
         let described = match *event {
             MetaEvent::RecoveryStarted { recovery, failed } => {
                 state.open(recovery, OpenRecovery { server: failed.server, cause: None });
@@ -115,12 +112,12 @@ impl EventLog {
 
     /// When a recovery began, unless an earlier metaserver process began it.
     pub fn failure_time(&self, recovery: RecoveryId) -> Option<i64> {
-        self.state().failure_times.get(&recovery).copied()
+        lock(&self.0).failure_times.get(&recovery).copied()
     }
 
     /// The entries, newest first.
     pub fn json(&self) -> Vec<Value> {
-        self.state().entries.iter().rev().map(EventEntry::json).collect()
+        lock(&self.0).entries.iter().rev().map(EventEntry::json).collect()
     }
 }
 

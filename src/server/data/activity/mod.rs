@@ -6,7 +6,7 @@
 mod counters;
 mod history;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tandem_os::clock;
@@ -16,6 +16,7 @@ use tandem_protocol::time::Time;
 use self::counters::RequestCounters;
 use self::history::WorkerHistory;
 use super::thread::WorkerDriver;
+use crate::mutex::lock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,10 +37,6 @@ impl Default for WorkerActivity {
 }
 
 impl WorkerActivity {
-    fn history(&self) -> MutexGuard<'_, WorkerHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn message(&self, requests_per_second: u64, intervals: Vec<ActivityInterval>) -> ToMeta {
         ToMeta::Activity(Box::new(ActivityReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -60,7 +57,7 @@ pub async fn report(driver: WorkerDriver) {
         let begun = clock::now();
         tokio::time::sleep(INTERVAL).await;
         let (now, counts) = (clock::now(), activity.counters.take());
-        let latest = activity.history().record(begun, now, &counts);
+        let latest = lock(&activity.history).record(begun, now, &counts);
         // Rounded up, so that a server with any request does not appear to be idle.
         let elapsed_ms = now.since(begun).as_millis().max(1);
         let rate = ((counts.reads + counts.writes) * 1_000).div_ceil(elapsed_ms);
@@ -73,7 +70,7 @@ pub async fn report(driver: WorkerDriver) {
 pub fn report_history(driver: &WorkerDriver) {
     driver.with(|_, runtime| {
         let activity = &runtime.metrics.activity;
-        let message = activity.message(0, activity.history().intervals(clock::now()));
+        let message = activity.message(0, lock(&activity.history).intervals(clock::now()));
         runtime.send_meta(&message, false);
     });
 }

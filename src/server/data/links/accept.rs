@@ -25,14 +25,10 @@ use crate::data::{codec, nonces};
 
 /// Admits connections according to the view, and hands them to the driver.
 pub struct LinkAcceptor {
-    driver: WorkerDriver,
+    pub driver: WorkerDriver,
 }
 
 impl LinkAcceptor {
-    pub fn new(driver: WorkerDriver) -> LinkAcceptor {
-        LinkAcceptor { driver }
-    }
-
     fn on_peer(&self, connection: QuicConnection, peer: Member) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
@@ -216,10 +212,6 @@ impl FrameHandler for ResyncChunkReader {
         Ok(())
     }
 
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::ProtocolViolation("unexpected datagram on a bulk connection"))
-    }
-
     fn on_batch_end(&mut self) {
         if let Some(driver) = &self.driver {
             driver.settle();
@@ -281,18 +273,7 @@ impl ClientReader {
         send_cluster_answer(&self.connection, frame.request, &answer);
         Ok(())
     }
-}
 
-pub fn send_cluster_answer(connection: &QuicConnection, request: u64, answer: &ClusterAnswer) {
-    let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
-        wire::encode_cluster_answer(buffer, limits, request, answer)
-    });
-    if let Err(error) = sent {
-        tracing::debug!("cannot send a response: {error}");
-    }
-}
-
-impl ClientReader {
     /// Whether `request` could add an entry here. A retry of a logged write needs its reply even at
     /// the quota, and so may be redirected (rule 49).
     fn is_new_write(&self, request: &Request) -> bool {
@@ -370,15 +351,20 @@ impl FrameHandler for ClientReader {
         self.send(request, &Reply::Refused(Refusal::ValueTooLarge { bytes_max }))
     }
 
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::ProtocolViolation("unexpected datagram from a client"))
-    }
-
     fn on_batch_end(&mut self) {
         self.batch.dispatch(&self.driver);
     }
 
     fn is_behind(&self) -> bool {
         self.batch.is_behind()
+    }
+}
+
+pub fn send_cluster_answer(connection: &QuicConnection, request: u64, answer: &ClusterAnswer) {
+    let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
+        wire::encode_cluster_answer(buffer, limits, request, answer)
+    });
+    if let Err(error) = sent {
+        tracing::debug!("cannot send a response: {error}");
     }
 }

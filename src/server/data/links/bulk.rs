@@ -73,8 +73,9 @@ pub async fn maintain_bulk_link(
     link: LinkId,
 ) {
     let Some(peer) = replication_link.hello().to else { return };
-    let connection = dial_peer(&driver, peer, LinkPurpose::Bulk).await;
-    if let Some(connection) = connection {
+    let dialled = dial_peer(&driver, peer, LinkPurpose::Bulk).await;
+    let dialled = dialled.inspect_err(|error| tracing::debug!(%peer, "cannot connect: {error:#}"));
+    if let Ok(connection) = dialled {
         connection.limit_in_flight(BYTES_MAX);
         let feeder = feed_bulk(driver.clone(), link, connection.clone());
         tokio::select! {

@@ -180,10 +180,6 @@ impl FrameHandler for CallReplyReader {
         Ok(())
     }
 
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::ProtocolViolation("unexpected datagram on a connection for calls"))
-    }
-
     fn on_batch_end(&mut self) {
         self.0.settle();
     }

@@ -4,29 +4,27 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tandem_config::Party;
 use tandem_net::{
     self as net, CloseReason, FrameHandler, HandshakeError, QuicConnection, QuicEndpoint, SendError,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::majority::VotersVersion;
-use tandem_protocol::message::FEATURES;
 use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, Hello, LinkPurpose, ToMeta, ToServer};
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::METASERVER_SILENCE;
 use tandem_protocol::types::{ClusterId, Member, WorkerId};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, VERSION_MAX, VERSION_MIN};
+use tandem_protocol::wire::{self, Frame, HelloRefusal};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::super::WorkerReport;
 use super::super::activity;
@@ -39,6 +37,7 @@ use super::super::transaction_stats;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 use super::process_report::ProcessReporter;
+use crate::mutex::lock;
 
 /// The bounds of the exponential backoff between attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -88,25 +87,6 @@ impl RedialBackoff {
     }
 }
 
-fn hello(
-    cluster: ClusterId,
-    purpose: LinkPurpose,
-    from: Member,
-    from_worker: WorkerId,
-    to: Option<Member>,
-) -> Hello {
-    Hello {
-        version_min: VERSION_MIN,
-        version_max: VERSION_MAX,
-        features: FEATURES,
-        cluster,
-        purpose,
-        from: Some(from),
-        from_worker,
-        to,
-    }
-}
-
 /// Maintains the control link to the metaserver, for the life of the worker.
 pub async fn maintain_control_link(
     driver: WorkerDriver,
@@ -122,14 +102,15 @@ pub async fn maintain_control_link(
     let process_reporter = ProcessReporter::new(worker);
     loop {
         let (member, cluster) = driver.with(|_, runtime| (runtime.member, runtime.view.cluster));
-        let from = member.unwrap_or(Member::unregistered(context.server.id));
+        let from = member.or(Some(Member::unregistered(context.server.id)));
         let cluster = match context.registration.cluster {
             Some(known) if cluster == ClusterId::default() => known,
             Some(_) | None => cluster,
         };
         let purpose =
-            known_voters(&context).map_or(LinkPurpose::Control, LinkPurpose::FencedControl);
-        let hello = hello(cluster, purpose, from, worker, None);
+            lock(&context.voters).map_or(LinkPurpose::Control, LinkPurpose::FencedControl);
+        let hello =
+            Hello { cluster, purpose, from, from_worker: worker, ..wire::client_hello(None) };
         let addresses = context.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         match dial_active(&endpoint, &addresses, &context.meta_identity, &hello).await {
@@ -140,8 +121,12 @@ pub async fn maintain_control_link(
             Ok(connection) => {
                 (reported, reported_outdated, reported_revocation) = (false, false, None);
                 backoff = RedialBackoff::new();
-                report_sizes(&connection, &context);
                 driver.with(|_, runtime| runtime.meta = Some(connection.clone()));
+                // This is sent first. Its reply then precedes all other messages, so the server
+                // never accepts larger keys and values than were agreed.
+                let own = context.limits.sizes();
+                let sizes = ToMeta::SizeLimits { own, accepts: context.accepts() };
+                driver.with(|_, runtime| runtime.send_meta(&sizes, false));
                 settings::report(&driver);
                 if worker == WorkerId(0) {
                     let location = ToMeta::Location(context.location.clone());
@@ -154,11 +139,10 @@ pub async fn maintain_control_link(
                 activity::report_history(&driver);
                 let has_standbys = addresses.len() > 1;
                 let heard = Rc::new(Cell::new(clock::now()));
-                let (driver_here, heard_here) = (driver.clone(), heard.clone());
                 let reader = MetaserverMessageReader {
-                    driver: driver_here,
+                    driver: driver.clone(),
                     context: context.clone(),
-                    heard: heard_here,
+                    heard: heard.clone(),
                     checks_format: member.is_none()
                         && context.stored_format < FormatVersion::LATEST
                         && connection.ack().features & FEATURE_AUTOMATIC_FORMAT == 0,
@@ -188,7 +172,7 @@ pub async fn maintain_control_link(
                     tracing::error!("the metaserver rejected this server: {reason}");
                     reported_revocation = Some(reason);
                 }
-                pause(BACKOFF_REVOKED).await;
+                sleep(BACKOFF_REVOKED).await;
             }
             Err(error) => {
                 let is_outdated =
@@ -202,12 +186,8 @@ pub async fn maintain_control_link(
                 }
             }
         }
-        pause(backoff.next()).await;
+        sleep(backoff.next()).await;
     }
-}
-
-fn known_voters(context: &ServerContext) -> MutexGuard<'_, Option<VotersVersion>> {
-    context.voters.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Dials all metaservers. A standby that refuses is asked again for as long as the dial of a dead
@@ -234,7 +214,7 @@ async fn dial_active(
             Err(HandshakeError::Refused(HelloRefusal::NotReady | HelloRefusal::ActiveAt(_)))
                 if clock::now() < deadline =>
             {
-                pause(STANDBY_RETRY).await;
+                sleep(STANDBY_RETRY).await;
             }
             outcome => break outcome,
         }
@@ -253,19 +233,8 @@ async fn until_silent(driver: &WorkerDriver, heard: &Cell<Time>, registration_ti
             // An idle worker wakes up when an echo is missing, and then resumes its heartbeats.
             heard.set(heard.get().max(clock::now() - METASERVER_SILENCE.scaled(1, 2)));
         }
-        pause(METASERVER_SILENCE.scaled(1, 4).into()).await;
+        sleep(METASERVER_SILENCE.scaled(1, 4).into()).await;
     }
-}
-
-/// Reports the key and value sizes that this server supports. The reply precedes all other
-/// messages, so the server never accepts more than the agreed sizes.
-fn report_sizes(connection: &QuicConnection, context: &ServerContext) {
-    let message = ToMeta::SizeLimits { own: context.limits.sizes(), accepts: context.accepts() };
-    let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
-        wire::encode_to_meta(buffer, limits, &message)
-    });
-    // If the link has closed, it is dialled again.
-    drop(sent);
 }
 
 /// Reports to the metaserver how long this process's credentials are valid, and reports again after
@@ -292,16 +261,12 @@ async fn report_credentials(
     std::future::pending().await
 }
 
-async fn pause(time: Duration) {
-    tokio::time::sleep(time).await;
-}
-
 /// Maintains a replication link to a follower for as long as it is wanted.
 pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<LinkStopSignal>) {
     let mut backoff = RedialBackoff::new();
     let mut failures = DialFailures::default();
     while !wanted.ended.get() {
-        match try_dial_peer(&driver, peer, LinkPurpose::Replication).await {
+        match dial_peer(&driver, peer, LinkPurpose::Replication).await {
             // A newer task may already have a link to this peer, which must not be replaced.
             Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
             Ok(connection) => {
@@ -348,16 +313,7 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
     }
 }
 
-pub async fn dial_peer(
-    driver: &WorkerDriver,
-    peer: Member,
-    purpose: LinkPurpose,
-) -> Option<QuicConnection> {
-    let dialled = try_dial_peer(driver, peer, purpose).await;
-    dialled.inspect_err(|error| tracing::debug!(%peer, "cannot connect: {error:#}")).ok()
-}
-
-async fn try_dial_peer(
+pub(super) async fn dial_peer(
     driver: &WorkerDriver,
     peer: Member,
     purpose: LinkPurpose,
@@ -381,13 +337,13 @@ pub(super) async fn dial_worker(
     address: SocketAddr,
     purpose: LinkPurpose,
 ) -> Result<QuicConnection> {
-    let (endpoint, from, worker, view, cluster) = driver.with(|_, runtime| {
-        let cluster = runtime.context().cluster_name.clone();
-        (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.clone(), cluster)
+    let (endpoint, from, from_worker, cluster, cluster_name) = driver.with(|_, runtime| {
+        let name = runtime.context().cluster_name.clone();
+        (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.cluster, name)
     });
-    let identity = Identity::new(&cluster, IdentityRole::Server, &peer.server.0.to_string())?;
-    let from = from.context("this server is not registered")?;
-    let hello = hello(view.cluster, purpose, from, worker, Some(peer));
+    let identity = Identity::new(&cluster_name, IdentityRole::Server, &peer.server.0.to_string())?;
+    ensure!(from.is_some(), "this server is not registered");
+    let hello = Hello { cluster, purpose, from, from_worker, ..wire::client_hello(Some(peer)) };
     let name =
         driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address));
     match name {
@@ -414,44 +370,36 @@ impl FrameHandler for MetaserverMessageReader {
     fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.heard.set(clock::now());
         self.context.redundancy.on_metaserver_message();
-        let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
-        if let ToServer::Settings(offered) = message {
-            if self.checks_format && offered.format < FormatVersion::LATEST {
-                let report = WorkerReport::OlderCluster(Some(offered.format));
-                self.driver.with(|_, runtime| runtime.report(report));
-                return Err(CloseReason::Done);
+        match wire::decode_to_server(frame).map_err(CloseReason::Wire)? {
+            ToServer::Settings(offered) => {
+                if self.checks_format && offered.format < FormatVersion::LATEST {
+                    let report = WorkerReport::OlderCluster(Some(offered.format));
+                    self.driver.with(|_, runtime| runtime.report(report));
+                    return Err(CloseReason::Done);
+                }
+                settings::receive(&self.driver, offered);
             }
-            settings::receive(&self.driver, offered);
-            return Ok(());
-        }
-        if let ToServer::OverQuota(entries) = message {
-            self.context.access.set_over_quota(entries);
-            return Ok(());
-        }
-        if let ToServer::Replicas(replicas) = message {
-            self.context.replicas.store(replicas.into(), Ordering::Relaxed);
-            return Ok(());
-        }
-        if let ToServer::Voters(version) = message {
-            let mut known = known_voters(&self.context);
-            if *known < Some(version) {
-                *known = Some(version);
-                self.driver.with(|_, runtime| runtime.report(WorkerReport::Voters(version)));
+            ToServer::OverQuota(entries) => self.context.access.set_over_quota(entries),
+            ToServer::Replicas(replicas) => {
+                self.context.replicas.store(replicas.into(), Ordering::Relaxed);
             }
-            return Ok(());
+            ToServer::Voters(version) => {
+                let mut known = lock(&self.context.voters);
+                if *known < Some(version) {
+                    *known = Some(version);
+                    self.driver.with(|_, runtime| runtime.report(WorkerReport::Voters(version)));
+                }
+            }
+            ToServer::Scrub(request) => scrub::on_request(&self.driver, request),
+            ToServer::Restart => self.driver.with(|_, runtime| runtime.prepare_restart()),
+            message => {
+                // The driver and the state machine both enforce the size limits.
+                if let ToServer::SizeLimits(limits) = message {
+                    self.context.accept(limits);
+                }
+                self.driver.input(WorkerInput::FromMeta(message));
+            }
         }
-        if let ToServer::Scrub(request) = message {
-            scrub::on_request(&self.driver, request);
-            return Ok(());
-        }
-        if message == ToServer::Restart {
-            self.driver.with(|_, runtime| runtime.prepare_restart());
-            return Ok(());
-        }
-        if let ToServer::SizeLimits(limits) = message {
-            self.context.accept(limits);
-        }
-        self.driver.input(WorkerInput::FromMeta(message));
         Ok(())
     }
 

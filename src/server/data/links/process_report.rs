@@ -24,7 +24,7 @@ impl ProcessReporter {
     pub(super) fn new(worker: WorkerId) -> ProcessReporter {
         let mut bytes = [0; 16];
         let drawn = retry_on_intr(|| getrandom(&mut bytes[..], GetRandomFlags::empty()));
-        // Without a nonce, the metaserver treats this process like one of an older version.
+        // Without a nonce, the metaserver treats this process like one of version 0.2.0.
         let has_nonce = worker == WorkerId(0) && drawn == Ok(bytes.len());
         ProcessReporter { nonce: has_nonce.then_some(ProcessNonce(bytes)) }
     }

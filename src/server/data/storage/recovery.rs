@@ -89,7 +89,7 @@ impl StartupData {
                 let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
                 engine.set_lag_limit(context.log_lag_bytes);
                 let (events, heard) = queue::unbounded_channel();
-                let syncs = context.metrics[usize::from(worker.0)].syncs();
+                let syncs = context.metrics[usize::from(worker.0)].syncs.clone();
                 let hold = context.timing.hold().into();
                 let disk = DiskThreads::start(log, engine.base(), events, hold, syncs)?;
                 // A store that never had an incarnation has nothing to recover.

@@ -182,7 +182,8 @@ mod tests {
     use std::rc::Rc;
 
     use tandem_protocol::system::TTL_INDEX_PREFIX;
-    use tandem_protocol::types::{EntryChange, Epoch, Op, ReplicationLogEntry, Revision, Written};
+    use tandem_protocol::types::{EntryChange, Op, ReplicationLogEntry, Revision};
+    use tandem_replication::worker::harness::entry;
     use tandem_store::MemoryEngine;
     use xxhash_rust::xxh3::xxh3_64;
 
@@ -207,16 +208,8 @@ mod tests {
                 _ => EntryChange::Put(vec![0; length].into()),
             };
             stored.insert(key.clone(), if length < 16 { 0 } else { (key.len() + length) as u64 });
-            let (epoch, born, written) = (Epoch(1), Epoch(1), Written::Stored);
-            let entry = Rc::new(ReplicationLogEntry {
-                epoch,
-                first_epoch: born,
-                op,
-                origin: None,
-                key,
-                change,
-                written,
-            });
+            let template = Rc::unwrap_or_clone(entry(1, op.0));
+            let entry = Rc::new(ReplicationLogEntry { key, change, ..template });
             let revision = Revision { op, ..Revision::default() };
             let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
             usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");

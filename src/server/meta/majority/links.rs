@@ -178,10 +178,6 @@ impl FrameHandler for VoterReportReader {
         Ok(())
     }
 
-    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::ProtocolViolation("unexpected datagram from a metaserver"))
-    }
-
     fn on_batch_end(&mut self) {
         self.driver.settle();
     }

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 use tandem_os::clock;
@@ -15,6 +15,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, ServerId, WorkerId};
 
 use super::history::RequestHistory;
+use crate::mutex::lock;
 
 /// A rate is valid for this long. A busy worker reports every second.
 const RATE_TTL: Span = Span::from_millis(2_500);
@@ -53,10 +54,6 @@ impl ActivityTracker {
         ActivityTracker { state: Arc::default(), wall_ahead_ms: clock::wall_ahead_ms() }
     }
 
-    fn state(&self) -> MutexGuard<'_, ActivityTrackerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn history_ms(&self, now: Time) -> u64 {
         self.wall_ahead_ms + Span(now.0).as_millis()
     }
@@ -73,25 +70,25 @@ impl ActivityTracker {
             uptime: report.uptime,
             requests_per_second: report.requests_per_second,
         };
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.workers.insert(link, ReportedActivity { server, at: now, activity });
         state.history.on_report(self.history_ms(now), (server, worker), report);
     }
 
     pub fn on_load(&self, now: Time, link: LinkId, loads: &[(KeySet, KeySetLoad)]) {
         let loads = hottest(loads.to_vec());
-        self.state().loads.insert(link, (now, loads));
+        lock(&self.state).loads.insert(link, (now, loads));
     }
 
     pub fn on_disconnect(&self, link: LinkId) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.workers.remove(&link);
         state.loads.remove(&link);
     }
 
     /// Completes the state machine's overview.
     pub fn add_to(&self, now: Time, overview: &mut Overview) {
-        let state = self.state();
+        let state = lock(&self.state);
         for details in &mut overview.server_details {
             details.activity = state.of_server(now, details.id);
         }
@@ -110,7 +107,7 @@ impl ActivityTracker {
     pub fn history(&self) -> Value {
         let step_ms = clock::wall_ahead_ms().cast_signed() - self.wall_ahead_ms.cast_signed();
         // The control thread must not wait for the encoding.
-        let history = self.state().history.clone();
+        let history = lock(&self.state).history.clone();
         history.json(self.history_ms(clock::now()), step_ms / 1_000)
     }
 }

@@ -4,11 +4,13 @@
 //! part of the state machine, because no decision depends on them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tandem_net::{LiveCredentials, QuicConnection};
 use tandem_protocol::message::{CertificateValidity, CredentialsReport};
 use tandem_protocol::types::{LinkId, ServerId};
+
+use crate::mutex::lock;
 
 /// The certificate details of the metaserver and all connected servers. Clones share the state.
 #[derive(Clone)]
@@ -21,10 +23,6 @@ pub struct CertificateExpiries {
 impl CertificateExpiries {
     pub fn new(own: LiveCredentials) -> CertificateExpiries {
         CertificateExpiries { own, servers: Arc::default() }
-    }
-
-    fn servers(&self) -> MutexGuard<'_, BTreeMap<ServerId, (LinkId, CertificateValidity)>> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Handles a new connection from a server. Its handshake certificate is used until the server
@@ -41,11 +39,11 @@ impl CertificateExpiries {
     }
 
     pub fn on_report(&self, server: ServerId, link: LinkId, facts: CertificateValidity) {
-        self.servers().insert(server, (link, facts));
+        lock(&self.servers).insert(server, (link, facts));
     }
 
     pub fn on_disconnect(&self, server: ServerId, link: LinkId) {
-        let mut servers = self.servers();
+        let mut servers = lock(&self.servers);
         // A newer link may have reported already.
         if servers.get(&server).is_some_and(|(of, _)| *of == link) {
             servers.remove(&server);
@@ -53,7 +51,7 @@ impl CertificateExpiries {
     }
 
     pub fn report(&self) -> CredentialsReport {
-        let servers = self.servers().iter().map(|(&id, &(_, facts))| (id, facts)).collect();
+        let servers = lock(&self.servers).iter().map(|(&id, &(_, facts))| (id, facts)).collect();
         CredentialsReport { metaserver: self.own.current().facts(), servers }
     }
 }

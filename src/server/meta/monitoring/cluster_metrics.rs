@@ -184,14 +184,10 @@ impl MetricsSource for ClusterMetrics {
 
         let count =
             |is: &dyn Fn(&SetStatus) -> bool| status.sets.iter().filter(|it| is(it)).count() as f64;
-        let states = [
-            ("unborn", SetState::Unborn),
-            ("available", SetState::Available),
-            ("unavailable", SetState::Unavailable),
-            ("lost", SetState::Lost),
-        ];
-        let states =
-            states.map(|(name, state)| (label("state", name), count(&|it| it.state == state)));
+        let states = [SetState::Unborn, SetState::Available, SetState::Unavailable, SetState::Lost];
+        let states = states.map(|state| {
+            (label("state", status::set_state(state)), count(&|it| it.state == state))
+        });
         sheet.gauges("key_sets", "Key sets by state", states);
         sheet.gauge(
             "key_sets_unserved",

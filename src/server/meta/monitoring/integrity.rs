@@ -1,12 +1,13 @@
 //! The scrubs, repairs and damage of the connected workers, for `status` and the metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tandem_protocol::message::{IntegrityReport, Overview};
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
 use crate::metrics::MetricsSnapshot;
+use crate::mutex::lock;
 use crate::status::integrity::failing_sets;
 
 type WorkerReports = BTreeMap<(ServerId, WorkerId), (LinkId, IntegrityReport)>;
@@ -16,21 +17,17 @@ type WorkerReports = BTreeMap<(ServerId, WorkerId), (LinkId, IntegrityReport)>;
 pub struct IntegrityReports(Arc<Mutex<WorkerReports>>);
 
 impl IntegrityReports {
-    fn workers(&self) -> MutexGuard<'_, WorkerReports> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn on_report(&self, link: LinkId, worker: (ServerId, WorkerId), report: IntegrityReport) {
-        self.workers().insert(worker, (link, report));
+        lock(&self.0).insert(worker, (link, report));
     }
 
     pub fn on_disconnect(&self, link: LinkId) {
-        self.workers().retain(|_, (reported_on, _)| *reported_on != link);
+        lock(&self.0).retain(|_, (reported_on, _)| *reported_on != link);
     }
 
     /// The servers whose workers have all reported. Only an administrator may get the keys.
     pub fn by_server(&self, with_keys: bool) -> Vec<(ServerId, IntegrityReport)> {
-        let workers = self.workers();
+        let workers = lock(&self.0);
         let workers = Vec::from_iter(workers.iter().map(|(id, (_, report))| (id.0, report)));
         let merge = |reports: &[(ServerId, &IntegrityReport)]| {
             let (&(server, first), others) = reports.split_first()?;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tandem_protocol::message::{
 use tandem_protocol::time::{Span, Time};
 
 use crate::etcd::{StandbyRegistration, StandbyRegistry};
+use crate::mutex::lock;
 
 /// The interval between renewals of the registration, and between reads of the registry.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -291,10 +292,6 @@ pub fn listed(config: &ClusterConfig) -> BTreeMap<u16, String> {
     let standbys = config.standbys().iter().map(|it| (it.id, &it.addresses));
     let all = standbys.chain([(1, &config.addresses().meta)]);
     all.map(|(id, addresses)| (id, addresses.advertise.to_string())).collect()
-}
-
-fn lock(known: &Mutex<StandbyTrackerState>) -> MutexGuard<'_, StandbyTrackerState> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,10 +4,12 @@
 //! state machine, because no decision depends on them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tandem_protocol::message::TransactionReport;
 use tandem_protocol::types::LinkId;
+
+use crate::mutex::lock;
 
 /// The last reports on each control link. Clones share the state.
 #[derive(Clone, Default)]
@@ -20,29 +22,25 @@ struct WorkerReports {
 }
 
 impl TransactionReports {
-    fn links(&self) -> MutexGuard<'_, BTreeMap<LinkId, WorkerReports>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn on_report(&self, link: LinkId, report: TransactionReport) {
-        self.links().entry(link).or_default().transactions = report;
+        lock(&self.0).entry(link).or_default().transactions = report;
     }
 
     pub fn on_evicted_keys(&self, link: LinkId, count: u64) {
-        self.links().entry(link).or_default().evicted_keys = count;
+        lock(&self.0).entry(link).or_default().evicted_keys = count;
     }
 
     pub fn on_disconnect(&self, link: LinkId) {
-        self.links().remove(&link);
+        lock(&self.0).remove(&link);
     }
 
     /// The sum over all workers, or `None` if no worker has reported.
     pub fn total(&self) -> Option<TransactionReport> {
-        let links = self.links();
+        let links = lock(&self.0);
         (!links.is_empty()).then(|| links.values().map(|reports| &reports.transactions).sum())
     }
 
     pub fn evicted_keys(&self) -> u64 {
-        self.links().values().map(|reports| reports.evicted_keys).fold(0, u64::saturating_add)
+        lock(&self.0).values().map(|reports| reports.evicted_keys).fold(0, u64::saturating_add)
     }
 }

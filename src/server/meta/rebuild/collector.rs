@@ -131,12 +131,10 @@ impl RebuildReportCollector {
                 let taken = rebuild.on_state_report(member, worker, *state_report);
                 taken.map_err(CloseReason::ProtocolViolation)?;
             }
+            // A rebuild does not check versions, so a server before 0.2.0 may register here.
             ToMeta::Register(registration) | ToMeta::RegisterWithDisk { registration, .. } => {
-                on_registration(
-                    rebuild,
-                    member.server,
-                    RestartedServer { registration, memory: None },
-                )?;
+                let restarted = RestartedServer { registration, memory: None };
+                on_registration(rebuild, member.server, restarted)?;
             }
             ToMeta::RegisterWithSets { registration, disk, sets }
             | ToMeta::RegisterAfterLoss { registration, disk, sets, .. } => {
@@ -259,6 +257,4 @@ impl FrameHandler for RebuildReportReader {
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.on_frame(StreamLane::Control, frame)
     }
-
-    fn on_batch_end(&mut self) {}
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tandem_protocol::message::ProcessExit;
 use tandem_protocol::types::ServerId;
+
+use crate::mutex::lock;
 
 /// The bytes read from the end of a log, and the characters reported from its last line.
 const TAIL_BYTES: u64 = 4 << 10;
@@ -18,21 +20,17 @@ const LINE_CHARS_MAX: usize = 400;
 pub struct LastServerExits(Arc<Mutex<BTreeMap<ServerId, ProcessExit>>>);
 
 impl LastServerExits {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<ServerId, ProcessExit>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn on_end(&self, ending: ProcessExit) {
-        self.all().insert(ending.server, ending);
+        lock(&self.0).insert(ending.server, ending);
     }
 
     /// The server has reconnected, so its last exit is no longer relevant.
     pub fn on_connect(&self, server: ServerId) {
-        self.all().remove(&server);
+        lock(&self.0).remove(&server);
     }
 
     pub fn report(&self) -> Vec<ProcessExit> {
-        self.all().values().cloned().collect()
+        lock(&self.0).values().cloned().collect()
     }
 }
 

@@ -2,13 +2,14 @@
 //! `[access]` (rule 25).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tandem_protocol::message::Access;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 
 use crate::metrics::MetricsSnapshot;
+use crate::mutex::lock;
 
 /// After a start or a disconnect, the sums are too low until the primaries have reported again.
 const REPORT_GRACE: Span = Span::from_millis(3_000);
@@ -26,12 +27,8 @@ struct QuotaReading {
 pub struct QuotaMetrics(Arc<Mutex<Vec<QuotaReading>>>);
 
 impl QuotaMetrics {
-    fn readings(&self) -> MutexGuard<'_, Vec<QuotaReading>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn add_to(&self, sheet: &mut MetricsSnapshot) {
-        let readings = self.readings();
+        let readings = lock(&self.0);
         let label = |it: &QuotaReading| vec![("client", it.client.clone())];
         let stored = readings.iter().map(|it| (label(it), it.stored as f64));
         sheet.gauges("client_stored_bytes", "Bytes that count towards a storage quota", stored);
@@ -92,7 +89,7 @@ impl QuotaTracker {
                 stored: self.stored.get(name).copied().unwrap_or(0),
                 quota: grant.stored.unwrap_or(0),
             });
-            *self.metrics.readings() = readings.collect();
+            *lock(&self.metrics.0) = readings.collect();
         } else if self.over.is_none() {
             // Servers keep the previous metaserver's decision.
             return false;

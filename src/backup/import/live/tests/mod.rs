@@ -66,10 +66,8 @@ fn copied(method: LiveCopyMethod, replies: &[u8]) -> Result<Vec<u8>, String> {
 #[test]
 fn urls_are_parsed_and_printed_without_credentials() {
     let full = url("valkey://me:p%40ss@[::1]:7000/3");
-    assert_eq!(
-        (full.user.as_deref(), full.password.as_deref()),
-        (Some(&b"me"[..]), Some(&b"p@ss"[..]))
-    );
+    assert_eq!(full.user.as_deref(), Some(&b"me"[..]));
+    assert_eq!(full.password.as_deref(), Some(&b"p@ss"[..]));
     assert_eq!(format!("{full:?}"), "redis://[::1]:7000/3");
     assert_eq!(url("redis://[::1]:7000?db=3&username=me&password=p%40ss"), full);
     for (text, printed) in [
@@ -91,10 +89,8 @@ fn urls_are_parsed_and_printed_without_credentials() {
         "redis://secret?more@a",
         "redis+sentinel://:secret@a",
     ] {
-        assert!(
-            RedisUrl::parse(invalid).is_err_and(|it| !it.message.contains("secret")),
-            "{invalid}"
-        );
+        let error = RedisUrl::parse(invalid).expect_err(invalid);
+        assert!(!error.message.contains("secret"), "{invalid}");
     }
 }
 

@@ -6,14 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tandem_protocol::message::SizeLimits;
-
 use super::super::{LiveCopyMethod, LiveSource, copy};
 use super::url;
 use crate::context::testing::Silent;
 use crate::import::rdb::plan::{self, RdbImportOptions};
-use crate::import::tests::shown;
+use crate::import::tests::{rdb_options, shown};
 use crate::remote::RedisServer;
 use crate::{Frontend, Stage};
 
@@ -132,14 +129,7 @@ fn import(servers: &[MockRedis], path: &str, method: LiveCopyMethod) -> Result<S
     let mut items = Vec::from_iter(copied.warnings.into_iter().map(str::to_owned));
     for mut part in copied.files {
         part.file.rewind().expect("it is a file");
-        let options = RdbImportOptions {
-            prefix: Bytes::new(),
-            database: None,
-            slots: part.slots,
-            limits: SizeLimits { key_bytes_max: 32, value_bytes_max: 32 },
-            clock: part.clock,
-            now_ms: || 0,
-        };
+        let options = RdbImportOptions { slots: part.slots, clock: part.clock, ..rdb_options(32) };
         items.extend(plan::items(part.file, options)?.map(shown));
     }
     items.retain(|it| !it.starts_with("note: "));

@@ -74,11 +74,9 @@ fn print_changes(
     fixed: &[String],
     summary: &str,
 ) -> std::io::Result<()> {
-    let lines: Vec<String> = changes
-        .lines()
-        .chain(fixed.iter().map(|it| format!("! {it}")))
-        .chain([summary.to_owned()])
-        .collect();
+    let mut lines: Vec<String> = changes.lines().collect();
+    lines.extend(fixed.iter().map(|it| format!("! {it}")));
+    lines.push(summary.to_owned());
     let json = || {
         let SettingsDiff { removed, added, .. } = changes;
         json!({ "version": version, "removed": removed, "added": added, "fixed": fixed })

@@ -17,7 +17,7 @@ use tandem_server::process::StateDir;
 
 use crate::command::{CliCommand, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
+use crate::output::counted;
 use crate::parser::globals::GlobalOptions;
 
 /// How often the leader is checked before it counts as running. A metaserver that has just exited
@@ -57,7 +57,7 @@ impl CliCommand for Args {
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (config, to_etcd) = (&globals.load_config()?, self.to == MetaStateBackend::Etcd);
-        let refused = |message: String| CommandError::refused(message);
+        let refused = CommandError::refused;
         let directory = self.state.clone().unwrap_or_else(|| config.meta().state.clone());
         if config.etcd().is_none() {
             let path = config.path().display();
@@ -104,16 +104,13 @@ impl LocalTask for Args {
         rows.term().resign();
         moved.map_err(refused)?;
         let (count, store) = (from.len(), if to_etcd { "etcd" } else { "file" });
-        let summary = match globals.format {
-            OutputFormat::Json => format!("{}\n", json!({ "moved": count, "to": store })),
-            OutputFormat::Table => format!(
-                "migrated {rows} to {store}; set store = \"{store}\" in the [meta] section of {}, \
-             then start the metaserver\n",
-                config.path().display(),
-                rows = counted(count, "row")
-            ),
-        };
-        output::flushed(summary.as_bytes())?;
+        let text = format!(
+            "migrated {} to {store}; set store = \"{store}\" in the [meta] section of {}, then \
+             start the metaserver",
+            counted(count, "row"),
+            config.path().display()
+        );
+        globals.format.print(|| json!({ "moved": count, "to": store }), &text)?;
         Ok(Exit::Success)
     }
 }

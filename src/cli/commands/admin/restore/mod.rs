@@ -134,7 +134,7 @@ impl ClientTask for RestoreOptions {
 }
 
 /// Returns whether all new revisions will be above those of the backup. If not, it has printed a
-/// warning: a restore must also work with older versions, and without the metaserver.
+/// warning: a restore must also work without the metaserver.
 fn raise_revisions(context: &CommandContext, restore: &Restore<'_>) -> bool {
     let raise = || restore.revision_floor()?.map_or(Ok(()), |it| raise::to_floor(context, it));
     let Err(CommandError { message, .. }) = raise() else { return true };

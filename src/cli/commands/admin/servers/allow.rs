@@ -3,7 +3,7 @@
 use tandem_protocol::message::Membership;
 
 use crate::command::{CliCommand, ValidatedTask};
-use crate::commands::admin::moves::MembershipArgs;
+use crate::commands::admin::moves::ServerMoveArgs;
 use crate::parser::globals::GlobalOptions;
 
 /// Let a forbidden or removed server rejoin and receive key sets.
@@ -12,7 +12,7 @@ use crate::parser::globals::GlobalOptions;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    server: MembershipArgs,
+    server: ServerMoveArgs,
 }
 
 impl CliCommand for Args {

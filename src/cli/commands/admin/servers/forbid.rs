@@ -3,7 +3,7 @@
 use tandem_protocol::message::Membership;
 
 use crate::command::{CliCommand, ValidatedTask};
-use crate::commands::admin::moves::MembershipArgs;
+use crate::commands::admin::moves::ServerMoveArgs;
 use crate::parser::globals::GlobalOptions;
 
 /// Drain a server and prevent it from rejoining.
@@ -13,7 +13,7 @@ use crate::parser::globals::GlobalOptions;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    server: MembershipArgs,
+    server: ServerMoveArgs,
 }
 
 impl CliCommand for Args {

@@ -79,13 +79,8 @@ mod tests {
     fn directory(sets: [Vec<ResidentRow>; 2]) -> SystemRows {
         let row = |resident: &ResidentRow| {
             let RowChange { key, value, expiration, kind } = resident.put();
-            Row {
-                key,
-                value: value.expect("a put"),
-                revision: Revision::default(),
-                expiration,
-                kind,
-            }
+            let value = value.expect("a put");
+            Row { key, value, revision: Revision::default(), expiration, kind }
         };
         let mut directory = SystemRows::default();
         for (set, rows) in (0..).map(KeySet).zip(sets) {

@@ -19,10 +19,11 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Member;
 use tandem_protocol::types::{
-    ClusterId, EntryChange, Epoch, Key, Op, ReplicationLogEntry, ServerId, Value, WorkerId, Written,
+    ClusterId, EntryChange, Epoch, Key, ReplicationLogEntry, ServerId, Value, WorkerId,
 };
 use tandem_protocol::view::View;
 use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_replication::worker::harness::entry;
 use tandem_replication::worker::{WorkerIdentitySource, WorkerSettings};
 use tempfile::{TempDir, tempdir};
 use tokio::sync::mpsc as queue;
@@ -86,23 +87,11 @@ fn open(directory: &Path, is_full: Arc<AtomicBool>) -> RecoveredEngine {
         .expect("an intact log")
 }
 
-fn entry(op: u64) -> Rc<ReplicationLogEntry> {
-    let change = EntryChange::Put(Value::from(vec![1; 1_000]));
-    let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
-    let written = Written::Stored;
-    Rc::new(ReplicationLogEntry {
-        epoch,
-        first_epoch: born,
-        op: Op(op),
-        origin: None,
-        key,
-        change,
-        written,
-    })
-}
-
 fn append(op: u64) -> StoreEffect {
-    StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] }
+    let key = Key::from_static(b"key");
+    let change = EntryChange::Put(Value::from(vec![1; 1_000]));
+    let entry = ReplicationLogEntry { key, change, ..Rc::unwrap_or_clone(entry(1, op)) };
+    StoreEffect::Append { set: KeySet(1), entries: vec![Rc::new(entry)] }
 }
 
 /// A restarted engine whose checkpoint is due.
