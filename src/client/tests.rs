@@ -57,6 +57,10 @@ struct MockTransport {
 }
 
 impl MockCluster {
+    fn silent() -> MockCluster {
+        MockCluster(Arc::new(Mutex::new(State { silent: true, ..State::default() })))
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -436,9 +440,7 @@ fn pipelined_operations_complete_with_their_tags() {
 
 #[test]
 fn pipelined_operations_beyond_the_limit_are_refused() {
-    let cluster = MockCluster::default();
-    cluster.state().silent = true;
-    let client = cluster.client();
+    let client = MockCluster::silent().client();
     let session = client.session().with_timeout(Duration::from_millis(50));
     let mut pipeline = session.pipeline();
     (0..20).for_each(|number| pipeline.submit(put(number), number));
@@ -457,9 +459,7 @@ fn pipelined_operations_beyond_the_limit_are_refused() {
 
 #[test]
 fn closing_fails_pipelined_operations() {
-    let cluster = MockCluster::default();
-    cluster.state().silent = true;
-    let client = cluster.client();
+    let client = MockCluster::silent().client();
     let mut pipeline = client.session().pipeline();
     pipeline.submit(put(1), 1);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -500,9 +500,7 @@ fn a_pipeline_may_be_dropped_with_operations_in_flight() {
 
 #[test]
 fn a_timeout_fails_reads_and_leaves_writes_unknown() {
-    let cluster = MockCluster::default();
-    cluster.state().silent = true;
-    let client = cluster.client();
+    let client = MockCluster::silent().client();
     let session = client.session().with_timeout(Duration::from_millis(50));
     let read = block_on(session.get("a")).expect_err("there is no reply");
     assert!(read.is_surely_not_done(), "{read}");
@@ -523,9 +521,7 @@ fn non_idempotent_cluster_requests_are_sent_once() {
 
 #[test]
 fn closing_fails_operations_in_flight() {
-    let cluster = MockCluster::default();
-    cluster.state().silent = true;
-    let client = cluster.client();
+    let client = MockCluster::silent().client();
     let session = client.session();
     let write = std::thread::spawn({
         let session = session.clone();

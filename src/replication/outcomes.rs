@@ -194,8 +194,8 @@ impl OutcomeTable {
     }
 }
 
-/// Bounds the table of a replica whose primary is too old to apply backpressure. Any other primary
-/// exceeds `outcomes_bytes_max` by one entry at most.
+/// Bounds the table even if its entries were logged without backpressure. A primary exceeds
+/// `outcomes_bytes_max` by one entry at most.
 fn hard_limit(limits: &ServerLimits) -> usize {
     2 * (limits.outcomes_bytes_max + limits.sizes().entry_bytes_max())
 }

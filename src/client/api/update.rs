@@ -58,8 +58,6 @@ impl Session {
     /// Runs an atomic read-modify-write on one key, such as an append, a TTL change or a
     /// conditional put. `operand` is the data for actions that take a value.
     ///
-    /// Servers of version 0.1.0 return [`Refusal::Unsupported`](crate::Refusal::Unsupported).
-    ///
     /// ```no_run
     /// # use tandem_client::{Action, Error, Only, Session, Update, UpdateAnswer};
     /// # async fn example(session: Session) -> Result<(), Error> {

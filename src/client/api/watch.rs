@@ -143,8 +143,7 @@ impl Session {
     ///
     /// Each committed change is delivered exactly once, in order for each key, including across
     /// failovers. A watch that falls behind the servers' history (`watch_history` in
-    /// `cluster.toml`) delivers [`WatchEvent::Restarted`]. Servers of version 0.1.0 return
-    /// [`Refusal::Unsupported`](crate::Refusal::Unsupported).
+    /// `cluster.toml`) delivers [`WatchEvent::Restarted`].
     ///
     /// ```no_run
     /// # use tandem_client::{Error, Session, WatchEvent, WatchFrom};

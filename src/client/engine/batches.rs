@@ -18,7 +18,7 @@ use crate::api::handle::Session;
 use crate::engine::{Engine, EngineError, ExceededLimit, Result};
 use crate::runtime::mailbox::EventLoopMessage;
 
-/// The result of `Session::execute_batch`.
+/// The result of `Engine::execute_batch`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BatchOutcome {
     /// The results are in the order of the steps.
@@ -38,6 +38,7 @@ impl Engine<'_> {
         let can_stage = batch.keys().next().is_some();
         if !(can_stage && (*is_large || staged::is_large(batch))) {
             match self.execute_batch(batch.clone()).await {
+                // Only a primary knows the size of the changes. Its refusal had no effect.
                 Err(error) if error.is_oversized() && can_stage => {}
                 outcome => return outcome,
             }
@@ -95,7 +96,8 @@ impl Engine<'_> {
         let mut subject = ErrorContext::of_batch(&batch);
         let script_writes = script.as_ref().is_some_and(|script| !script.is_read_only);
         if script.is_some() {
-            (subject.verb, subject.is_write) = ("script on", script_writes);
+            subject.verb = "script on";
+            subject.is_write = script_writes;
         }
         let mut timeout = Span::from(self.timeout());
         let is_awaited = self.recipients().iter().any(Recipient::is_waiting);
@@ -104,22 +106,31 @@ impl Engine<'_> {
         if let Some(commit_timeout) =
             commit_timeout.filter(|_| script_writes || !batch.is_read_only())
         {
+            // The longer timeout counts only while a server may have applied the commit. Until
+            // then, the session's timeout ends the transaction.
             limits.patience.get_or_insert(timeout);
             timeout = commit_timeout;
         }
         let by = clock::now() + timeout;
-        let submitted = match self.mailbox().partitioner.get() {
-            Some(_) => Ok(SubmittedTransaction::new(self.0.clone(), batch, script, limits, by)),
-            None => Err((self.0.clone(), batch, script)),
+        let submission = match self.mailbox().partitioner.get() {
+            Some(_) => Submission::Sent(SubmittedTransaction::new(
+                self.0.clone(),
+                batch,
+                script,
+                limits,
+                by,
+            )),
+            None => Submission::AwaitsView { session: self.0.clone(), batch, script },
         };
         async move {
-            let mut submitted = match submitted {
-                Ok(submitted) => submitted,
-                Err((session, batch, script)) => {
+            let mut submitted = match submission {
+                Submission::Sent(submitted) => submitted,
+                Submission::AwaitsView { session, batch, script } => {
                     session.view(&subject.what()).await?;
                     SubmittedTransaction::new(session, batch, script, limits, by)
                 }
             };
+            // A further retry of a removal could take data for a client that has left (rule 49).
             let outcome = tokio::select! {
                 biased;
                 outcome = &mut submitted.outcome => outcome.ok(),
@@ -134,12 +145,19 @@ impl Engine<'_> {
 
     /// Runs a batch that has no conditions, and returns one result for each step.
     pub(crate) async fn read_batch(&self, batch: Batch) -> Result<Vec<StepResult>> {
-        let (subject, steps) = (ErrorContext::of_batch(&batch), batch.steps.len());
+        let subject = ErrorContext::of_batch(&batch);
+        let steps = batch.steps.len();
         match self.execute_batch(batch).await? {
             BatchOutcome::Committed { results, .. } if results.len() == steps => Ok(results),
             _ => subject.unexpected_reply(),
         }
     }
+}
+
+/// A coordinator needs the key sets, so a client without a view cannot submit at once.
+enum Submission {
+    Sent(SubmittedTransaction),
+    AwaitsView { session: Session, batch: Batch, script: Option<Box<ScriptCall>> },
 }
 
 /// A transaction in the event loop, which is cancelled if this is dropped before its outcome.
@@ -156,7 +174,8 @@ impl SubmittedTransaction {
         limits: TransactionLimits,
         by: Time,
     ) -> SubmittedTransaction {
-        let ((reply, outcome), slot) = (oneshot::channel(), session.slot());
+        let (reply, outcome) = oneshot::channel();
+        let slot = session.slot();
         session.mailbox().post(EventLoopMessage::Transact {
             slot,
             batch,

@@ -93,8 +93,8 @@ impl<'a> Engine<'a> {
             let mut rest = (0..).zip(commands).peekable();
             let mut pipeline = self.command_pipeline();
             let mut ended = Vec::new();
-            // The permits for this batch's requests in flight. They are returned even if the future is
-            // dropped.
+            // The permits for this batch's requests in flight. They are returned even if the future
+            // is dropped.
             let mut held =
                 batch_permits.try_acquire_many(0).expect("the semaphore is never closed");
             loop {
@@ -104,6 +104,7 @@ impl<'a> Engine<'a> {
                     held.merge(permit);
                     rest.next().into_iter().for_each(|(tag, it)| pipeline.submit(it, tag));
                 }
+                // Only a batch that holds no permit waits for one, so batches cannot deadlock.
                 if pipeline.in_flight() == 0 {
                     let Some((tag, command)) = rest.next() else { break };
                     held.merge(

@@ -41,13 +41,20 @@ impl MemoryPool {
     /// `command_bytes_max` limits the reads of a transaction, and the result of one operation.
     #[must_use]
     pub fn new(bytes_max: usize, command_bytes_max: usize) -> Arc<MemoryPool> {
-        let (usage, released) = Default::default();
-        Arc::new(MemoryPool { bytes_max, command_bytes_max, usage, released })
+        Arc::new(MemoryPool {
+            bytes_max,
+            command_bytes_max,
+            usage: Mutex::default(),
+            released: Notify::new(),
+        })
     }
 
     fn reserve(self: &Arc<MemoryPool>) -> MemoryReservation {
-        let (bytes, is_exempt) = Default::default();
-        MemoryReservation { pool: self.clone(), bytes, is_exempt }
+        MemoryReservation {
+            pool: self.clone(),
+            bytes: AtomicUsize::new(0),
+            is_exempt: AtomicBool::new(false),
+        }
     }
 
     fn usage(&self) -> MutexGuard<'_, PoolUsage> {
@@ -63,6 +70,7 @@ impl MemoryReservation {
             return true;
         }
         let mut usage = self.pool.usage();
+        // The fields change only under the lock, so the check above may be outdated.
         let held = self.bytes.load(Relaxed);
         if wanted <= held || self.is_exempt.load(Relaxed) {
             return true;
@@ -74,6 +82,7 @@ impl MemoryReservation {
         } else if usage.has_exempt_command {
             return false;
         } else {
+            // This command becomes the exempt one. It returns its share, which may unblock others.
             *usage = PoolUsage { reserved_bytes: others, has_exempt_command: true };
             self.bytes.store(0, Relaxed);
             self.is_exempt.store(true, Relaxed);
@@ -92,6 +101,7 @@ impl MemoryReservation {
         }
         let granted = async {
             loop {
+                // Subscribe before the check, so that a release in between is not missed.
                 let released = self.pool.released.notified();
                 if self.try_grow(bytes) {
                     return;
@@ -112,7 +122,8 @@ impl MemoryReservation {
 
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
-        let (bytes, is_exempt) = (*self.bytes.get_mut(), *self.is_exempt.get_mut());
+        let bytes = *self.bytes.get_mut();
+        let is_exempt = *self.is_exempt.get_mut();
         if bytes > 0 || is_exempt {
             let mut usage = self.pool.usage();
             usage.reserved_bytes -= bytes;

@@ -91,7 +91,8 @@ impl Engine<'_> {
         &self,
         batch: Batch,
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
-        let (outcome, session) = (self.execute_batch(batch.clone()), self.0.clone());
+        let outcome = self.execute_batch(batch.clone());
+        let session = self.0.clone();
         async move {
             match outcome.await {
                 Err(error) if error.is_oversized() => {
@@ -119,6 +120,8 @@ impl Engine<'_> {
             if batch.keys().next().is_none() {
                 return Err(refusal);
             }
+            // A staged transaction returns no results (rule 61), so a batch is staged as it is only
+            // if its results are known in advance.
             let outcome = match batch.steps.iter().map(constant_result).collect() {
                 Some(results) if !batch.conditions.iter().any(|it| it.value().is_some()) => {
                     match self.execute_staged(unmerged(batch)).await? {
@@ -159,11 +162,13 @@ impl Engine<'_> {
         let mut attempts = self.transaction_attempts();
         loop {
             let mut transaction = attempts.begin().await?;
+            // The error of a stale transaction is a conflict, which its commit reports.
             let outcome = match run(&mut transaction, batch).await {
                 Err(error) if !transaction.is_stale() => return Err(error),
                 outcome => outcome,
             };
             let first_read = batch.keys().next().and_then(|key| transaction.position_of_read(key));
+            // A failed condition is committed too, because only the commit validates its read.
             match (attempts.commit(transaction).await, outcome) {
                 (Ok(Commit::Done { position }), Ok(BatchOutcome::Committed { results, .. })) => {
                     return Ok(Evaluated {

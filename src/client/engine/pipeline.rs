@@ -67,10 +67,12 @@ impl CommandPipeline {
 
     #[cold]
     fn start_oversized(&self, tag: u64, command: Command, refusal: Option<Error>) {
+        // If the task is aborted, the command completes with this `Error::Closed`.
         let result = Some(result_of(&command, None));
         let mut completion = LateCompletion { queue: self.queue.clone(), tag, result };
         let session = self.session.clone();
         self.session.spawn(async move {
+            // Capture the whole value, whose drop delivers the result, and not only its field.
             let completion = &mut completion;
             completion.result = Some(session.engine().execute_oversized(command, refusal).await);
         });
@@ -286,6 +288,7 @@ impl ActivePipelines {
         pipe.in_flight -= 1;
         match result_of(command, outcome) {
             Err(error) if error.is_oversized() => {
+                // The pipeline's next poll starts the fallback.
                 pipe.queue.lock().oversized.push((tag, command.clone(), error))
             }
             result => pipe.completed.push((tag, result)),

@@ -43,7 +43,7 @@ const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 16;
 const BACKOFF: Duration = Duration::from_millis(20);
 
-/// The result of `Session::execute_staged`.
+/// The result of `Engine::execute_staged`.
 pub(crate) enum StagedOutcome {
     Committed(Position),
     /// This condition does not hold, and nothing was written.
@@ -107,6 +107,7 @@ impl Engine<'_> {
             }
             let mut attempts = 0;
             let outcome = loop {
+                // Each attempt has a new nonce. Dropping a failed one aborts its intents.
                 let attempt =
                     StagedAttempt { session: self, claims: Claims::new(self), is_removal };
                 attempts += 1;
@@ -150,6 +151,7 @@ struct StagedAttempt<'a> {
 impl StagedAttempt<'_> {
     async fn run(self, segments: &BTreeMap<KeySet, Vec<Segment>>) -> AttemptResult<Position> {
         let (&record_set, _) = segments.last_key_value().expect("the transaction has a key");
+        // The commit succeeds only if this revision is not below the abort watermark (rule 38).
         let start = self.probe(record_set).await?.1.revision();
         let id = TransactionId { nonce: self.claims.nonce, record_set, start };
         self.claims.keep_alive();
@@ -158,6 +160,7 @@ impl StagedAttempt<'_> {
         // 37).
         for (&set, segments) in segments {
             self.claims.add(set);
+            // A stage has a long timeout, so probes with the session's timeout detect an outage.
             let revision = tokio::select! {
                 biased;
                 revision = self.stage(id, set, segments) => revision?,
@@ -207,7 +210,8 @@ impl StagedAttempt<'_> {
         let session = self.session.clone().with_timeout(STAGE_TIMEOUT.max(self.session.timeout()));
         let send =
             async |batch, role| without_effect(session.submit(batch_command(batch, role)).await);
-        let (mut first_part, mut revision) = (0, Revision::default());
+        let mut first_part = 0;
+        let mut revision = Revision::default();
         for Segment { pieces, batch } in segments {
             for (piece, steps) in (0..).zip(pieces) {
                 let upload = Batch { conditions: Vec::new(), steps: steps.clone() };
@@ -219,7 +223,8 @@ impl StagedAttempt<'_> {
             let role = BatchRole::Stage { id, set, first_part, pieces: pieces.len() as u32 };
             match send(batch.clone(), role).await? {
                 (Outcome::Staged { parts }, position) => {
-                    (first_part, revision) = (parts, position.revision())
+                    first_part = parts;
+                    revision = position.revision();
                 }
                 (Outcome::ConditionFailed { index }, _)
                     if let Some(failed) = batch.conditions.get(index as usize) =>
@@ -263,6 +268,7 @@ impl StagedAttempt<'_> {
             }
             SessionCallOutcome::Unknown(reason) => return Err(AttemptFailure::Unknown(reason)),
         };
+        // The commit has definitely failed, so dropping the claims must abort the intents.
         intents.iter().for_each(|intent| self.claims.add(intent.set));
         Err(failure)
     }

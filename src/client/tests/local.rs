@@ -77,8 +77,7 @@ fn only_a_response_resets_the_reported_wait() {
 #[test]
 fn dropping_the_event_loop_fails_operations_in_flight() {
     on_this_thread(async {
-        let cluster = MockCluster::default();
-        cluster.state().silent = true;
+        let cluster = MockCluster::silent();
         let (client, running) = local_client(&cluster);
         let session = client.session();
         let write = session.begin(Operation::Put { key: "a".into(), value: "1".into() });

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{is_keyword, number, syntax_error};
+use super::{choice, is_keyword, number, syntax_error};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 
@@ -66,12 +66,9 @@ pub fn parse(mut args: &[Bytes]) -> Result<Vec<BitfieldOperation>, RespReply> {
 }
 
 fn parse_overflow(mode: &[u8]) -> Result<BitfieldOverflow, RespReply> {
-    match mode {
-        _ if is_keyword(mode, "wrap") => Ok(BitfieldOverflow::Wrap),
-        _ if is_keyword(mode, "sat") => Ok(BitfieldOverflow::Saturate),
-        _ if is_keyword(mode, "fail") => Ok(BitfieldOverflow::Fail),
-        _ => Err(RespReply::error("ERR Invalid OVERFLOW type specified")),
-    }
+    use BitfieldOverflow::{Fail, Saturate, Wrap};
+    let overflow = choice(mode, &[("wrap", Wrap), ("sat", Saturate), ("fail", Fail)]);
+    overflow.ok_or_else(|| RespReply::error("ERR Invalid OVERFLOW type specified"))
 }
 
 /// Whether a type such as `i16` is signed, and its width.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use tandem_client::Action;
 
-use super::parsed::ParsedCommand;
-use super::{ParseResult, is_keyword, number, single_key, syntax_error};
-use crate::commands::key_command::{KeyCommand, KeyOp};
+use super::strings::edit;
+use super::{ParseResult, choice, number, single_key, syntax_error};
+use crate::commands::key_command::KeyOp;
 use crate::commands::reply_format::{BitRange, ReplyFormat};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
@@ -16,22 +16,11 @@ fn bit_offset(arg: &[u8]) -> Result<u64, RespReply> {
     bit_offset.ok_or_else(|| RespReply::error("ERR bit offset is not an integer or out of range"))
 }
 
-fn parse_bit(arg: &[u8]) -> Result<bool, RespReply> {
-    match arg {
-        b"0" => Ok(false),
-        b"1" => Ok(true),
-        _ => Err(RespReply::error("ERR bit is not an integer or out of range")),
-    }
-}
-
 pub fn setbit(args: &[Bytes]) -> ParseResult {
-    let action = Action::SetBit(bit_offset(&args[2])?, parse_bit(&args[3])?);
-    Ok(ParsedCommand::SingleKey(KeyCommand::change(
-        &args[1],
-        action,
-        &Bytes::new(),
-        ReplyFormat::Number,
-    )))
+    let offset = bit_offset(&args[2])?;
+    let invalid = || RespReply::error("ERR bit is not an integer or out of range");
+    let bit = choice(&args[3], &[("0", false), ("1", true)]).ok_or_else(invalid)?;
+    edit(args, Action::SetBit(offset, bit), Bytes::new())
 }
 
 pub fn getbit(args: &[Bytes]) -> ParseResult {
@@ -45,12 +34,8 @@ fn parse_range(args: &[Bytes]) -> Result<Option<BitRange>, RespReply> {
         return Err(syntax_error());
     }
     let first = number(first)?;
-    let in_bits = match rest.get(1) {
-        Some(unit) if !is_keyword(unit, "bit") && !is_keyword(unit, "byte") => {
-            return Err(syntax_error());
-        }
-        unit => unit.is_some_and(|it| is_keyword(it, "bit")),
-    };
+    let parse_unit = |unit: &Bytes| choice(unit, &[("byte", false), ("bit", true)]);
+    let in_bits = rest.get(1).map_or(Some(false), parse_unit).ok_or_else(syntax_error)?;
     let last = rest.first().map(|it| number(it)).transpose()?;
     Ok(Some(BitRange {
         first,
@@ -67,7 +52,7 @@ pub fn bitcount(args: &[Bytes]) -> ParseResult {
 
 pub fn bitpos(args: &[Bytes]) -> ParseResult {
     let on = match number(&args[2])? {
-        parse_bit @ (0 | 1) => parse_bit == 1,
+        bit @ (0 | 1) => bit == 1,
         _ => return Err(RespReply::error("ERR The bit argument must be 1 or 0.")),
     };
     single_key(args, KeyOp::Get, ReplyFormat::BitPos(on, parse_range(&args[3..])?))

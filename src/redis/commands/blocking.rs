@@ -159,10 +159,43 @@ fn timeout(ms: i64) -> Result<Option<Duration>, RespReply> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: timeouts are parsed as in Redis, and a large push is split between its elements.
-    //! Method: examples at the boundaries; many small members, and a few large elements.
+    //! Goal: timeouts are parsed as in Redis, a large push is split between its elements, and
+    //! popped elements go back in their order and with their exact scores.
+    //! Method: examples at the boundaries; many small members, and a few large elements; the plans
+    //! of commands, with replies by hand.
 
     use super::*;
+    use crate::commands::errors::wrong_type;
+
+    fn words(line: &'static str) -> Vec<Bytes> {
+        line.split(' ').map(Bytes::from).collect()
+    }
+
+    #[test]
+    fn a_pop_is_undone_at_the_same_end_and_with_the_same_scores() {
+        let elements = RespReply::Array(vec![RespReply::bulk("1"), RespReply::bulk("2")]);
+        let pair = |member, score| (RespReply::bulk(member), RespReply::Double(score));
+        let one = RespReply::Array(vec![RespReply::bulk("m"), RespReply::Double(0.1 + 0.2)]);
+        let two = RespReply::Pairs(vec![pair("m", f64::INFINITY), pair("n", -1e300)]);
+        for (line, popped, undo) in [
+            ("BLPOP a b 0", RespReply::bulk("1"), Some("lpush b 1")),
+            ("BLMPOP 0 2 a b RIGHT COUNT 2", elements, Some("rpush b 2 1")),
+            ("BRPOP a b 0", RespReply::Null, None),
+            ("BRPOP a b 0", wrong_type(), None),
+            ("bzpopmin a b 0", one, Some("zadd b nx 0.30000000000000004 m")),
+            ("bzmpop 0 2 a b max count 2", two, Some("zadd b nx inf m -1e+300 n")),
+            ("bzmpop 0 2 a b max", RespReply::Pairs(Vec::new()), None),
+            ("bzpopmax a b 0", RespReply::Array(Vec::new()), None),
+            ("bzpopmax a b 0", wrong_type(), None),
+        ] {
+            let args = words(line);
+            let plan = crate::commands::find(&args[0]).and_then(|spec| spec.blocking_plan(&args));
+            let BlockingPlan { keys, mode, .. } = plan.expect("it is valid");
+            let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
+            let parts = (pop.undo)(&keys[1], &popped).map(|push| push.parts().concat());
+            assert_eq!(parts, undo.map(words), "{line}");
+        }
+    }
 
     #[test]
     fn a_large_push_is_split() {

@@ -19,7 +19,7 @@ use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandCall, CommandSpec, ParseResult, number};
 use crate::commands::errors::unexpected_result;
 use crate::commands::key_command::{KeyCommand, KeyOp};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{Interrupted, ProcedureResult, StepExecutor};
 use crate::commands::reply_format::ReplyFormat;
 use crate::commands::user::UserState;
 use crate::resp::reply::RespReply;
@@ -304,7 +304,7 @@ impl From<DatabaseProcedure> for ParsedCommand {
 }
 
 impl DatabaseProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         match self {
             DatabaseProcedure::Move { from, to } => {
                 if keys.stat(from)?.is_none() {

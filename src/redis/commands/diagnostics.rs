@@ -1,9 +1,10 @@
-//! Commands that tools send to any Redis server, and that have constant replies in the sidecar.
+//! Commands that tools send to any Redis server, and that need no keys and no connection state.
 
 use bytes::Bytes;
 
 use super::parsed::ParsedCommand;
-use super::{ParseResult, is_keyword, quoted, unknown_subcommand};
+use super::time::{time_reply, wall_micros};
+use super::{ParseResult, is_keyword, quoted, unknown_subcommand, wrong_arity};
 use crate::resp::reply::RespReply;
 
 /// A primary without Redis replicas.
@@ -46,5 +47,17 @@ pub(super) fn module(args: &[Bytes]) -> ParseResult {
             Ok(ParsedCommand::Reply(RespReply::Array(Vec::new())))
         }
         _ => Err(RespReply::error("ERR MODULE is not supported: Tandem does not have modules")),
+    }
+}
+
+pub(super) fn time(_: &[Bytes]) -> ParseResult {
+    Ok(ParsedCommand::Reply(time_reply(wall_micros())))
+}
+
+pub(super) fn ping(args: &[Bytes]) -> ParseResult {
+    match args {
+        [_] => Ok(ParsedCommand::Reply(RespReply::Simple("PONG"))),
+        [_, text] => Ok(ParsedCommand::Reply(RespReply::Bulk(text.clone()))),
+        _ => Err(wrong_arity("ping")),
     }
 }

@@ -5,18 +5,18 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Ttl, When};
-use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
-use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
+use tandem_protocol::collections::raw::{RawCursor, RawOperation};
+use tandem_protocol::collections::{KeyEvent, Operation};
 use tandem_rdb::local::LocalCollection;
 use tandem_rdb::payload::{self, DecodedValue, EXPANDED_BYTES_MAX, PayloadError};
 use tandem_rdb::writer::{RdbValue, RdbVersion};
 
 use super::CommandFlag::{RefusedInMulti, RefusedInScript};
-use super::errors::{corrupt, unexpected_result};
+use super::errors::corrupt;
 use super::expiry::ttl;
 use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
-use super::procedure::{Interrupted, StepExecutor};
-use super::procedures::COPY_CHUNK_BYTES;
+use super::procedure::{ProcedureResult, StepExecutor};
+use super::procedures::for_each_chunk;
 use super::table::{NO_KEYS, ONE, read, write};
 use super::{CommandSpec, ParseResult, is_keyword, number, syntax_error};
 use crate::resp::reply::RespReply;
@@ -92,7 +92,7 @@ pub fn is_large_restore(spec: &CommandSpec, args: &[Bytes]) -> bool {
 }
 
 impl DumpProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         let (key, ttl, payload, replaces) = match self {
             DumpProcedure::Dump(key) => return dump(keys, key),
             DumpProcedure::Restore { key, ttl, payload, replaces } => (key, ttl, payload, replaces),
@@ -100,22 +100,14 @@ impl DumpProcedure {
         if !replaces && keys.stat(key)?.is_some() {
             return Ok(RespReply::error("BUSYKEY Target key name already exists."));
         }
-        let ttl = match ttl {
-            Ok(ttl) => *ttl,
-            Err(error) => return Ok(error.clone()),
-        };
-        match decode(keys, payload)? {
-            Ok(value) => store(keys, key, value, ttl),
-            Err(error) => Ok(refusal(error)),
-        }
+        let ttl = ttl.clone()?;
+        let value = decode(keys, payload)?;
+        store(keys, key, value, ttl)
     }
 }
 
 /// The decoded size is unknown in advance, so each attempt reserves four times as much as the last.
-fn decode(
-    keys: &mut dyn StepExecutor,
-    payload: &[u8],
-) -> Result<Result<DecodedValue, PayloadError>, Interrupted> {
+fn decode(keys: &mut dyn StepExecutor, payload: &[u8]) -> ProcedureResult<DecodedValue> {
     let bytes_max = payload::expanded_bytes_max(payload.len());
     let mut reserved = 0;
     loop {
@@ -127,7 +119,7 @@ fn decode(
         reserved += further;
         match payload::decode_within(payload, reserved) {
             Err(PayloadError::TooLarge) if reserved < bytes_max => {}
-            decoded => return Ok(decoded),
+            decoded => return Ok(decoded.map_err(refusal)?),
         }
     }
 }
@@ -151,9 +143,9 @@ fn store(
     key: &Bytes,
     value: DecodedValue,
     ttl: Ttl,
-) -> Result<RespReply, Interrupted> {
+) -> ProcedureResult {
     match value {
-        _ if ttl == Ttl::EXPIRED => return keys.delete(key).map(|()| RespReply::OK),
+        _ if ttl == Ttl::EXPIRED => return Ok(keys.delete(key).map(|()| RespReply::OK)?),
         DecodedValue::String(value) => keys.put(key, value, ttl)?,
         DecodedValue::Collection(collection) => {
             let Some(view) = collection.view() else { return Ok(refusal(PayloadError::Invalid)) };
@@ -161,10 +153,7 @@ fn store(
             let mut cursor = Some(RawCursor::default());
             while let Some(from) = cursor {
                 let Ok((chunk, next)) = view.chunk(from) else { return Ok(corrupt()) };
-                let append = Operation::Raw(RawOperation::Append(chunk));
-                if let Err(error) = keys.collection(key, &append)? {
-                    return Ok(error);
-                }
+                keys.collection(key, &Operation::Raw(RawOperation::Append(chunk)))??;
                 cursor = next;
             }
             if ttl != Ttl::Endless {
@@ -172,10 +161,11 @@ fn store(
             }
         }
     }
-    keys.describe(key, KeyEvent::Restore).map(|()| RespReply::OK)
+    keys.describe(key, KeyEvent::Restore)?;
+    Ok(RespReply::OK)
 }
 
-fn dump(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupted> {
+fn dump(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult {
     let Some(metadata) = keys.stat(key)? else { return Ok(RespReply::Null) };
     let encode = |value: RdbValue<'_>| {
         let mut payload = Vec::new();
@@ -186,19 +176,11 @@ fn dump(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupt
         let value = keys.get(key)?.ok().flatten().unwrap_or_default();
         return Ok(encode(RdbValue::String(&value)));
     }
-    let (mut copy, mut cursor) = (LocalCollection::in_memory(), Some(RawCursor::default()));
-    while let Some(from) = cursor {
-        let read = Operation::Raw(RawOperation::Read { from, bytes_max: COPY_CHUNK_BYTES });
-        match keys.collection(key, &read)? {
-            Ok(OperationReply::Raw(RawReply::Chunk { chunk, next })) => {
-                keys.reserve(chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum())?;
-                if copy.execute(&Operation::Raw(RawOperation::Append(chunk))).is_err() {
-                    return Ok(corrupt());
-                }
-                cursor = next;
-            }
-            other => return Ok(other.err().unwrap_or_else(unexpected_result)),
-        }
-    }
+    let mut copy = LocalCollection::in_memory();
+    for_each_chunk(keys, key, |keys, chunk| {
+        keys.reserve(chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum())?;
+        copy.execute(&Operation::Raw(RawOperation::Append(chunk))).map_err(|_| corrupt())?;
+        Ok(())
+    })?;
     Ok(copy.view().map_or_else(corrupt, |view| encode(RdbValue::Collection(&view))))
 }

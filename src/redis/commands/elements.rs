@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tandem_protocol::collections::{ElementScan, REPEATED_ELEMENTS_MAX, RandomPick};
 
-use super::{is_keyword, number, syntax_error};
+use super::{choice, is_keyword, number, syntax_error};
 use crate::random::random_number;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
@@ -89,10 +89,6 @@ pub(super) fn random_elements(
     option: &str,
 ) -> Result<(RandomPick, bool), RespReply> {
     let count = number(&args[2])?;
-    let out_of_range = |min: i64| {
-        let max = i64::MAX;
-        RespReply::error(format!("ERR value is out of range, value must between {min} and {max}"))
-    };
     if count == i64::MIN {
         return Err(out_of_range(-i64::MAX));
     }
@@ -114,4 +110,37 @@ pub(super) fn random_elements(
         seed: random_number(),
     };
     Ok((pick, has_option))
+}
+
+/// The arguments of `LMPOP` or `ZMPOP`.
+pub(super) struct CountedPop<End> {
+    pub keys: Vec<Bytes>,
+    pub end: End,
+    pub count: u64,
+}
+
+/// Parses `numkeys key... END [COUNT count]`.
+pub(super) fn counted_pop<End: Copy>(
+    args: &[Bytes],
+    ends: &[(&str, End)],
+) -> Result<CountedPop<End>, RespReply> {
+    let key_count = count_from(1, &args[0], "ERR numkeys should be greater than 0")?;
+    let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(key_count as usize) else {
+        return Err(syntax_error());
+    };
+    let end = choice(end, ends).ok_or_else(syntax_error)?;
+    let count = match options {
+        [] => 1,
+        [name, count, rest @ ..] if is_keyword(name, "count") => {
+            let count = count_from(1, count, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(count).ok_or_else(syntax_error)?
+        }
+        _ => return Err(syntax_error()),
+    };
+    Ok(CountedPop { keys: keys.to_vec(), end, count })
+}
+
+pub(super) fn out_of_range(min: i64) -> RespReply {
+    let max = i64::MAX;
+    RespReply::error(format!("ERR value is out of range, value must between {min} and {max}"))
 }

@@ -24,17 +24,12 @@ fn failure_reply(error: &Error) -> RespReply {
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),
-        ErrorKind::ValueTooLarge if error.size_limit().is_none() => {
-            Failure::Other(format!("ERR {error}"))
-        }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
-            let message = "ERR string exceeds maximum allowed size";
-            return RespReply::error(format!(
-                "{message}: the limit is {bytes_max} bytes (value_bytes_max)"
-            ));
+            return value_too_large(bytes_max);
         }
         ErrorKind::KeyTooLarge => Failure::Other(format!("ERR {error}; see key_bytes_max")),
         ErrorKind::EmptyKey
+        | ErrorKind::ValueTooLarge
         | ErrorKind::DataLost
         | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
@@ -44,6 +39,12 @@ fn failure_reply(error: &Error) -> RespReply {
         _ => Failure::NoEffect(error.to_string()),
     };
     RespReply::Error(failure)
+}
+
+#[must_use]
+pub fn value_too_large(bytes_max: impl std::fmt::Display) -> RespReply {
+    let message = "ERR string exceeds maximum allowed size";
+    RespReply::error(format!("{message}: the limit is {bytes_max} bytes (value_bytes_max)"))
 }
 
 /// The error of a transaction that exceeds `limit`. A retry cannot succeed.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update, When};
 
 use super::parsed::ParsedCommand;
-use super::strings::get_and_update;
+use super::strings::{get_and_update, update};
 use super::time::wall_ms;
 use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
 use crate::commands::key_command::{KeyCommand, KeyOp};
@@ -109,11 +109,8 @@ pub fn set(args: &[Bytes]) -> ParseResult {
 
 pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
     let name = if unit == 1 { "psetex" } else { "setex" };
-    let time = number(&args[2])?;
-    let lifetime = match time {
-        1.. => ttl(time, unit, false, name)?,
-        _ => return Err(invalid_time(name)),
-    };
+    let time @ 1.. = number(&args[2])? else { return Err(invalid_time(name)) };
+    let lifetime = ttl(time, unit, false, name)?;
     let Ttl::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
     single_key(args, KeyOp::Put(args[3].clone(), Some(left)), ReplyFormat::Ok)
 }
@@ -157,7 +154,7 @@ pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
         _ => When::Always,
     };
     let lifetime = ttl(number(&args[2])?, unit, is_absolute, &name)?;
-    Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], lifetime, when)))
+    update(args, Only::Always, Action::Expire(lifetime, when), Bytes::new())
 }
 
 pub fn expiretime(args: &[Bytes], seconds: bool) -> ParseResult {

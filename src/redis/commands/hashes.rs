@@ -69,9 +69,7 @@ impl HashFormat {
             HashReply::Values(values) if self == HashFormat::First => {
                 RespReply::value(values.into_iter().next().flatten())
             }
-            HashReply::Values(values) => {
-                RespReply::Array(values.into_iter().map(RespReply::value).collect())
-            }
+            HashReply::Values(values) => RespReply::array(values.into_iter().map(RespReply::value)),
             HashReply::ValueLen(len) if self == HashFormat::Exists => {
                 RespReply::Integer(len.is_some().into())
             }
@@ -103,8 +101,8 @@ impl HashFormat {
             .map(|(field, value)| (RespReply::Bulk(field), RespReply::Bulk(value)));
         match self {
             HashFormat::First => entries.next().map_or(RespReply::Null, |it| it.0),
-            HashFormat::Fields => RespReply::Array(entries.map(|it| it.0).collect()),
-            HashFormat::Values => RespReply::Array(entries.map(|it| it.1).collect()),
+            HashFormat::Fields => RespReply::array(entries.map(|it| it.0)),
+            HashFormat::Values => RespReply::array(entries.map(|it| it.1)),
             HashFormat::Pairs => RespReply::Pairs(entries.collect()),
             _ => RespReply::Map(entries.collect()),
         }

@@ -67,13 +67,6 @@ impl KeyCommand {
         KeyCommand { key: key.clone(), op, format }
     }
 
-    /// An update without a condition.
-    #[must_use]
-    pub fn change(key: &Bytes, action: Action, operand: &Bytes, format: ReplyFormat) -> KeyCommand {
-        let update = Update { only: Only::Always, action };
-        KeyCommand::new(key, KeyOp::Update(update, operand.clone()), format)
-    }
-
     /// The bytes of the key and the values.
     #[must_use]
     pub fn data_bytes(&self) -> usize {
@@ -89,12 +82,6 @@ impl KeyCommand {
             KeyOp::Get | KeyOp::Stat | KeyOp::Delete | KeyOp::Add(_) => 0,
         };
         self.key.len() + values
-    }
-
-    /// An update of the key's TTL.
-    #[must_use]
-    pub fn expire(key: &Bytes, lifetime: Ttl, when: tandem_client::When) -> KeyCommand {
-        KeyCommand::change(key, Action::Expire(lifetime, when), &Bytes::new(), ReplyFormat::Done)
     }
 }
 
@@ -143,42 +130,33 @@ impl KeyOp {
 
     /// Decodes the server's response to this operation.
     pub fn outcome(&self, answer: Result<ServerReply, Error>) -> Result<KeyOutcome, RespReply> {
-        let answer = answer.map_err(|error| error_reply(&error))?;
-        let outcome = match self {
-            KeyOp::Get => match answer {
-                ServerReply::Found { value, .. } => Some(KeyOutcome::Value(Some(value))),
-                ServerReply::Absent { .. } => Some(KeyOutcome::Value(None)),
-                _ => None,
-            },
-            KeyOp::Stat => match answer {
-                ServerReply::Stat { kind, length, ttl_ms, .. } => {
-                    Some(KeyOutcome::Stat(Some((kind, length)), ttl_ms.map(Duration::from_millis)))
-                }
-                ServerReply::Absent { .. } => Some(KeyOutcome::Stat(None, None)),
-                _ => None,
-            },
-            KeyOp::Put(..) | KeyOp::Delete | KeyOp::Add(_) => match answer {
-                ServerReply::Written { written: Written::Counter(sum), .. } => {
-                    Some(KeyOutcome::Done(sum))
-                }
-                ServerReply::Written { .. } => Some(KeyOutcome::Done(1)),
-                ServerReply::Absent { .. } => Some(KeyOutcome::Unmet),
-                _ => None,
-            },
-            KeyOp::Update(..) => update_answer(answer).map(|it| match it {
-                UpdateAnswer::Done { result, .. } => KeyOutcome::Done(result),
-                UpdateAnswer::Unmet { .. } => KeyOutcome::Unmet,
-            }),
-            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
-                match answer {
-                    ServerReply::Executed { outcome: Outcome::Results(mut results), .. } => {
-                        results.pop().map(|it| self.step_outcome(it)).transpose()?
-                    }
-                    _ => None,
-                }
+        let outcome = match (self, answer.map_err(|error| error_reply(&error))?) {
+            (KeyOp::Get, ServerReply::Found { value, .. }) => KeyOutcome::Value(Some(value)),
+            (KeyOp::Get, ServerReply::Absent { .. }) => KeyOutcome::Value(None),
+            (KeyOp::Stat, ServerReply::Stat { kind, length, ttl_ms, .. }) => {
+                KeyOutcome::Stat(Some((kind, length)), ttl_ms.map(Duration::from_millis))
             }
+            (KeyOp::Stat, ServerReply::Absent { .. }) => KeyOutcome::Stat(None, None),
+            (KeyOp::Put(..) | KeyOp::Delete | KeyOp::Add(_), answer) => match answer {
+                ServerReply::Written { written: Written::Counter(sum), .. } => {
+                    KeyOutcome::Done(sum)
+                }
+                ServerReply::Written { .. } => KeyOutcome::Done(1),
+                ServerReply::Absent { .. } => KeyOutcome::Unmet,
+                _ => return Err(unexpected_result()),
+            },
+            (KeyOp::Update(..), answer) => match update_answer(answer) {
+                Some(UpdateAnswer::Done { result, .. }) => KeyOutcome::Done(result),
+                Some(UpdateAnswer::Unmet { .. }) => KeyOutcome::Unmet,
+                None => return Err(unexpected_result()),
+            },
+            (
+                KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. },
+                ServerReply::Executed { outcome: Outcome::Results(mut results), .. },
+            ) => self.step_outcome(results.pop().ok_or_else(unexpected_result)?)?,
+            _ => return Err(unexpected_result()),
         };
-        outcome.ok_or_else(unexpected_result)
+        Ok(outcome)
     }
 
     #[must_use]

@@ -7,7 +7,7 @@ use tandem_protocol::space::DataSize;
 
 use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, is_keyword, number, syntax_error, unknown_subcommand};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 
@@ -33,14 +33,14 @@ pub(super) fn memory(args: &[Bytes]) -> ParseResult {
     }
 }
 
-pub(super) fn usage(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupted> {
+pub(super) fn usage(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult {
     Ok(keys.stat(key)?.map_or(RespReply::Null, |metadata| {
         let size = DataSize { keys: 1, bytes: metadata.bytes.saturating_add(key.len() as u64) };
         RespReply::Integer(i64::try_from(size.footprint()).unwrap_or(i64::MAX))
     }))
 }
 
-pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupted> {
+pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult {
     let Some(KeyMetadata { kind, length, bytes, .. }) = keys.stat(key)? else {
         return Ok(RespReply::Null);
     };

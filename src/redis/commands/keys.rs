@@ -1,12 +1,15 @@
 //! Parsers of commands that apply to keys of any type, such as `DEL`, `RENAME` and `SCAN`.
 
 use bytes::Bytes;
-use tandem_client::{Action, Only, Update};
+use tandem_client::{Action, Only};
 use tandem_protocol::row::ValueKind;
 
 use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
-use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
+use super::strings::update;
+use super::{
+    ParseResult, is_flush_mode, is_keyword, multi_key, number, quoted, single_key, syntax_error,
+};
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
@@ -18,20 +21,15 @@ pub(super) fn delete(args: &[Bytes]) -> ParseResult {
     multi_key(args, KeyOp::Delete, ReplyFormat::Done, ReplyAggregation::Sum)
 }
 
-pub(super) fn delete_if(key: &Bytes, only: Only) -> ParseResult {
-    let update = Update { only, action: Action::Delete };
-    Ok(ParsedCommand::SingleKey(KeyCommand::new(
-        key,
-        KeyOp::Update(update, Bytes::new()),
-        ReplyFormat::Done,
-    )))
+pub(super) fn delete_if(args: &[Bytes], only: Only) -> ParseResult {
+    update(args, only, Action::Delete, Bytes::new())
 }
 
 pub(super) fn delex(args: &[Bytes]) -> ParseResult {
-    match args {
-        [_, key] => delete_if(key, Only::Always),
-        [_, key, condition, value] if is_keyword(condition, "ifeq") => {
-            delete_if(key, Only::Value(value.clone()))
+    match &args[2..] {
+        [] => delete_if(args, Only::Always),
+        [condition, value] if is_keyword(condition, "ifeq") => {
+            delete_if(args, Only::Value(value.clone()))
         }
         _ => Err(syntax_error()),
     }
@@ -81,9 +79,7 @@ pub(super) fn object(args: &[Bytes]) -> ParseResult {
 pub(super) fn flush(args: &[Bytes], command: KeyspaceCommand) -> ParseResult {
     match &args[1..] {
         [] => Ok(ParsedCommand::Keyspace(command)),
-        [how] if is_keyword(how, "async") || is_keyword(how, "sync") => {
-            Ok(ParsedCommand::Keyspace(command))
-        }
+        [how] if is_flush_mode(how) => Ok(ParsedCommand::Keyspace(command)),
         _ => Err(syntax_error()),
     }
 }

@@ -65,11 +65,11 @@ impl LcsOptions {
             let range =
                 |start| RespReply::Array(vec![integer(start), integer(start + it.length - 1)]);
             let length = self.with_match_lengths.then(|| integer(it.length));
-            RespReply::Array(it.starts.map(range).into_iter().chain(length).collect())
+            RespReply::array(it.starts.map(range).into_iter().chain(length))
         };
         let long = matches.iter().filter(|it| it.length as i64 >= self.match_length_min);
-        let listed = RespReply::Array(long.map(describe).collect());
-        RespReply::Map(vec![(RespReply::bulk("matches"), listed), (RespReply::bulk("len"), length)])
+        let listed = RespReply::array(long.map(describe));
+        RespReply::fields([("matches", listed), ("len", length)])
     }
 }
 

@@ -29,7 +29,6 @@ pub mod procedure;
 mod procedures;
 pub mod reply_format;
 pub mod scripts;
-mod server;
 pub mod set_algebra;
 pub mod sets;
 mod sort;
@@ -99,7 +98,7 @@ pub struct CommandSpec {
     /// The positions of further keys, which depend on the arguments.
     movable_keys: Option<KeyFinder>,
     /// The names and arities of subcommands, which Redis checks before it queues a command.
-    subcommands: Subcommands,
+    pub subcommands: &'static [(&'static str, i32)],
     pub is_write: bool,
     flags: CommandFlags,
     blocking: Option<BlockingPlanner>,
@@ -201,12 +200,6 @@ impl CommandSpec {
         self.movable_keys.is_some()
     }
 
-    /// The names and arities of the subcommands.
-    #[must_use]
-    pub fn subcommands(&self) -> &'static [(&'static str, i32)] {
-        self.subcommands
-    }
-
     /// The arguments that are keys.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         let KeySpec { first, last, stride } = self.keys;
@@ -305,6 +298,21 @@ fn multi_key(
 ) -> ParseResult {
     let key_commands = args[1..].iter().map(|key| KeyCommand::new(key, op.clone(), format));
     Ok(ParsedCommand::Compound(key_commands.collect(), aggregate))
+}
+
+/// The value of the keyword that an argument matches.
+pub fn choice<T: Copy>(arg: &[u8], choices: &[(&str, T)]) -> Option<T> {
+    choices.iter().find(|(keyword, _)| is_keyword(arg, keyword)).map(|(_, value)| *value)
+}
+
+/// The error for a subcommand with invalid options. `command` is in upper case.
+fn invalid_options(command: &str, subcommand: &[u8]) -> RespReply {
+    let problem = "ERR unknown subcommand or wrong number of arguments";
+    RespReply::error(format!("{problem} for '{}'. Try {command} HELP.", quoted(subcommand)))
+}
+
+fn is_flush_mode(arg: &[u8]) -> bool {
+    is_keyword(arg, "sync") || is_keyword(arg, "async")
 }
 
 #[cfg(test)]

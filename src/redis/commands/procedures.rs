@@ -2,22 +2,26 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Ttl, When};
-use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
+use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::KeyMetadata;
 
 use super::key_details;
 use super::parsed::AtomicCommand;
 use crate::commands::errors::unexpected_result;
-use crate::commands::procedure::{Interrupted, StepExecutor, reply_of};
+use crate::commands::procedure::{Interrupted, ProcedureResult, StepExecutor, reply_of};
 use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
 
 /// A copy reads this much of a collection at a time.
-pub(super) const COPY_CHUNK_BYTES: u32 = 4 << 20;
+const COPY_CHUNK_BYTES: u32 = 4 << 20;
 
 impl AtomicCommand {
     pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+        reply_of(self.evaluate(keys))
+    }
+
+    fn evaluate(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         Ok(match self {
             AtomicCommand::AddFloat { key, by } => add_float(keys, key, by)?,
             AtomicCommand::String(procedure) => procedure.run(keys)?,
@@ -44,9 +48,8 @@ impl AtomicCommand {
                 if from != to {
                     if keys.move_collection(from, to)? {
                         set_ttl(keys, to, source)?;
-                    } else if let Err(error) = copy_key(keys, from, source, to)? {
-                        return Ok(error);
                     } else {
+                        copy_key(keys, from, source, to)?;
                         keys.delete(from)?;
                     }
                     keys.describe(from, KeyEvent::RenameFrom)?;
@@ -56,9 +59,10 @@ impl AtomicCommand {
             }
             AtomicCommand::Copy { from, to, replace } => match keys.stat(from)? {
                 Some(source) if *replace || keys.stat(to)?.is_none() => {
-                    let copied = copy_key(keys, from, source, to)?;
+                    let copied = copy_key(keys, from, source, to);
+                    let reply = reply_of(copied.map(|()| RespReply::Integer(1)))?;
                     keys.describe(to, KeyEvent::CopyTo)?;
-                    copied.err().unwrap_or(RespReply::Integer(1))
+                    reply
                 }
                 Some(_) | None => RespReply::Integer(0),
             },
@@ -66,9 +70,9 @@ impl AtomicCommand {
             AtomicCommand::Dump(procedure) => procedure.run(keys)?,
             // It needs the interpreter, so `script::evaluate` runs it.
             AtomicCommand::Function(_) => unexpected_result(),
-            AtomicCommand::Geo(procedure) => reply_of(procedure.run(keys))?,
-            AtomicCommand::Sketch(procedure) => reply_of(procedure.run(keys))?,
-            AtomicCommand::Sort(procedure) => reply_of(procedure.run(keys))?,
+            AtomicCommand::Geo(procedure) => procedure.run(keys)?,
+            AtomicCommand::Sketch(procedure) => procedure.run(keys)?,
+            AtomicCommand::Sort(procedure) => procedure.run(keys)?,
             AtomicCommand::List(procedure) => procedure.run(keys)?,
             AtomicCommand::Set(procedure) => procedure.run(keys)?,
             AtomicCommand::SortedSet(procedure) => procedure.run(keys)?,
@@ -77,15 +81,8 @@ impl AtomicCommand {
     }
 }
 
-fn add_float(
-    keys: &mut dyn StepExecutor,
-    key: &Bytes,
-    by: &Bytes,
-) -> Result<RespReply, Interrupted> {
-    let value = match keys.get(key)? {
-        Ok(value) => value.unwrap_or(Bytes::from_static(b"0")),
-        Err(error) => return Ok(error),
-    };
+fn add_float(keys: &mut dyn StepExecutor, key: &Bytes, by: &Bytes) -> ProcedureResult {
+    let value = keys.get(key)??.unwrap_or(Bytes::from_static(b"0"));
     if float(&value).and(float(by)).is_none() {
         return Ok(RespReply::error("ERR value is not a valid float"));
     }
@@ -103,37 +100,41 @@ pub(super) fn copy_key(
     from: &Bytes,
     source: KeyMetadata,
     to: &Bytes,
-) -> Result<Result<(), RespReply>, Interrupted> {
+) -> ProcedureResult<()> {
     let ttl = source.ttl_ms.map_or(Ttl::Endless, Ttl::Milliseconds);
     if !source.kind.is_collection() {
         let value = keys.get(from)?.ok().flatten().unwrap_or_default();
-        return keys.put(to, value, ttl).map(Ok);
+        return Ok(keys.put(to, value, ttl)?);
     }
     keys.delete(to)?;
+    for_each_chunk(keys, from, |keys, chunk| {
+        keys.collection(to, &Operation::Raw(RawOperation::Append(chunk)))??;
+        Ok(())
+    })?;
+    set_ttl(keys, to, source)
+}
+
+/// Reads a whole collection, one chunk at a time.
+pub(super) fn for_each_chunk(
+    keys: &mut dyn StepExecutor,
+    key: &Bytes,
+    mut visit: impl FnMut(&mut dyn StepExecutor, RawChunk) -> ProcedureResult<()>,
+) -> ProcedureResult<()> {
     let mut cursor = Some(RawCursor::default());
-    while let Some(start) = cursor {
-        let read = Operation::Raw(RawOperation::Read { from: start, bytes_max: COPY_CHUNK_BYTES });
-        match keys.collection(from, &read)? {
-            Ok(OperationReply::Raw(RawReply::Chunk { chunk, next })) => {
-                if let Err(error) =
-                    keys.collection(to, &Operation::Raw(RawOperation::Append(chunk)))?
-                {
-                    return Ok(Err(error));
-                }
-                cursor = next;
-            }
-            other => return Ok(Err(other.err().unwrap_or_else(unexpected_result))),
-        }
+    while let Some(from) = cursor {
+        let read = Operation::Raw(RawOperation::Read { from, bytes_max: COPY_CHUNK_BYTES });
+        let reply = keys.collection(key, &read)??;
+        let OperationReply::Raw(RawReply::Chunk { chunk, next }) = reply else {
+            return Err(unexpected_result().into());
+        };
+        visit(&mut *keys, chunk)?;
+        cursor = next;
     }
-    set_ttl(keys, to, source).map(Ok)
+    Ok(())
 }
 
 /// Gives a key without a TTL that of `source`.
-fn set_ttl(
-    keys: &mut dyn StepExecutor,
-    key: &Bytes,
-    source: KeyMetadata,
-) -> Result<(), Interrupted> {
+fn set_ttl(keys: &mut dyn StepExecutor, key: &Bytes, source: KeyMetadata) -> ProcedureResult<()> {
     let Some(ttl_ms) = source.ttl_ms else { return Ok(()) };
-    keys.update(key, Action::Expire(Ttl::Milliseconds(ttl_ms), When::Always), Bytes::new())
+    Ok(keys.update(key, Action::Expire(Ttl::Milliseconds(ttl_ms), When::Always), Bytes::new())?)
 }

@@ -159,26 +159,19 @@ impl ReplyFormat {
             (ReplyFormat::BitPos(on, range), KeyOutcome::Value(value)) => {
                 RespReply::Integer(first_bit(value.as_deref(), on, range))
             }
-            (ReplyFormat::Idle, KeyOutcome::Stat(None, _)) => RespReply::Null,
             (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(length.map_or(0, |it| it.1) as i64)
             }
             (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(i64::from(length.is_some()))
             }
+            (ReplyFormat::Idle, KeyOutcome::Stat(None, _)) => RespReply::Null,
             (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => RespReply::Integer(0),
-            (ReplyFormat::Type, KeyOutcome::Stat(Some((kind, _)), _)) => {
-                RespReply::Simple(kind.name())
+            (ReplyFormat::Type, KeyOutcome::Stat(key, _)) => {
+                RespReply::Simple(key.map_or("none", |(kind, _)| kind.name()))
             }
-            (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => RespReply::Simple("none"),
-            (
-                ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
-                KeyOutcome::Stat(None, _),
-            ) => RespReply::Integer(-2),
-            (
-                ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
-                KeyOutcome::Stat(Some(_), None),
-            ) => RespReply::Integer(-1),
+            (_, KeyOutcome::Stat(None, _)) if self.reports_ttl() => RespReply::Integer(-2),
+            (_, KeyOutcome::Stat(Some(_), None)) if self.reports_ttl() => RespReply::Integer(-1),
             (ReplyFormat::Ttl { seconds }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
                 time(ttl.as_millis() as u64, seconds)
             }

@@ -17,7 +17,7 @@ use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 use super::elements::{bulks, count_from, count_reply};
 use super::sorted_sets::SortedSetFormat;
 use crate::commands::errors::{unexpected_result, wrong_type};
-use crate::commands::procedure::{Interrupted, ProcedureStop, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::reply::RespReply;
 
 const SET_SCORE: f64 = 1.0;
@@ -83,7 +83,7 @@ pub(super) fn store_members(
     key: &Bytes,
     kind: ValueKind,
     members: Vec<ScoredMember>,
-) -> Result<RespReply, Interrupted> {
+) -> ProcedureResult {
     let count = count_reply(members.len() as u64);
     let operation = match kind {
         ValueKind::Set => {
@@ -95,7 +95,8 @@ pub(super) fn store_members(
         }),
     };
     keys.delete(key)?;
-    Ok(keys.collection(key, &operation)?.err().unwrap_or(count))
+    keys.collection(key, &operation)??;
+    Ok(count)
 }
 
 /// As in Redis, a product or a sum that is not a number counts as 0.
@@ -124,12 +125,8 @@ impl SetCombination {
         SetCombination { kind, operator, inputs, aggregate: ScoreAggregate::Sum, output }
     }
 
-    pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
-        let scores = match self.evaluate(keys) {
-            Ok(scores) => scores,
-            Err(ProcedureStop::Interrupted) => return Err(Interrupted),
-            Err(ProcedureStop::Failed(error)) => return Ok(error),
-        };
+    pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
+        let scores = self.evaluate(keys)?;
         let mut members: Vec<ScoredMember> =
             scores.into_iter().map(|(member, score)| ScoredMember { member, score }).collect();
         members
@@ -148,7 +145,7 @@ impl SetCombination {
         })
     }
 
-    fn evaluate(&self, keys: &mut dyn StepExecutor) -> Result<BTreeMap<Bytes, f64>, ProcedureStop> {
+    fn evaluate(&self, keys: &mut dyn StepExecutor) -> ProcedureResult<BTreeMap<Bytes, f64>> {
         let mut inputs = Vec::with_capacity(self.inputs.len());
         for (key, weight) in &self.inputs {
             let (kind, len) =
@@ -174,10 +171,9 @@ impl SetCombination {
                 SetOperator::Intersection => {
                     let mut found = input.look_up(keys, &scores)?.into_iter();
                     scores.retain(|_, score| {
-                        let other = found.next().flatten();
-                        other
-                            .map(|it| *score = self.aggregate.apply(*score, it * input.weight))
-                            .is_some()
+                        let Some(other) = found.next().flatten() else { return false };
+                        *score = self.aggregate.apply(*score, other * input.weight);
+                        true
                     });
                 }
                 SetOperator::Difference if input.len < scores.len() => {
@@ -208,7 +204,7 @@ impl SetCombination {
 
 impl CombinedInput<'_> {
     /// All members, with their weighted scores.
-    fn read(&self, keys: &mut dyn StepExecutor) -> Result<Vec<(Bytes, f64)>, ProcedureStop> {
+    fn read(&self, keys: &mut dyn StepExecutor) -> ProcedureResult<Vec<(Bytes, f64)>> {
         let operation = match self.kind {
             ValueKind::Set => Operation::Set(SetOperation::Members),
             _ => Operation::SortedSet(SortedSetOperation::ALL),
@@ -230,7 +226,7 @@ impl CombinedInput<'_> {
         &self,
         keys: &mut dyn StepExecutor,
         candidates: &BTreeMap<Bytes, f64>,
-    ) -> Result<Vec<Option<f64>>, ProcedureStop> {
+    ) -> ProcedureResult<Vec<Option<f64>>> {
         let members = candidates.keys().cloned().collect();
         let operation = match self.kind {
             ValueKind::Set => Operation::Set(SetOperation::Contains(members)),
@@ -256,6 +252,7 @@ mod tests {
     use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 
     use super::*;
+    use crate::commands::procedure::Interrupted;
 
     struct LimitedSets(BTreeMap<Bytes, MemoryCollection>);
 

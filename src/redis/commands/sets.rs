@@ -16,7 +16,7 @@ use super::set_algebra::{CombinedOutput, SetCombination, SetOperator, cardinalit
 use super::table::{ALL, NO_KEYS, ONE, TWO, read, write};
 use super::{CommandSpec, ParseResult, counted_keys, is_keyword, syntax_error};
 use crate::commands::errors::{unexpected_result, wrong_type};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::random::random_number;
 use crate::resp::reply::RespReply;
 
@@ -84,7 +84,7 @@ pub enum SetProcedure {
 }
 
 impl SetProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         match self {
             SetProcedure::Move { from, to, member } => move_member(keys, from, to, member),
             SetProcedure::Combine(combination) => combination.run(keys),
@@ -97,24 +97,20 @@ fn move_member(
     from: &Bytes,
     to: &Bytes,
     member: &Bytes,
-) -> Result<RespReply, Interrupted> {
+) -> ProcedureResult {
     let Some(source) = keys.stat(from)? else { return Ok(RespReply::Integer(0)) };
     if source.kind != ValueKind::Set || keys.stat(to)?.is_some_and(|it| it.kind != ValueKind::Set) {
         return Ok(wrong_type());
     }
-    let mut run = |key, operation: fn(Vec<Bytes>) -> SetOperation| {
-        let reply = keys.collection(key, &Operation::Set(operation(vec![member.clone()])));
-        reply.map(|reply| match reply {
-            Ok(OperationReply::Set(reply)) => SetFormat::First.reply(reply),
-            other => other.err().unwrap_or_else(unexpected_result),
-        })
+    let mut run = |key, operation: fn(Vec<Bytes>) -> SetOperation| -> ProcedureResult {
+        match keys.collection(key, &Operation::Set(operation(vec![member.clone()])))?? {
+            OperationReply::Set(reply) => Ok(SetFormat::First.reply(reply)),
+            _ => Err(unexpected_result().into()),
+        }
     };
     let reply = run(from, if from == to { SetOperation::Contains } else { SetOperation::Remove })?;
-    if from != to
-        && reply == RespReply::Integer(1)
-        && let error @ RespReply::Error(_) = run(to, SetOperation::Add)?
-    {
-        return Ok(error);
+    if from != to && reply == RespReply::Integer(1) {
+        run(to, SetOperation::Add)?;
     }
     Ok(reply)
 }
@@ -174,11 +170,6 @@ fn srandmember(args: &[Bytes]) -> ParseResult {
 
 fn sscan(args: &[Bytes]) -> ParseResult {
     let ElementScanArguments { scan, pattern, .. } = ElementScanArguments::parse(args)?;
-    plain(
-        args,
-        pattern.map_or(SetOperation::Scan(scan), |pattern| SetOperation::ScanMatching {
-            scan,
-            pattern,
-        }),
-    )
+    let matching = |pattern| SetOperation::ScanMatching { scan, pattern };
+    plain(args, pattern.map_or(SetOperation::Scan(scan), matching))
 }

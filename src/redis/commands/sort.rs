@@ -174,7 +174,7 @@ impl SortProcedure {
         let values =
             (0..elements.len()).flat_map(|row| columns.iter().map(move |it| it[row].clone()));
         let Some(destination) = &self.destination else {
-            return Ok(RespReply::Array(values.map(RespReply::value).collect()));
+            return Ok(RespReply::array(values.map(RespReply::value)));
         };
         let values = Vec::from_iter(values.map(Option::unwrap_or_default));
         drop((columns, elements));

@@ -38,7 +38,7 @@ impl ParsedCommand {
     }
 
     pub fn steps(&self) -> impl Iterator<Item = Step> {
-        self.operations().map(KeyCommand::step)
+        self.operations().map(|operation| operation.op.step(operation.key.clone()))
     }
 
     /// Whether one of the command's steps is a write.
@@ -85,7 +85,7 @@ impl ParsedCommand {
                 aggregation.reply(operations.iter().map(reply_to).collect())
             }
             ParsedCommand::Transaction(commands) => {
-                RespReply::Array(commands.into_iter().map(|it| it.reply(results)).collect())
+                RespReply::array(commands.into_iter().map(|it| it.reply(results)))
             }
             ParsedCommand::Atomic(_)
             | ParsedCommand::Eval(_)
@@ -98,10 +98,6 @@ impl ParsedCommand {
 }
 
 impl KeyCommand {
-    fn step(&self) -> Step {
-        self.op.step(self.key.clone())
-    }
-
     fn reply(&self, result: StepResult) -> RespReply {
         let has_unknown_ttl =
             matches!(result, StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. }));

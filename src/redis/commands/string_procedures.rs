@@ -10,7 +10,7 @@ use super::parsed::{AtomicCommand, ParsedCommand};
 use super::{ParseResult, quoted, syntax_error};
 use crate::commands::errors::wrong_type;
 use crate::commands::key_command::KeyOp;
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::reply::RespReply;
 
 /// The limit on the total length of the sources of `BITOP`, which may name one key many times.
@@ -65,7 +65,7 @@ pub(super) fn lcs(args: &[Bytes]) -> ParseResult {
 }
 
 impl StringProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         match self {
             StringProcedure::BitOp { operator, destination, sources } => {
                 run_bitop(keys, *operator, destination, sources)
@@ -90,13 +90,10 @@ fn run_bitop(
     operator: BitOperator,
     destination: &Bytes,
     sources: &[Bytes],
-) -> Result<RespReply, Interrupted> {
+) -> ProcedureResult {
     let (mut values, mut bytes) = (Vec::with_capacity(sources.len()), 0);
     for source in sources {
-        let value = match keys.get(source)? {
-            Ok(value) => value.unwrap_or_default(),
-            Err(error) => return Ok(error),
-        };
+        let value = keys.get(source)??.unwrap_or_default();
         bytes += value.len();
         if bytes > BITOP_BYTES_MAX {
             return Ok(RespReply::error("ERR the sources of BITOP exceed 1 GiB in total"));
@@ -140,7 +137,7 @@ fn run_bitfield(
     keys: &mut dyn StepExecutor,
     key: &Bytes,
     operations: &[BitfieldOperation],
-) -> Result<RespReply, Interrupted> {
+) -> ProcedureResult {
     let length = match keys.stat(key)? {
         Some(metadata) if metadata.kind.is_collection() => return Ok(wrong_type()),
         metadata => metadata.map_or(0, |it| it.length as usize),
@@ -151,9 +148,7 @@ fn run_bitfield(
         // The value is extended by a step first, which enforces the size limit.
         let action = Action::Overwrite(written.end as u32 - 1);
         let extend = KeyOp::Update(Update { only: Only::Always, action }, Bytes::from_static(&[0]));
-        if let Err(error) = extend.step_outcome(keys.step(extend.step(key.clone()))?) {
-            return Ok(error);
-        }
+        extend.step_outcome(keys.step(extend.step(key.clone()))?)?;
     }
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {

@@ -9,6 +9,17 @@ use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
+/// An update of the key `args[1]`, whose reply is 1 if it was applied.
+pub(super) fn update(args: &[Bytes], only: Only, action: Action, operand: Bytes) -> ParseResult {
+    single_key(args, KeyOp::Update(Update { only, action }, operand), ReplyFormat::Done)
+}
+
+/// An unconditional update of the key `args[1]`, whose reply is the result of its action.
+pub(super) fn edit(args: &[Bytes], action: Action, operand: Bytes) -> ParseResult {
+    let update = Update { only: Only::Always, action };
+    single_key(args, KeyOp::Update(update, operand), ReplyFormat::Number)
+}
+
 pub(super) fn add(args: &[Bytes], by: i64) -> ParseResult {
     single_key(args, KeyOp::Add(by), ReplyFormat::Number)
 }
@@ -24,12 +35,7 @@ pub(super) fn incrbyfloat(args: &[Bytes]) -> ParseResult {
 }
 
 pub(super) fn append(args: &[Bytes]) -> ParseResult {
-    Ok(ParsedCommand::SingleKey(KeyCommand::change(
-        &args[1],
-        Action::Append,
-        &args[2],
-        ReplyFormat::Number,
-    )))
+    edit(args, Action::Append, args[2].clone())
 }
 
 pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
@@ -42,12 +48,7 @@ pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
     }
     // The primary rejects the size, after it has checked the type.
     let offset = u32::try_from(offset).unwrap_or(u32::MAX);
-    Ok(ParsedCommand::SingleKey(KeyCommand::change(
-        &args[1],
-        Action::Overwrite(offset),
-        &args[3],
-        ReplyFormat::Number,
-    )))
+    edit(args, Action::Overwrite(offset), args[3].clone())
 }
 
 pub(super) fn getrange(args: &[Bytes]) -> ParseResult {

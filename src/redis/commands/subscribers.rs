@@ -11,7 +11,7 @@ use tandem_protocol::collections::glob;
 pub use tandem_protocol::message::SubscriptionKind;
 use tokio::sync::Notify;
 
-use crate::commands::{is_keyword, quoted, wrong_arity};
+use crate::commands::{invalid_options, is_keyword, wrong_arity};
 use crate::resp::reply::RespReply;
 
 const HELP: &[&str] = &[
@@ -161,26 +161,21 @@ impl SubscriberCounts {
             _ if is("shardnumsub") => Ok(self.counts(ShardChannel, args)),
             [] if is("numpat") => Ok(RespReply::Integer(self.names(Pattern) as i64)),
             _ if is("numpat") => Err(wrong_arity("pubsub|numpat")),
-            [] if is("help") => {
-                Ok(RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()))
-            }
-            _ => Err(RespReply::error(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-                quoted(subcommand)
-            ))),
+            [] if is("help") => Ok(RespReply::help(HELP)),
+            _ => Err(invalid_options("PUBSUB", subcommand)),
         }
     }
 
     fn matching(&self, kind: SubscriptionKind, pattern: Option<&Bytes>) -> RespReply {
         let names = self.by_name[kind as usize].read();
         let matching = names.keys().filter(|name| pattern.is_none_or(|it| glob::matches(it, name)));
-        RespReply::Array(matching.cloned().map(RespReply::Bulk).collect())
+        RespReply::array(matching.cloned().map(RespReply::Bulk))
     }
 
     fn counts(&self, kind: SubscriptionKind, names: &[Bytes]) -> RespReply {
         let pair = |name: &Bytes| {
             [RespReply::Bulk(name.clone()), RespReply::Integer(self.subscribers(kind, name) as i64)]
         };
-        RespReply::Array(names.iter().flat_map(pair).collect())
+        RespReply::array(names.iter().flat_map(pair))
     }
 }

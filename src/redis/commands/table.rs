@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use tandem_client::{Action, Only, Ttl, Update, When};
+use tandem_client::{Action, Only, Ttl, When};
 
 use super::CommandFlag::{
     AllowedBeforeAuth, AllowedForSubscriber, CountsLookups, KeepsCachingChoice, MovesElements,
@@ -11,7 +11,7 @@ use super::CommandFlag::{
     RepliesAsMessage, RunsTransaction, StartsTransaction,
 };
 use super::bits::{bitcount, bitpos, getbit, setbit};
-use super::diagnostics::{cluster, latency, module, read_mode, role};
+use super::diagnostics::{cluster, latency, module, ping, read_mode, role, time};
 use super::expiry::{expire, expiretime, getex, set, setex};
 use super::flags::CommandFlags;
 use super::key_details::memory;
@@ -19,16 +19,16 @@ use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
-use super::server::{ping, time};
 use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
+    update,
 };
 use super::{
     CommandSpec, KeySpec, ParseResult, channels, databases, dump, geo, hashes, hyperloglogs, lists,
     multi_key, number, scripts, sets, single_key, sort, sorted_sets, streams, subcommands,
 };
-use crate::commands::key_command::{KeyCommand, KeyOp};
+use crate::commands::key_command::KeyOp;
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
@@ -37,6 +37,7 @@ pub(super) const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
 pub(super) const TWO: KeySpec = KeySpec { first: 1, last: 2, stride: 1 };
 pub(super) const SECOND: KeySpec = KeySpec { first: 2, last: 2, stride: 1 };
 pub(super) const ALL: KeySpec = KeySpec { first: 1, last: -1, stride: 1 };
+pub(super) const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 pub(super) const PAIRS: KeySpec = KeySpec { first: 1, last: -1, stride: 2 };
 
 pub(super) const fn read(
@@ -127,7 +128,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("decrby", 3, ONE, decrby),
     write("del", -2, ALL, delete).with(RemovesElements),
     write("delex", -2, ONE, delex),
-    write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
+    write("delifeq", 3, ONE, |args| delete_if(args, Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)).with(NeverQueued),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
     read("exec", 1, NO_KEYS, local!(Exec)).with(NeverQueued).with(RunsTransaction),
@@ -176,7 +177,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(KeepsCachingChoice),
     read("object", -2, SECOND, object).with_subcommands(subcommands::OBJECT),
     write("persist", 2, ONE, |args| {
-        Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], Ttl::Endless, When::Expiring)))
+        update(args, Only::Always, Action::Expire(Ttl::Endless, When::Expiring), Bytes::new())
     }),
     write("pexpire", -3, ONE, |args| expire(args, 1, false)),
     write("pexpireat", -3, ONE, |args| expire(args, 1, true)),
@@ -203,12 +204,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)).with(Overwrites),
     write("setnx", 3, ONE, |args| {
-        let update = Update { only: Only::Absent, action: Action::Put(Ttl::Endless) };
-        Ok(ParsedCommand::SingleKey(KeyCommand::new(
-            &args[1],
-            KeyOp::Update(update, args[2].clone()),
-            ReplyFormat::Done,
-        )))
+        update(args, Only::Absent, Action::Put(Ttl::Endless), args[2].clone())
     }),
     write("setrange", 4, ONE, setrange),
     read("slowlog", -2, NO_KEYS, local!(Slowlog)),

@@ -4,6 +4,8 @@ use std::cell::Cell;
 
 use tandem_os::clock;
 
+use crate::resp::reply::RespReply;
+
 thread_local! {
     static FROZEN_MICROS: Cell<Option<i128>> = const { Cell::new(None) };
 }
@@ -24,4 +26,10 @@ pub fn with_frozen_time<T>(commands: impl FnOnce() -> T) -> T {
     let result = commands();
     FROZEN_MICROS.set(outer);
     result
+}
+
+/// The reply to `TIME`.
+pub fn time_reply(micros: i128) -> RespReply {
+    let parts = [micros / 1_000_000, micros % 1_000_000];
+    RespReply::array(parts.map(|part| RespReply::bulk(part.to_string())))
 }

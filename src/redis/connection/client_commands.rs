@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::pending::ClientReplyMode;
 use super::socket::ClientSocket;
 use super::tracking;
-use crate::commands::{is_keyword, number, quoted, syntax_error, unknown_subcommand};
+use crate::commands::{choice, is_keyword, number, quoted, syntax_error, unknown_subcommand};
+use crate::execution::runner::CommandResult;
 use crate::introspection::client_filter::ClientFilter;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
@@ -37,7 +38,7 @@ const SUBCOMMANDS: &[&str] = &[
 ];
 
 /// Runs `CLIENT` with the arguments after its name.
-pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> Result<RespReply, RespReply> {
+pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> CommandResult {
     let record = socket.record.clone();
     let labels = &record.labels;
     match (quoted(&args[0]).to_lowercase().as_str(), &args[1..]) {
@@ -135,11 +136,7 @@ async fn kill_clients(
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
-fn unblock(
-    server: &RespServer,
-    id: &Bytes,
-    reason: Option<&Bytes>,
-) -> Result<RespReply, RespReply> {
+fn unblock(server: &RespServer, id: &Bytes, reason: Option<&Bytes>) -> CommandResult {
     let reply = match reason {
         Some(reason) if is_keyword(reason, "error") => {
             RespReply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
@@ -158,8 +155,7 @@ fn text(text: String) -> RespReply {
 }
 
 fn is_on(arg: &[u8]) -> Result<bool, RespReply> {
-    let position = ["off", "on"].iter().position(|it| is_keyword(arg, it));
-    position.map(|it| it == 1).ok_or_else(syntax_error)
+    choice(arg, &[("off", false), ("on", true)]).ok_or_else(syntax_error)
 }
 
 pub(super) fn checked_name(name: &[u8]) -> Result<Bytes, RespReply> {

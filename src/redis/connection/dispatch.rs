@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::RespConnection;
 use super::tracking;
-use crate::commands::errors::{cancelled, is_unavailable};
+use crate::commands::errors::{cancelled, is_unavailable, value_too_large};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::functions::changes_libraries;
 use crate::commands::{CommandCall, CommandFlag, CommandSpec, find, is_keyword, unknown};
@@ -25,12 +25,7 @@ impl RespConnection {
         let args = match received {
             RespRequest::Command(args) => args,
             RespRequest::TooLong => {
-                let bytes_max = self.server.cluster.value_bytes_max();
-                let error = RespReply::error(format!(
-                    "ERR string exceeds maximum allowed size: the limit is {bytes_max} bytes \
-                     (value_bytes_max)"
-                ));
-                return self.reject(error).await;
+                return self.reject(value_too_large(self.server.cluster.value_bytes_max())).await;
             }
         };
         // A web page can make a browser post to this port, with commands in the request's body.
@@ -219,7 +214,9 @@ impl RespConnection {
             ParsedCommand::Reply(reply) => return reply,
             ParsedCommand::Local(LocalCommand::Exec, _) => self.exec().await,
             ParsedCommand::Local(LocalCommand::Watch, _) => self.watch(&call.args[1..]).await,
-            ParsedCommand::Local(local, _) => return self.run_local(local, &call.args).await,
+            ParsedCommand::Local(local, _) => {
+                return self.run_local(local, &call.args).await.unwrap_or_else(|error| error);
+            }
             _ if self.queue.is_cancelled(&self.socket, Some(&parsed)) => return cancelled(),
             parsed => {
                 let run = async || run_alone(&self.runner, call, parsed).await;

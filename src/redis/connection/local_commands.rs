@@ -8,72 +8,62 @@ use super::client_commands::{self, checked_name};
 use super::multi::{MultiState, WatchedKeys};
 use super::pending::ClientReplyMode;
 use super::subscriptions::Subscriptions;
-use crate::commands::errors::not_an_integer;
 use crate::commands::parsed::LocalCommand;
 use crate::commands::subscribers::SubscriptionKind;
-use crate::commands::{is_keyword, syntax_error};
+use crate::commands::{is_keyword, number, syntax_error};
+use crate::execution::runner::CommandResult;
 use crate::introspection::{REDIS_VERSION, acl, command_info, config, info};
 use crate::resp::number::integer;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::clients::ClientActivity;
 
 impl RespConnection {
-    pub(super) async fn run_local(&mut self, command: LocalCommand, args: &[Bytes]) -> RespReply {
-        let result = match command {
-            LocalCommand::Acl => acl::run(&self.server, &args[1..]),
-            LocalCommand::Auth => self.auth(&args[1..]),
+    pub(super) async fn run_local(
+        &mut self,
+        command: LocalCommand,
+        args: &[Bytes],
+    ) -> CommandResult {
+        match command {
+            LocalCommand::Acl => return acl::run(&self.server, &args[1..]),
+            LocalCommand::Auth => return self.auth(&args[1..]),
             LocalCommand::Client => {
                 self.publish_activity();
-                client_commands::run(&mut self.socket, &args[1..]).await
+                return client_commands::run(&mut self.socket, &args[1..]).await;
             }
-            LocalCommand::Command => command_info::run(&args[1..]),
-            LocalCommand::Config => config::run(&self.server, &args[1..]).await,
-            LocalCommand::Discard => match self.multi.take() {
-                Some(_) => {
-                    self.watched = WatchedKeys::default();
-                    Ok(RespReply::OK)
-                }
-                None => Err(RespReply::error("ERR DISCARD without MULTI")),
-            },
-            LocalCommand::Hello => self.hello(&args[1..]),
-            LocalCommand::Info => Ok(info::run(&self.server, &args[1..]).await),
-            LocalCommand::Monitor => {
-                self.server.user.monitors.add(&self.socket.record.pushes);
-                Ok(RespReply::OK)
+            LocalCommand::Command => return command_info::run(&args[1..]),
+            LocalCommand::Config => return config::run(&self.server, &args[1..]).await,
+            LocalCommand::Discard => {
+                self.multi.take().ok_or_else(|| RespReply::error("ERR DISCARD without MULTI"))?;
+                self.watched = WatchedKeys::default();
             }
-            LocalCommand::Multi => {
-                self.multi = Some(MultiState::default());
-                Ok(RespReply::OK)
-            }
+            LocalCommand::Hello => return self.hello(&args[1..]),
+            LocalCommand::Info => return Ok(info::run(&self.server, &args[1..]).await),
+            LocalCommand::Monitor => self.server.user.monitors.add(&self.socket.record.pushes),
+            LocalCommand::Multi => self.multi = Some(MultiState::default()),
             LocalCommand::PubSub => {
-                self.server.cluster.user().subscribers.describe(&args[1], &args[2..])
+                return self.server.cluster.user().subscribers.describe(&args[1], &args[2..]);
             }
-            LocalCommand::Select(database) => {
-                self.database = database;
-                Ok(RespReply::OK)
-            }
-            LocalCommand::Quit => {
-                self.socket.is_closing = true;
-                Ok(RespReply::OK)
-            }
+            LocalCommand::Select(database) => self.database = database,
+            LocalCommand::Quit => self.socket.is_closing = true,
             LocalCommand::Reset => {
                 self.reset();
-                Ok(RespReply::Simple("RESET"))
+                return Ok(RespReply::Simple("RESET"));
             }
-            LocalCommand::Slowlog => self.server.user.slowlog.run(&args[1..]),
-            LocalCommand::Unwatch => {
-                self.watched = WatchedKeys::default();
-                Ok(RespReply::OK)
-            }
-            LocalCommand::Wait => self.wait_replicas(&args[1..]).await,
+            LocalCommand::Slowlog => return self.server.user.slowlog.run(&args[1..]),
+            LocalCommand::Unwatch => self.watched = WatchedKeys::default(),
+            LocalCommand::Wait => return self.wait_replicas(&args[1..]).await,
             LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
                 let RespConnection { socket, runner, subscriptions, .. } = self;
-                Ok(Box::pin(subscriptions.change_in_exec(socket, runner, command, &args[1..]))
-                    .await)
+                let change = subscriptions.apply(socket, runner, command, &args[1..]);
+                // These get here only within `EXEC`, where a command has exactly one reply.
+                let replies = <[RespReply; 1]>::try_from(Box::pin(change).await);
+                return Ok(replies.map_or_else(RespReply::Array, |[only]| only));
             }
-            LocalCommand::Exec | LocalCommand::Sync | LocalCommand::Watch => Err(syntax_error()),
-        };
-        result.unwrap_or_else(|error| error)
+            LocalCommand::Exec | LocalCommand::Sync | LocalCommand::Watch => {
+                return Err(syntax_error());
+            }
+        }
+        Ok(RespReply::OK)
     }
 
     /// Makes the connection's state visible to `CLIENT LIST`.
@@ -83,7 +73,7 @@ impl RespConnection {
             channels: self.subscriptions.count(SubscriptionKind::Channel),
             patterns: self.subscriptions.count(SubscriptionKind::Pattern),
             shard_channels: self.subscriptions.count(SubscriptionKind::ShardChannel),
-            queued: self.multi.as_ref().map(|it| it.command_count()),
+            queued: self.multi.as_ref().map(|it| it.calls().len()),
             watched_keys: self.watched.count(),
             input_bytes: self.socket.input.buffered_bytes(),
             output_bytes: self.socket.output.buffer.len(),
@@ -102,7 +92,6 @@ impl RespConnection {
         self.database = self.server.cluster.options.database;
         self.server.user.monitors.remove(&self.socket.record.pushes);
         let socket = &mut self.socket;
-        socket.tracking = None;
         socket.record.pushes.take();
         let mut labels = socket.record.labels.borrow_mut();
         labels.name.clear();
@@ -161,15 +150,14 @@ impl RespConnection {
         }
         self.socket.version = version;
         let proto = if version == RespVersion::Resp2 { 2 } else { 3 };
-        let pair = |name: &str, value| (RespReply::bulk(name), value);
-        Ok(RespReply::Map(vec![
-            pair("server", RespReply::bulk("redis")),
-            pair("version", RespReply::bulk(REDIS_VERSION)),
-            pair("proto", RespReply::Integer(proto)),
-            pair("id", RespReply::Integer(self.socket.record.id as i64)),
-            pair("mode", RespReply::bulk("standalone")),
-            pair("role", RespReply::bulk("master")),
-            pair("modules", RespReply::Array(Vec::new())),
+        Ok(RespReply::fields([
+            ("server", RespReply::bulk("redis")),
+            ("version", RespReply::bulk(REDIS_VERSION)),
+            ("proto", RespReply::Integer(proto)),
+            ("id", RespReply::Integer(self.socket.record.id as i64)),
+            ("mode", RespReply::bulk("standalone")),
+            ("role", RespReply::bulk("master")),
+            ("modules", RespReply::Array(Vec::new())),
         ]))
     }
 
@@ -177,7 +165,7 @@ impl RespConnection {
     /// acknowledged write.
     async fn wait_replicas(&self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         for arg in args {
-            if integer(arg).ok_or_else(not_an_integer)? < 0 {
+            if number(arg)? < 0 {
                 return Err(RespReply::error("ERR timeout is negative"));
             }
         }

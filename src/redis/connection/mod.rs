@@ -53,6 +53,8 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// With more unsent replies, pushes stay in their queue, which is bounded.
 const PUSH_BUFFER_BYTES_MAX: usize = 1 << 20;
+/// The output buffer takes the messages of subscriptions until it has this size.
+const MESSAGE_BUFFER_BYTES: usize = 64 << 10;
 
 pub struct RespConnection {
     server: Rc<RespServer>,
@@ -223,7 +225,7 @@ impl RespConnection {
         }
         socket.is_closing |= socket.record.is_killed();
         match messages {
-            Ok(()) => subscriptions.buffer_messages(socket),
+            Ok(()) => subscriptions.buffer_messages(socket, MESSAGE_BUFFER_BYTES),
             Err(error) if is_sent => socket.close_with(error),
             Err(_) => socket.abort(),
         }

@@ -39,10 +39,6 @@ pub struct MultiState {
 }
 
 impl MultiState {
-    pub fn command_count(&self) -> usize {
-        self.calls.len()
-    }
-
     pub fn calls(&self) -> &[CommandCall] {
         &self.calls
     }
@@ -204,19 +200,15 @@ impl RespConnection {
             bytes += own_bytes;
             reply
         };
-        match outcome? {
-            ExecOutcome::WatchedKeyChanged => return Ok(RespReply::NullArray),
-            // Commands about the connection take effect once, and only after a commit.
-            ExecOutcome::Committed(results) => {
-                for result in results {
-                    replies.push(match result {
-                        ParsedCommand::Local(local, args) => {
-                            limit(self.run_local(local, &args).await)
-                        }
-                        result => result.reply(&mut std::iter::empty()),
-                    });
+        let ExecOutcome::Committed(results) = outcome? else { return Ok(RespReply::NullArray) };
+        // Commands about the connection take effect once, and only after a commit.
+        for result in results {
+            replies.push(match result {
+                ParsedCommand::Local(local, args) => {
+                    limit(self.run_local(local, &args).await.unwrap_or_else(|error| error))
                 }
-            }
+                result => result.reply(&mut std::iter::empty()),
+            });
         }
         Ok(RespReply::Array(replies))
     }

@@ -16,9 +16,6 @@ use crate::resp::reply::RespReply;
 /// The names of one command whose positions are read concurrently.
 const CONCURRENT_NAMES: usize = 64;
 
-/// The output buffer takes messages from the inbox until it has this size.
-const OUTPUT_BYTES: usize = 64 << 10;
-
 #[derive(Default)]
 pub struct Subscriptions {
     /// Indexed by `SubscriptionKind`.
@@ -44,10 +41,6 @@ impl Subscriptions {
             Some(inbox) => inbox.ready(can_send).await,
             None => std::future::pending().await,
         }
-    }
-
-    fn next_message(&self) -> Option<RespReply> {
-        self.inbox.as_ref()?.pop()
     }
 
     /// Redis counts shard channels separately from channels and patterns.
@@ -86,30 +79,11 @@ impl Subscriptions {
     pub async fn deliver_published(&mut self, socket: &mut ClientSocket, runner: &CommandRunner) {
         let all: Vec<_> = self.by_name.iter().flat_map(BTreeMap::values).collect();
         Subscription::catch_up(&runner.session, &all).await;
-        self.buffer_all_messages(socket);
+        self.buffer_messages(socket, usize::MAX);
     }
 
-    fn buffer_all_messages(&self, socket: &mut ClientSocket) {
-        while let Some(message) = self.next_message() {
-            socket.output.push(&message, socket.version);
-        }
-    }
-
-    /// As `change`, within `EXEC`, where a command has exactly one reply.
-    pub async fn change_in_exec(
-        &mut self,
-        socket: &mut ClientSocket,
-        runner: &CommandRunner,
-        command: LocalCommand,
-        names: &[Bytes],
-    ) -> RespReply {
-        match <[RespReply; 1]>::try_from(self.apply(socket, runner, command, names).await) {
-            Ok([only]) => only,
-            Err(several) => RespReply::Array(several),
-        }
-    }
-
-    async fn apply(
+    /// Like `change`, but returns the replies, and does not wait for published messages.
+    pub async fn apply(
         &mut self,
         socket: &mut ClientSocket,
         runner: &CommandRunner,
@@ -155,17 +129,14 @@ impl Subscriptions {
         socket: &ClientSocket,
         prepared: PreparedSubscription,
     ) -> Result<RespReply, RespReply> {
-        let Topic { kind, name } = prepared.topic().clone();
+        let Topic { kind, name } = prepared.topic.clone();
         let Subscriptions { by_name, inbox } = self;
         if !by_name[kind as usize].contains_key(&name) {
-            let inbox = inbox.get_or_insert_with(|| {
-                Rc::new(SubscriberInbox::new(
-                    socket.record.id,
-                    socket.server.shared.buffers.reserve(),
-                ))
-            });
-            by_name[kind as usize]
-                .insert(name.clone(), prepared.start(&socket.server.pubsub, inbox)?);
+            let buffers = &socket.server.shared.buffers;
+            let new_inbox = || Rc::new(SubscriberInbox::new(socket.record.id, buffers.reserve()));
+            let inbox = inbox.get_or_insert_with(new_inbox);
+            let subscription = prepared.start(&socket.server.pubsub, inbox)?;
+            by_name[kind as usize].insert(name.clone(), subscription);
         }
         Ok(self.confirmation(kind, "subscribe", Some(name)))
     }
@@ -188,17 +159,17 @@ impl Subscriptions {
             confirmations.push(self.confirmation(kind, "unsubscribe", Some(name)));
         }
         // No message of a subscription may follow its last confirmation.
-        self.buffer_all_messages(socket);
+        self.buffer_messages(socket, usize::MAX);
         if self.is_empty() {
             self.inbox = None;
         }
         confirmations
     }
 
-    /// Moves waiting messages to the output buffer.
-    pub fn buffer_messages(&self, socket: &mut ClientSocket) {
-        while socket.output.buffer.len() < OUTPUT_BYTES
-            && let Some(message) = self.next_message()
+    /// Moves waiting messages to the output buffer, until it has `bytes_max`.
+    pub fn buffer_messages(&self, socket: &mut ClientSocket, bytes_max: usize) {
+        while socket.output.buffer.len() < bytes_max
+            && let Some(message) = self.inbox.as_ref().and_then(|inbox| inbox.pop())
         {
             socket.output.push(&message, socket.version);
         }

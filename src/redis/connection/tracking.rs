@@ -8,6 +8,7 @@ use super::socket::ClientSocket;
 use crate::commands::{
     CommandCall, CommandFlag, is_keyword, number, quoted, syntax_error, wrong_arity,
 };
+use crate::execution::runner::CommandResult;
 use crate::pubsub::{KeyTracker, PushMessage, TrackingTarget};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
@@ -112,11 +113,7 @@ pub fn is_tracking_command(call: &CommandCall) -> bool {
 }
 
 /// Runs a subcommand of `CLIENT`.
-pub async fn run(
-    socket: &mut ClientSocket,
-    name: &str,
-    args: &[Bytes],
-) -> Result<RespReply, RespReply> {
+pub async fn run(socket: &mut ClientSocket, name: &str, args: &[Bytes]) -> CommandResult {
     let tracking = socket.tracking.as_deref_mut();
     match (name, args) {
         ("tracking", [switch, options @ ..]) => {
@@ -225,10 +222,8 @@ async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(
     if let Some(other) = options.redirect {
         let find = move |server: &Rc<RespServer>| server.registry.pushes_of(other);
         let queue = server.call_all(find).await.into_iter().flatten().next();
-        redirect = Some((
-            other,
-            queue.ok_or_else(|| error("The client ID you want redirect to does not exist"))?,
-        ));
+        let missing = || error("The client ID you want redirect to does not exist");
+        redirect = Some((other, queue.ok_or_else(missing)?));
     }
     let current = socket.tracking.as_deref();
     let mode = options.mode(current.map(|tracking| tracking.mode))?;
@@ -291,12 +286,9 @@ fn describe(tracking: Option<&ClientTracking>) -> RespReply {
         flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect()
     });
     let prefixes = tracking.iter().flat_map(|it| it.target.prefixes.clone());
-    RespReply::Map(vec![
-        (
-            RespReply::bulk("flags"),
-            RespReply::Set(flags.into_iter().map(RespReply::bulk).collect()),
-        ),
-        (RespReply::bulk("redirect"), RespReply::Integer(redirect_of(tracking))),
-        (RespReply::bulk("prefixes"), RespReply::bulks(prefixes)),
+    RespReply::fields([
+        ("flags", RespReply::Set(flags.into_iter().map(RespReply::bulk).collect())),
+        ("redirect", RespReply::Integer(redirect_of(tracking))),
+        ("prefixes", RespReply::bulks(prefixes)),
     ])
 }

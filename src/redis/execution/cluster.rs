@@ -159,7 +159,8 @@ impl ClusterAccess {
         if call.args.len() < ELEMENTS_MIN && !may_compile {
             return self.parse(call);
         }
-        let (user, args) = (self.shared.user.clone(), call.args.clone());
+        let user = self.shared.user.clone();
+        let args = call.args.clone();
         let parsed = Box::pin(offload(move || user.parse(spec, &args))).await;
         self.bind(call, parsed)
     }

@@ -13,11 +13,13 @@ use crate::script::load_library;
 /// Is called before an `FCALL` of `name` is parsed. While the key set of the functions is
 /// unavailable, a known function keeps running, unless this sidecar may have replaced it.
 pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), RespReply> {
-    let (cache, since) = (&cluster.user().scripts.functions, clock::now());
+    let cache = &cluster.user().scripts.functions;
+    let since = clock::now();
     if cache.is_current_for(name, since) {
         return Ok(());
     }
     let _reading = cache.reading.lock().await;
+    // Another connection may have read the functions while this one waited.
     if cache.is_current_for(name, since) {
         return Ok(());
     }

@@ -26,7 +26,7 @@ use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::cache::{CachedScriptOrigin, ScriptCache};
-use crate::commands::scripts::compile::{CompiledScript, compile_library, compile_on_this_thread};
+use crate::commands::scripts::compile::{CompiledScript, compile, compile_library};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::time::with_frozen_time;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
@@ -155,7 +155,7 @@ impl ScriptExecutor {
         }
         let source = source.ok_or(DeclineReason::UnknownScript)?;
         let compiled =
-            if is_library { compile_library(source, true) } else { compile_on_this_thread(source) };
+            if is_library { compile_library(source, true) } else { compile(source, true) };
         let script = compiled.ok().filter(|script| script.digest == digest);
         let script = Arc::new(script.ok_or(DeclineReason::Unsupported)?);
         self.scripts.insert(digest, script.clone(), CachedScriptOrigin::Eval);

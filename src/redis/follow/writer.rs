@@ -182,11 +182,11 @@ impl CheckpointWriter {
             next.stale_keys -= if_successful.len() as u64;
             if !journal.appended.is_empty() {
                 let appended = std::mem::take(&mut journal.appended);
-                batch.commands.push(self.on_journal("RPUSH", appended));
+                batch.commands.push(self.runner.cluster.parse(&journal_call("RPUSH", appended)));
             }
             if journal.trimmed > 0 {
                 let range = vec![journal.trimmed.to_string().into(), "-1".into()];
-                batch.commands.push(self.on_journal("LTRIM", range));
+                batch.commands.push(self.runner.cluster.parse(&journal_call("LTRIM", range)));
             }
             let put =
                 KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
@@ -442,10 +442,6 @@ impl CheckpointWriter {
             }
         }
         Ok(())
-    }
-
-    fn on_journal(&self, name: &'static str, args: Vec<Bytes>) -> ParsedCommand {
-        self.runner.cluster.parse(&journal_call(name, args))
     }
 }
 

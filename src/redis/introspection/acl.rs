@@ -30,7 +30,7 @@ pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> 
         ("list", []) => {
             Ok(RespReply::bulks(users.iter().map(|user| describe(server, user).into())))
         }
-        ("help", []) => Ok(RespReply::Array(HELP.map(RespReply::Simple).into())),
+        ("help", []) => Ok(RespReply::help(&HELP)),
         (name @ ("setuser" | "deluser" | "load" | "save"), _) => Err(RespReply::error(format!(
             "ERR ACL {} is not supported: edit the file of --resp-users, and [access] in \
              cluster.toml; both are reloaded automatically",

@@ -21,18 +21,14 @@ pub fn run(args: &[Bytes]) -> Result<RespReply, RespReply> {
     Ok(match (name.as_str(), args) {
         ("count", []) => RespReply::Integer(COMMANDS.len() as i64),
         ("docs", _) => RespReply::Map(Vec::new()),
-        ("list", filter) => {
-            RespReply::Array(list(filter)?.map(|it| RespReply::bulk(it.name)).collect())
-        }
-        ("info", []) => RespReply::Array(COMMANDS.iter().map(describe).collect()),
+        ("list", filter) => RespReply::array(list(filter)?.map(|it| RespReply::bulk(it.name))),
+        ("info", []) => RespReply::array(COMMANDS.iter().map(describe)),
         ("info", names) if names.len() > NAMES_MAX => {
             return Err(RespReply::error(format!(
                 "ERR COMMAND INFO takes up to {NAMES_MAX} names"
             )));
         }
-        ("info", names) => {
-            RespReply::Array(names.iter().map(|name| describe_named(name)).collect())
-        }
+        ("info", names) => RespReply::array(names.iter().map(|name| describe_named(name))),
         ("getkeys" | "getkeysandflags", [_, ..]) => keys_of(args, name != "getkeys")?,
         _ if SUBCOMMANDS.contains(&name.as_str()) => {
             return Err(wrong_arity(&format!("command|{name}")));
@@ -72,7 +68,7 @@ fn keys_of(args: &[Bytes], with_flags: bool) -> Result<RespReply, RespReply> {
     let keys = command.keys_of(args).cloned().map(RespReply::Bulk);
     let flagged =
         |key| if with_flags { RespReply::Array(vec![key, key_flags(command)]) } else { key };
-    Ok(RespReply::Array(keys.map(flagged).collect()))
+    Ok(RespReply::array(keys.map(flagged)))
 }
 
 /// A name such as `client|list` selects a subcommand.
@@ -81,7 +77,7 @@ fn describe_named(name: &[u8]) -> RespReply {
     let described = parts.next().and_then(find).and_then(|command| match parts.next() {
         None => Some(describe(command)),
         Some(wanted) => {
-            let found = command.subcommands().iter().find(|(name, _)| is_keyword(wanted, name));
+            let found = command.subcommands.iter().find(|(name, _)| is_keyword(wanted, name));
             found.map(|subcommand| describe_subcommand(command, subcommand))
         }
     });
@@ -89,7 +85,7 @@ fn describe_named(name: &[u8]) -> RespReply {
 }
 
 fn describe(command: &CommandSpec) -> RespReply {
-    let subcommands = command.subcommands().iter().map(|it| describe_subcommand(command, it));
+    let subcommands = command.subcommands.iter().map(|it| describe_subcommand(command, it));
     entry(command, command.name.to_owned(), command.arity, subcommands.collect())
 }
 
@@ -137,14 +133,12 @@ fn categories(command: &CommandSpec) -> impl Iterator<Item = &'static str> {
 
 /// Movable keys have the type `unknown`, for which a client must use `COMMAND GETKEYS`.
 fn key_specifications(command: &CommandSpec) -> Vec<RespReply> {
-    let map = |pairs: Vec<(&str, RespReply)>| {
-        RespReply::Map(
-            pairs.into_iter().map(|(name, value)| (RespReply::bulk(name), value)).collect(),
-        )
+    let search = |kind: &str, spec: Vec<(&'static str, RespReply)>| {
+        RespReply::fields([("type", RespReply::bulk(kind)), ("spec", RespReply::fields(spec))])
     };
-    let search = |kind, spec| map(vec![("type", RespReply::bulk(kind)), ("spec", map(spec))]);
     let specification = |begin, find| {
-        map(vec![("flags", key_flags(command)), ("begin_search", begin), ("find_keys", find)])
+        let flags = key_flags(command);
+        RespReply::fields([("flags", flags), ("begin_search", begin), ("find_keys", find)])
     };
     let KeySpec { first, last, stride } = command.keys;
     let last = if last < 0 { last } else { last - first };

@@ -78,7 +78,7 @@ pub struct SharedPubSub {
 
 /// A subscription that the cluster has permitted, and that has not started.
 pub struct PreparedSubscription {
-    topic: Topic,
+    pub topic: Topic,
     /// The feeds, with the position of each key set at which the subscription starts.
     starts: Vec<(FeedScope, Vec<(KeySet, Position)>)>,
 }
@@ -124,11 +124,6 @@ impl PreparedSubscription {
             }
         }
         Ok(PreparedSubscription { topic, starts })
-    }
-
-    #[must_use]
-    pub fn topic(&self) -> &Topic {
-        &self.topic
     }
 
     /// Starts the delivery. No feed is ahead of its key set's commit point, so every message that

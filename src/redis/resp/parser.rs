@@ -43,7 +43,7 @@ const UNAUTHENTICATED_ARG_BYTES_MAX: usize = 16 << 10;
 pub struct ProtocolError(pub String);
 
 /// Size limits for requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct RequestLimits {
     /// The maximum size of an argument.
     pub arg_bytes_max: usize,
@@ -52,7 +52,7 @@ pub struct RequestLimits {
 }
 
 /// The parser state of one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RequestParser {
     limits: RequestLimits,
     /// The client has not authenticated yet.
@@ -73,18 +73,7 @@ pub struct RequestParser {
 impl RequestParser {
     #[must_use]
     pub fn new(limits: RequestLimits, needs_auth: bool) -> RequestParser {
-        let (received, args) = (BytesMut::new(), Vec::new());
-        let (at, args_missing, skip_bytes) = (0, 0, 0);
-        RequestParser {
-            limits,
-            needs_auth,
-            received,
-            at,
-            args,
-            args_missing,
-            skip_bytes,
-            is_too_long: false,
-        }
+        RequestParser { limits, needs_auth, ..RequestParser::default() }
     }
 
     /// The next command, or `None` if more input is needed.
@@ -99,14 +88,11 @@ impl RequestParser {
                     let Some((count, end)) = self.number(0, "invalid multibulk length")? else {
                         return Ok(None);
                     };
-                    let limit = if self.needs_auth { UNAUTHENTICATED_ARGS_MAX } else { ARGS_MAX };
-                    if count > limit as i64 {
-                        let is_auth_limit = self.needs_auth && count <= ARGS_MAX as i64;
-                        return Err(protocol_error(if is_auth_limit {
-                            "unauthenticated multibulk length"
-                        } else {
-                            "invalid multibulk length"
-                        }));
+                    if count > ARGS_MAX as i64 {
+                        return Err(protocol_error("invalid multibulk length"));
+                    }
+                    if self.needs_auth && count > UNAUTHENTICATED_ARGS_MAX as i64 {
+                        return Err(protocol_error("unauthenticated multibulk length"));
                     }
                     self.args_missing = usize::try_from(count).unwrap_or(0);
                     if self.args_missing == 0 {
@@ -268,9 +254,7 @@ pub fn split_inline(line: &[u8]) -> Option<Vec<Bytes>> {
                 }
             }
         }
-        if let Some((0, tail)) = rest.split_first().map(|(byte, tail)| (*byte, tail)) {
-            rest = tail;
-        }
+        rest = rest.strip_prefix(&[0]).unwrap_or(rest);
         args.push(arg.into());
     }
 }

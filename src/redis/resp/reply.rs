@@ -48,7 +48,25 @@ pub enum RespReply {
 impl RespReply {
     #[must_use]
     pub fn bulks(values: impl IntoIterator<Item = Bytes>) -> RespReply {
-        RespReply::Array(values.into_iter().map(RespReply::Bulk).collect())
+        RespReply::array(values.into_iter().map(RespReply::Bulk))
+    }
+
+    #[must_use]
+    pub fn array(elements: impl IntoIterator<Item = RespReply>) -> RespReply {
+        RespReply::Array(Vec::from_iter(elements))
+    }
+
+    /// A map whose keys are names.
+    #[must_use]
+    pub fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, RespReply)>) -> RespReply {
+        let field = |(name, value): (&str, RespReply)| (RespReply::bulk(name), value);
+        RespReply::Map(fields.into_iter().map(field).collect())
+    }
+
+    /// The reply to a `HELP` subcommand.
+    #[must_use]
+    pub fn help(lines: &[&'static str]) -> RespReply {
+        RespReply::array(lines.iter().copied().map(RespReply::Simple))
     }
 
     pub const OK: RespReply = RespReply::Simple("OK");
@@ -110,16 +128,13 @@ impl RespReply {
             (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => {
                 out.extend_from_slice(b"_\r\n")
             }
-            (RespReply::Push(replies), RespVersion::Resp3) => {
-                header(out, b'>', replies.len() as i64);
-                replies.iter().for_each(|it| it.write(version, out));
-            }
-            (RespReply::Set(replies), RespVersion::Resp3) => {
-                header(out, b'~', replies.len() as i64);
-                replies.iter().for_each(|it| it.write(version, out));
-            }
             (RespReply::Array(replies) | RespReply::Push(replies) | RespReply::Set(replies), _) => {
-                header(out, b'*', replies.len() as i64);
+                let kind = match (self, version) {
+                    (RespReply::Push(_), RespVersion::Resp3) => b'>',
+                    (RespReply::Set(_), RespVersion::Resp3) => b'~',
+                    _ => b'*',
+                };
+                header(out, kind, replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
             (RespReply::Pairs(pairs), RespVersion::Resp3)

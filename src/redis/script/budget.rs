@@ -83,8 +83,8 @@ pub struct ScriptBudget {
     stop: RefCell<Option<Abort>>,
 }
 
-impl ScriptBudget {
-    pub fn new() -> ScriptBudget {
+impl Default for ScriptBudget {
+    fn default() -> ScriptBudget {
         ScriptBudget {
             limits: Cell::new(ScriptLimits::current()),
             deadline: Cell::new(Duration::MAX),
@@ -96,7 +96,9 @@ impl ScriptBudget {
             stop: RefCell::default(),
         }
     }
+}
 
+impl ScriptBudget {
     pub fn start(&self, limits: ScriptLimits, kill_flag: KillFlag) {
         self.limits.set(limits);
         self.deadline.set(clock::thread_time() + limits.time_max);

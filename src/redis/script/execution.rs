@@ -8,7 +8,7 @@ use crate::commands::databases::{
 };
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::ScriptInvocation;
-use crate::commands::time::wall_micros;
+use crate::commands::time::{time_reply, wall_micros};
 use crate::commands::transactional::{Abort, Evaluation, SidecarQuery};
 use crate::commands::{CommandFlag, find, unsupported};
 use crate::resp::reply::{RespReply, RespVersion};
@@ -91,10 +91,7 @@ impl ScriptState {
             ));
         }
         if command.has(CommandFlag::ReadsClock) {
-            let now = self.unix_microseconds;
-            let parts =
-                [now / 1_000_000, now % 1_000_000].map(|it| RespReply::bulk(it.to_string()));
-            return Ok(ParsedCommand::Reply(RespReply::Array(parts.into())));
+            return Ok(ParsedCommand::Reply(time_reply(self.unix_microseconds)));
         }
         match command.parse(args)? {
             local @ ParsedCommand::Local(

@@ -16,6 +16,7 @@ use super::failure::position;
 pub const RESULTS_MAX: usize = 7_990;
 
 /// The state that the native functions of one interpreter share.
+#[derive(Default)]
 pub struct LuaHostState {
     pub budget: ScriptBudget,
     pub cjson: Cell<CjsonSettings>,
@@ -25,15 +26,6 @@ pub struct LuaHostState {
 }
 
 impl LuaHostState {
-    pub fn new() -> LuaHostState {
-        LuaHostState {
-            budget: ScriptBudget::new(),
-            cjson: Cell::default(),
-            has_been_large: Cell::default(),
-            execution: RefCell::default(),
-        }
-    }
-
     /// Lends an execution to the native functions while `work` runs Lua code.
     pub fn during<T>(&self, execution: ScriptState, work: impl FnOnce() -> T) -> (T, ScriptState) {
         self.execution.replace(Some(execution));
@@ -64,14 +56,10 @@ impl LuaHostState {
 pub struct LuaLibraryBuilder<'a> {
     pub lua: &'a Lua,
     pub table: Table,
-    host: &'a Rc<LuaHostState>,
+    pub host: &'a Rc<LuaHostState>,
 }
 
-impl<'a> LuaLibraryBuilder<'a> {
-    pub fn new(lua: &'a Lua, host: &'a Rc<LuaHostState>, table: Table) -> LuaLibraryBuilder<'a> {
-        LuaLibraryBuilder { lua, table, host }
-    }
-
+impl LuaLibraryBuilder<'_> {
     pub fn define<R: IntoLuaMulti>(
         &self,
         name: &str,

@@ -21,6 +21,8 @@ pub enum LuaPatternError {
     Stopped,
 }
 
+type MatchResult<T> = Result<T, LuaPatternError>;
+
 /// A capture, with offsets into the subject.
 #[derive(Clone, Debug)]
 pub enum LuaPatternCapture {
@@ -87,11 +89,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// The first match that starts at `from` or, unless it is anchored, later.
-    pub fn find(
-        &mut self,
-        from: usize,
-        anchored: bool,
-    ) -> Result<Option<Range<usize>>, LuaPatternError> {
+    pub fn find(&mut self, from: usize, anchored: bool) -> MatchResult<Option<Range<usize>>> {
         for start in (from..=self.subject.len()).take(if anchored { 1 } else { usize::MAX }) {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(start..end));
@@ -100,7 +98,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(None)
     }
 
-    fn match_at(&mut self, start: usize) -> Result<Option<usize>, LuaPatternError> {
+    fn match_at(&mut self, start: usize) -> MatchResult<Option<usize>> {
         self.captures.clear();
         self.choices.clear();
         let mut place = MatchPosition { at: start, item: 0 };
@@ -119,7 +117,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(Some(place.at))
     }
 
-    fn charge(&mut self, work: usize) -> Result<(), LuaPatternError> {
+    fn charge(&mut self, work: usize) -> MatchResult<()> {
         self.work += work;
         if self.work >= WORK_PER_CHECK {
             self.work = 0;
@@ -132,7 +130,7 @@ impl<'a> LuaPatternMatcher<'a> {
     fn advance(
         &mut self,
         MatchPosition { at, item }: MatchPosition,
-    ) -> Result<Option<MatchPosition>, LuaPatternError> {
+    ) -> MatchResult<Option<MatchPosition>> {
         let then = |at, width| MatchPosition { at, item: item + width };
         Ok(match self.pattern[item..] {
             [b'(', b')', ..] => {
@@ -162,11 +160,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Matches a character class with its quantifier.
-    fn quantified(
-        &mut self,
-        at: usize,
-        item: usize,
-    ) -> Result<Option<MatchPosition>, LuaPatternError> {
+    fn quantified(&mut self, at: usize, item: usize) -> MatchResult<Option<MatchPosition>> {
         let class = item..self.class_end(item)?;
         let after = class.end + 1;
         let (count_min, count_max) = match self.pattern.get(class.end) {
@@ -195,7 +189,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// The next place to try, if any choice is left.
-    fn backtrack(&mut self) -> Result<Option<MatchPosition>, LuaPatternError> {
+    fn backtrack(&mut self) -> MatchResult<Option<MatchPosition>> {
         while let Some(choice) = self.choices.pop() {
             match choice {
                 BacktrackStep::Shorter { mut last, shortest } => {
@@ -221,7 +215,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(None)
     }
 
-    fn open(&mut self, capture: LuaPatternCapture) -> Result<(), LuaPatternError> {
+    fn open(&mut self, capture: LuaPatternCapture) -> MatchResult<()> {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(LuaPatternError::Invalid("too many captures"));
         }
@@ -230,7 +224,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(())
     }
 
-    fn close(&mut self, at: usize) -> Result<(), LuaPatternError> {
+    fn close(&mut self, at: usize) -> MatchResult<()> {
         for (index, capture) in self.captures.iter_mut().enumerate().rev() {
             if let LuaPatternCapture::Open(start) = *capture {
                 *capture = LuaPatternCapture::Closed(start..at);
@@ -242,12 +236,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// The end of the balanced text (`%b`) that starts at `at`.
-    fn balanced(
-        &mut self,
-        at: usize,
-        open: u8,
-        close: u8,
-    ) -> Result<Option<usize>, LuaPatternError> {
+    fn balanced(&mut self, at: usize, open: u8, close: u8) -> MatchResult<Option<usize>> {
         if self.subject.get(at) != Some(&open) {
             return Ok(None);
         }
@@ -267,7 +256,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// The end of a backreference (`%1`) that starts at `at`.
-    fn repeated(&mut self, at: usize, digit: u8) -> Result<Option<usize>, LuaPatternError> {
+    fn repeated(&mut self, at: usize, digit: u8) -> MatchResult<Option<usize>> {
         let range = match digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)))
         {
             Some(LuaPatternCapture::Closed(range)) => range.clone(),
@@ -282,7 +271,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// The offset after the character class that starts at `item`.
-    fn class_end(&mut self, item: usize) -> Result<usize, LuaPatternError> {
+    fn class_end(&mut self, item: usize) -> MatchResult<usize> {
         let mut end = match self.pattern[item..] {
             [b'%'] => return Err(LuaPatternError::Invalid("malformed pattern (ends with '%')")),
             [b'%', ..] => return Ok(item + 2),
@@ -305,7 +294,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Whether the subject has a character of the class at this offset.
-    fn is_at(&mut self, at: usize, class: &Range<usize>) -> Result<bool, LuaPatternError> {
+    fn is_at(&mut self, at: usize, class: &Range<usize>) -> MatchResult<bool> {
         self.charge(class.len())?;
         Ok(self.subject.get(at).is_some_and(|it| in_class(*it, &self.pattern[class.clone()])))
     }

@@ -122,8 +122,8 @@ impl LuaSandbox {
     fn new() -> mlua::Result<LuaSandbox> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let host = Rc::new(LuaHostState::new());
-        let library = |table| LuaLibraryBuilder::new(&lua, &host, table);
+        let host = Rc::new(LuaHostState::default());
+        let library = |table| LuaLibraryBuilder { lua: &lua, host: &host, table };
         let globals = lua.globals();
         // Functions that only the prelude may call.
         let private = library(lua.create_table()?);

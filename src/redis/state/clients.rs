@@ -57,6 +57,7 @@ impl ClientActivity {
     }
 }
 
+#[derive(Default)]
 pub struct ClientRecord {
     pub id: u64,
     pub addresses: ClientSocketAddresses,
@@ -149,17 +150,8 @@ impl ClientRegistry {
             id,
             addresses,
             connected_at: now,
-            labels: RefCell::default(),
-            activity: Cell::default(),
             last_command: Cell::new(("NULL", now)),
-            commands: Cell::new(0),
-            received_bytes: Cell::new(0),
-            sent_bytes: Cell::new(0),
-            pushes: Arc::default(),
-            stats: RefCell::default(),
-            is_killed: Cell::new(false),
-            reader: AtomicWaker::new(),
-            writer: AtomicWaker::new(),
+            ..ClientRecord::default()
         });
         self.open.borrow_mut().insert(record.id, record.clone());
         record

@@ -1,9 +1,9 @@
 //! The key counts and the data size that `INFO` reports.
 //!
 //! Libraries send `INFO` when they connect, so it must be fast on any cluster and must not fail
-//! during an outage. At format 1, where a count is a scan, keys are therefore counted only up to a
-//! limit, beyond which the metaserver's estimate is used. Results are cached, and a measurement
-//! that takes long finishes in the background.
+//! during an outage. For a user who may read only part of a database, a count is a scan. It
+//! therefore stops at a limit, beyond which the metaserver's estimate is used. Results are cached,
+//! and a measurement that takes long finishes in the background.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -112,9 +112,7 @@ impl Slowlog {
         let mut log = self.log.lock();
         match args {
             [arg] if is_keyword(arg, "len") => Ok(RespReply::Integer(log.entries.len() as i64)),
-            [arg] if is_keyword(arg, "help") => {
-                Ok(RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()))
-            }
+            [arg] if is_keyword(arg, "help") => Ok(RespReply::help(HELP)),
             [arg] if is_keyword(arg, "reset") => {
                 log.entries.clear();
                 Ok(RespReply::OK)
@@ -127,9 +125,7 @@ impl Slowlog {
                         return Err(RespReply::error(message));
                     }
                 };
-                Ok(RespReply::Array(
-                    log.entries.iter().take(count).map(SlowlogEntry::reply).collect(),
-                ))
+                Ok(RespReply::array(log.entries.iter().take(count).map(SlowlogEntry::reply)))
             }
             _ => Err(unknown_subcommand("slowlog", &args[0], &["get", "len", "reset", "help"])),
         }
@@ -185,7 +181,7 @@ impl SlowlogEntry {
         let client = words.split_off(words.len() - 2);
         let numbers = [self.id, self.unix_seconds, (self.latency.0 / 1_000) as i64];
         let fields = numbers.into_iter().map(RespReply::Integer);
-        RespReply::Array(fields.chain([RespReply::Array(words)]).chain(client).collect())
+        RespReply::array(fields.chain([RespReply::Array(words)]).chain(client))
     }
 }
 

@@ -52,7 +52,7 @@ impl SessionMachine {
         let was_current = call.phase == CallPhase::Sent { attempt };
         let set = call.key_set(self.routes.spread()).expect("a sent call has a key set");
         // A primary-only write may be lost and its op reused, so its position is not a valid base.
-        // Older servers do not report the level if the call requested it.
+        // The released `Answer` of a custom transport may lack the level, so the call counts too.
         let is_primary_only = matches!(answer, Reply::Written { ack_level, .. }
             if call.is_primary_only() || ack_level == AckLevel::Primary);
         if let Some(position) = answer.position().filter(|_| !is_primary_only) {
@@ -151,7 +151,7 @@ impl SessionMachine {
             return self.fall_back_to_primary(now, id, host);
         }
         if call.is_primary_only() && refusal == Refusal::Unsupported {
-            // Older servers acknowledge a write only once all replicas have it.
+            // A custom transport can reach a server that knows only the stronger level.
             call.request.ack_level = AckLevel::Every;
             return self.dispatch(now, id, host);
         }

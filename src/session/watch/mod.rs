@@ -411,7 +411,7 @@ impl Watcher {
         let ReceivedWatchPage { mut changes, continued, end, served_at, served_within } = page;
         // A transaction changes a key only once. It may continue with keys outside such a scope.
         let may_continue = matches!(self.scope, WatchScope::Prefix(_));
-        // Older servers include no-op entries.
+        // A custom transport can reach a server before 0.2.0, which includes no-op entries.
         changes.retain(|it| {
             !ReplicationLogEntry::is_no_op_key(&it.key)
                 && self.scope.contains(&it.key)

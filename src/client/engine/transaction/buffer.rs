@@ -60,11 +60,10 @@ pub(super) enum ReadSource {
 
 impl KeyRead {
     pub(super) fn new(item: Option<Item>, source: ReadSource) -> KeyRead {
-        let (kind, pages) = (ValueKind::String, Arc::default());
         KeyRead {
             item,
-            kind,
-            pages,
+            kind: ValueKind::String,
+            pages: Arc::default(),
             page_bytes: 0,
             omitted_bytes: None,
             expiry: None,
@@ -139,7 +138,7 @@ pub(super) struct BufferedKey {
     pub(super) events: BufferedEvents,
     /// The operations that have run, including those that only read.
     pub(super) hint: PageHint,
-    /// The key's steps up to its latest move are in `Transaction::moves`.
+    /// The key's steps up to its latest move are in `BufferedTransaction::moves`.
     has_moved: bool,
     /// The stored key whose pages the latest collection that was moved in has.
     moved_from: Option<Box<(Key, KeyRead)>>,
@@ -441,7 +440,8 @@ impl BufferedKey {
 
     /// `changing_steps`, and the events of all writes unless the steps imply them.
     fn steps(&self, is_batch: bool) -> Vec<StepAction> {
-        let (mut steps, events) = (self.changing_steps(is_batch), self.events.as_slice());
+        let mut steps = self.changing_steps(is_batch);
+        let events = self.events.as_slice();
         let all = || self.ended.iter().map(|it| &it.1).chain(&steps);
         let implied = all().flat_map(|step| match step {
             StepAction::Update { update, .. } => update.action.events(),

@@ -100,8 +100,8 @@ impl BufferedTransaction {
 
     /// Fails if `collection_limits` are at their maximum.
     pub(super) fn raise_collection_limits(&mut self) -> Result<()> {
-        let (bytes, bytes_max) =
-            (self.memory.result_bytes, self.session.engine().command_bytes_max());
+        let bytes = self.memory.result_bytes;
+        let bytes_max = self.session.engine().command_bytes_max();
         self.memory.result_bytes = bytes.saturating_mul(RESULT_GROWTH).min(bytes_max);
         if bytes < bytes_max { Ok(()) } else { Err(self.out_of_memory()) }
     }

@@ -183,7 +183,8 @@ impl BufferedTransaction {
     pub fn put_blind(&mut self, key: impl Into<Key>, value: impl Into<Value>, ttl: Ttl) {
         let update = Update { only: Only::Always, action: Action::Put(ttl) };
         let bytes_max = self.session.engine().value_bytes_max();
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.written_bytes += ITEM_OVERHEAD_BYTES + key.len() + value.len();
         self.keys.entry(key).or_default().update(&update, &value, bytes_max);
     }
@@ -195,7 +196,10 @@ impl BufferedTransaction {
 
     /// See `Transaction::discard_writes`.
     pub fn discard_writes(&mut self) {
-        (self.messages, self.moves, self.written_bytes, self.is_oversized) = Default::default();
+        self.messages = Vec::new();
+        self.moves = Vec::new();
+        self.written_bytes = 0;
+        self.is_oversized = false;
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -300,6 +304,7 @@ impl BufferedTransaction {
     }
 
     async fn read(&mut self, key: &Key) -> Result<&mut BufferedKey> {
+        // Only a batch can reserve the key, and `read_one` sends a plain read.
         if self.reservation.is_some() {
             self.prefetch(std::slice::from_ref(key)).await?;
         } else if !self.adopt(key) {
@@ -342,6 +347,7 @@ impl BufferedTransaction {
     }
 
     async fn send_commit(&self, attempt: Attempt, is_large: &mut bool) -> Result<CommitOutcome> {
+        // An unchecked guess is not a read, so no condition could validate it.
         if self.stale.is_some() || !self.guesses.is_empty() {
             return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
         }
@@ -380,6 +386,7 @@ impl BufferedTransaction {
             None => {}
         }
         let mut outcome = self.execute(&batch, is_large).await;
+        // A full server still lets consumers drain a queue (rule 16).
         if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
             && let Some(draining) = self.as_draining(&batch)
         {
@@ -514,6 +521,8 @@ impl BufferedTransaction {
         let mut conditions = self.guards.clone();
         for (key, buffered) in &self.keys {
             let Some(own) = buffered.condition(is_continuous) else { continue };
+            // A key has one condition, so a guard and a read must agree, or the key has changed
+            // between them. The stricter one stays.
             match (conditions.entry(key.clone()).or_insert_with(|| own.clone()), &own) {
                 (Only::AbsentSince(_), Only::Absent | Only::AbsentSince(_)) => {}
                 (guard @ Only::Absent, Only::AbsentSince(_)) | (guard @ Only::Always, _) => {

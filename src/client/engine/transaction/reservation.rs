@@ -28,7 +28,8 @@ pub(super) struct KeyReservation {
 
 impl KeyReservation {
     pub(super) async fn new(session: &Session, is_first_attempt: bool) -> Result<KeyReservation> {
-        let (partitioner, claims) = (session.engine().spread().await?, Claims::new(session));
+        let partitioner = session.engine().spread().await?;
+        let claims = Claims::new(session);
         // The transactions of one client are as old as their order, so that they wound no other.
         let newest = &session.mailbox().newest_reservation_us;
         newest.fetch_max(1_000 * clock::wall_ahead_ms() + clock::now().0 / 1_000, Relaxed);
@@ -74,6 +75,7 @@ impl KeyReservation {
                 .into_values()
                 .map(|key| Condition { key: key.clone(), requires: requires.clone() }),
         );
+        // `on_committed` finds the marks at the front.
         commit.conditions.splice(..0, marks);
     }
 
@@ -111,6 +113,7 @@ pub(super) async fn read(
         let requires = Requirement::Reserved(own.reservation, ReservationUse::Extend);
         batch.conditions.insert(0, Condition { key, requires });
         match send(batch.clone()).await {
+            // Reserving a key needs write permission (rule 62), but the read alone may pass.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 own.is_denied.store(true, Relaxed);
                 batch.conditions.remove(0);

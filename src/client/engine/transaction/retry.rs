@@ -108,6 +108,8 @@ impl TransactionAttempts {
             key
         };
         let read = Vec::from_iter(read.into_iter().map(expect));
+        // Other commits may pass the reservation of a first attempt (rule 62), so the first retry
+        // replaces it. Later retries keep theirs.
         if self.reservation.as_ref().is_none_or(KeyReservation::is_first_attempt)
             && !read.is_empty()
         {
@@ -125,6 +127,7 @@ impl TransactionAttempts {
             transaction.read_in_advance(&read).await?;
             return Ok(transaction);
         }
+        // The client may not reserve its keys, or has read none.
         let reader = KeyReader::plain(&self.session);
         let tally = ReadTally::new(transaction.read_ahead_bytes_max);
         if is_read_only {
@@ -154,7 +157,8 @@ impl TransactionAttempts {
         let is_read_only = transaction.keys.values().all(|it| !it.is_written());
         if attempt == Attempt::First && is_read_only {
             // The validation arrives before the next transaction can write.
-            (self.reservation, transaction.reservation) = (None, None);
+            self.reservation = None;
+            transaction.reservation = None;
         }
         let key = match transaction.try_commit(attempt, &mut self.is_large).await? {
             CommitOutcome::Done { position } => return Ok(Commit::Done { position }),

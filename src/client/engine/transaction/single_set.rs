@@ -16,8 +16,8 @@ use crate::api::error::{Error, ErrorKind};
 use crate::compat::Unknown;
 use crate::engine::{Engine, EngineError, ExceededLimit, Result};
 
-/// Merges the condition and the step of each key. The batch must come from a `Transaction`, which
-/// has at most one of each for a key.
+/// Merges the condition and the step of each key. The batch must come from a
+/// `BufferedTransaction`, which has at most one of each for a key.
 pub(super) fn updates_of(batch: &Batch) -> Vec<KeyUpdate> {
     let mut updates = BTreeMap::new();
     for condition in &batch.conditions {
@@ -32,7 +32,8 @@ pub(super) fn updates_of(batch: &Batch) -> Vec<KeyUpdate> {
         };
         let unconditional = || KeyUpdate::check(step.key.clone(), Only::Always);
         let merged = updates.entry(&step.key).or_insert_with(unconditional);
-        (merged.update.action, merged.operand) = (update.action.clone(), operand.clone());
+        merged.update.action = update.action.clone();
+        merged.operand = operand.clone();
     }
     updates.into_values().collect()
 }

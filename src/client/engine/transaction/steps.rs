@@ -63,7 +63,7 @@ impl BufferedTransaction {
     }
 
     /// Starts another transaction that shares this commit. A watch gets its changes separately
-    /// (rule 24). This needs format 2.
+    /// (rule 24).
     pub fn start_merged(&mut self) {
         for buffered in self.keys.values_mut() {
             buffered.end_transaction(self.merged);
@@ -348,12 +348,15 @@ async fn read_pages(
     hint: &PageHint,
     tally: &AtomicUsize,
 ) -> Result<Option<Vec<(PageNumber, Value)>>> {
-    let (session, reservation) = (&transaction.session, transaction.reservation.as_ref());
-    let (mut pages, mut count) = (Vec::with_capacity(numbers.len()), numbers.len());
+    let session = &transaction.session;
+    let reservation = transaction.reservation.as_ref();
+    let mut pages = Vec::with_capacity(numbers.len());
+    let mut count = numbers.len();
     let has_hint = !hint.is_empty();
     while !numbers.is_empty() {
         count = count.min(numbers.len());
         let (next, rest) = numbers.split_at(count);
+        // The pages fit the header that the transaction has read only while its revision holds.
         let mut batch = Batch {
             conditions: vec![Condition::new(key.clone(), Only::Revision(revision))],
             steps: vec![Step { key: key.clone(), action: StepAction::Pages(next.to_vec()) }],

@@ -17,7 +17,7 @@ use super::parsed::{AtomicCommand, ParsedCommand};
 use super::procedure::{ProcedureResult, StepExecutor};
 use super::sorted_sets::SortedSetFormat;
 use super::table::{ONE, TWO, read, write};
-use super::{CommandSpec, ParseResult, is_keyword, syntax_error};
+use super::{CommandSpec, ParseResult, choice, is_keyword, syntax_error};
 use crate::resp::number::float;
 use crate::resp::reply::RespReply;
 
@@ -111,9 +111,7 @@ fn point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, RespReply> {
 
 fn unit_meters(arg: &[u8]) -> Result<f64, RespReply> {
     let units = [("m", 1.0), ("km", 1_000.0), ("ft", 0.3048), ("mi", 1_609.34)];
-    let meters =
-        units.into_iter().find(|(name, _)| is_keyword(arg, name)).map(|(_, meters)| meters);
-    meters
+    choice(arg, &units)
         .ok_or_else(|| RespReply::error("ERR unsupported unit provided. please use M, KM, FT, MI"))
 }
 
@@ -162,9 +160,7 @@ impl GeoProcedure {
             }
         };
         let each = |reply: fn(GeoPoint) -> RespReply, missing: RespReply| {
-            RespReply::Array(
-                points.iter().map(|point| point.map_or(missing.clone(), reply)).collect(),
-            )
+            RespReply::array(points.iter().map(|point| point.map_or(missing.clone(), reply)))
         };
         Ok(match (output, &points[..]) {
             (GeoLookup::Positions, _) => each(position_reply, RespReply::NullArray),

@@ -216,26 +216,21 @@ impl GeoSearch {
     pub fn run(&self, keys: &mut dyn StepExecutor, key: &Bytes, is_empty: bool) -> ProcedureResult {
         let mut found = if is_empty { Vec::new() } else { self.find(keys, key)? };
         let is_limited = self.count.is_some() && !self.takes_any;
-        match self.order.or(is_limited.then_some(DistanceOrder::Ascending)) {
-            Some(DistanceOrder::Ascending) => {
-                found.sort_by(|a, b| a.distance.total_cmp(&b.distance))
-            }
-            Some(DistanceOrder::Descending) => {
-                found.sort_by(|a, b| b.distance.total_cmp(&a.distance))
-            }
-            None => {}
+        if let Some(order) = self.order.or(is_limited.then_some(DistanceOrder::Ascending)) {
+            found.sort_by(|one, other| match order {
+                DistanceOrder::Ascending => one.distance.total_cmp(&other.distance),
+                DistanceOrder::Descending => other.distance.total_cmp(&one.distance),
+            });
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
         let Some(destination) = &self.destination else {
-            return Ok(RespReply::Array(
-                found.into_iter().map(|member| self.reply(member)).collect(),
-            ));
+            return Ok(RespReply::array(found.into_iter().map(|member| self.reply(member))));
         };
         let stored = found.into_iter().map(|FoundMember { scored, distance, .. }| ScoredMember {
             score: if self.stores_distance { distance } else { scored.score },
             ..scored
         });
-        Ok(store_members(keys, destination, ValueKind::SortedSet, stored.collect())?)
+        store_members(keys, destination, ValueKind::SortedSet, stored.collect())
     }
 
     /// The members in the area, in the order of their scores.
@@ -305,6 +300,6 @@ impl GeoSearch {
             self.with_hash.then_some(RespReply::Integer(scored.score as i64)),
             self.with_position.then(|| position_reply(point)),
         ];
-        RespReply::Array(fields.into_iter().flatten().collect())
+        RespReply::array(fields.into_iter().flatten())
     }
 }

@@ -8,7 +8,7 @@ use tandem_client::Ttl;
 use self::sketch::{Sketch, SketchError};
 use super::CommandSpec;
 use super::parsed::{AtomicCommand, ParsedCommand};
-use super::procedure::{Interrupted, ProcedureResult, StepExecutor};
+use super::procedure::{ProcedureResult, StepExecutor};
 use super::table::{ALL, ONE, read, write};
 use crate::resp::reply::RespReply;
 
@@ -38,7 +38,7 @@ impl From<SketchProcedure> for ParsedCommand {
 /// The registers of a string that is a HyperLogLog. Equal HyperLogLogs can have different bytes.
 #[must_use]
 pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
-    Sketch::decode(value).ok().map(Sketch::into_registers)
+    Sketch::decode(value).ok().map(|sketch| sketch.registers)
 }
 
 impl SketchProcedure {
@@ -49,28 +49,23 @@ impl SketchProcedure {
                 let (mut is_changed, mut sketch) = (found.is_none(), found.unwrap_or_default());
                 elements.iter().for_each(|element| is_changed |= sketch.add(element));
                 if is_changed {
-                    write_sketch(keys, key, &sketch)?;
+                    keys.put(key, sketch.encode().into(), Ttl::Unchanged)?;
                 }
                 Ok(RespReply::Integer(is_changed.into()))
             }
-            SketchProcedure::Count(names) => {
-                Ok(RespReply::Integer(merge_into(Sketch::default(), keys, names)?.count()))
-            }
+            SketchProcedure::Count(names) => Ok(RespReply::Integer(union_of(keys, names)?.count())),
             SketchProcedure::Merge { key, sources } => {
                 let mut own = read_sketch(keys, key)?.unwrap_or_default();
-                own.merge(&merge_into(Sketch::default(), keys, sources)?);
-                write_sketch(keys, key, &own)?;
+                own.merge(&union_of(keys, sources)?);
+                keys.put(key, own.encode().into(), Ttl::Unchanged)?;
                 Ok(RespReply::OK)
             }
         }
     }
 }
 
-fn merge_into(
-    mut union: Sketch,
-    keys: &mut dyn StepExecutor,
-    names: &[Bytes],
-) -> ProcedureResult<Sketch> {
+fn union_of(keys: &mut dyn StepExecutor, names: &[Bytes]) -> ProcedureResult<Sketch> {
+    let mut union = Sketch::default();
     for name in names {
         read_sketch(keys, name)?.inspect(|sketch| union.merge(sketch));
     }
@@ -85,12 +80,4 @@ fn read_sketch(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult<Opti
             SketchError::Corrupt => "INVALIDOBJ Corrupted HLL object detected",
         })
     })?)
-}
-
-fn write_sketch(
-    keys: &mut dyn StepExecutor,
-    key: &Bytes,
-    sketch: &Sketch,
-) -> Result<(), Interrupted> {
-    keys.put(key, sketch.encode().into(), Ttl::Unchanged)
 }

@@ -38,7 +38,7 @@ pub enum SketchError {
 
 #[derive(Clone, Debug)]
 pub struct Sketch {
-    registers: Vec<u8>,
+    pub registers: Vec<u8>,
     /// A dense sketch never becomes sparse again.
     is_dense: bool,
     cached_count: u64,
@@ -70,10 +70,6 @@ impl Sketch {
         let encoding = [u8::from(runs.is_some()), 0, 0, 0];
         let body = runs.unwrap_or_else(|| pack(&self.registers));
         [MAGIC, &encoding, &self.cached_count.to_le_bytes(), &body].concat()
-    }
-
-    pub fn into_registers(self) -> Vec<u8> {
-        self.registers
     }
 
     /// Returns whether a register has changed.

@@ -12,15 +12,14 @@ use self::transfers::{blmove, blmpop, blocking_pop, brpoplpush, lmove, lmpop, rp
 use self::transfers::{plan_blmpop, plan_move, plan_pop};
 use super::CommandFlag::{MovesElements, RemovesElements};
 use super::collections::{CollectionFormat, collection};
-use super::table::{NO_KEYS, ONE, TWO, read, write};
+use super::elements::{count_from, out_of_range};
+use super::table::{BEFORE_TIMEOUT, NO_KEYS, ONE, TWO, read, write};
 use super::{
-    CommandSpec, KeySpec, ParseResult, counted_keys, is_keyword, number, syntax_error, wrong_arity,
+    CommandSpec, ParseResult, choice, counted_keys, is_keyword, number, syntax_error, wrong_arity,
 };
 use crate::commands::errors::not_an_integer;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
-
-const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
 pub const COMMANDS: &[CommandSpec] = &[
     write("blmove", 6, TWO, blmove).with(MovesElements).blocking(|args| plan_move(args, "lmove")),
@@ -102,20 +101,10 @@ fn list(args: &[Bytes], operation: ListOperation, format: ListFormat) -> ParseRe
     collection(args, Operation::List(operation), CollectionFormat::List(format))
 }
 
-/// Parses an integer of at least `min`. Any other argument gets the same error.
-fn at_least(min: i64, arg: &[u8], error: &str) -> Result<u64, RespReply> {
-    let number = integer(arg).filter(|it| *it >= min);
-    number.map(i64::unsigned_abs).ok_or_else(|| RespReply::error(error))
-}
-
 /// Parses a count whose sign selects the end from which to search.
 fn directed_count(arg: &[u8]) -> Result<(ListEnd, u64), RespReply> {
     match number(arg)? {
-        i64::MIN => Err(RespReply::error(format!(
-            "ERR value is out of range, value must between {} and {}",
-            -i64::MAX,
-            i64::MAX
-        ))),
+        i64::MIN => Err(out_of_range(-i64::MAX)),
         count => Ok((if count < 0 { Right } else { Left }, count.unsigned_abs())),
     }
 }
@@ -133,7 +122,7 @@ fn pop(args: &[Bytes], name: &str, end: ListEnd) -> ParseResult {
     match &args[2..] {
         [] => list(args, ListOperation::Pop { end, count: 1 }, ListFormat::One),
         [count] => {
-            let count = at_least(0, count, "ERR value is out of range, must be positive")?;
+            let count = count_from(0, count, "ERR value is out of range, must be positive")?;
             list(args, ListOperation::Pop { end, count }, ListFormat::All)
         }
         _ => Err(wrong_arity(name)),
@@ -156,11 +145,7 @@ fn lset(args: &[Bytes]) -> ParseResult {
 }
 
 fn linsert(args: &[Bytes]) -> ParseResult {
-    let side = match &args[2] {
-        side if is_keyword(side, "before") => Left,
-        side if is_keyword(side, "after") => Right,
-        _ => return Err(syntax_error()),
-    };
+    let side = choice(&args[2], &[("before", Left), ("after", Right)]).ok_or_else(syntax_error)?;
     let (pivot, element) = (args[3].clone(), args[4].clone());
     list(args, ListOperation::Insert { side, pivot, element }, ListFormat::Count)
 }
@@ -196,10 +181,10 @@ fn lpos(args: &[Bytes]) -> ParseResult {
                 })?;
             }
             [name, value] if is_keyword(name, "count") => {
-                count = Some(at_least(0, value, "ERR COUNT can't be negative")?);
+                count = Some(count_from(0, value, "ERR COUNT can't be negative")?);
             }
             [name, value] if is_keyword(name, "maxlen") => {
-                compared_max = at_least(0, value, "ERR MAXLEN can't be negative")?;
+                compared_max = count_from(0, value, "ERR MAXLEN can't be negative")?;
             }
             _ => return Err(syntax_error()),
         }

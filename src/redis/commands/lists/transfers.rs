@@ -6,13 +6,16 @@ use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
 use tandem_protocol::collections::list::{ListOperation, ListReply};
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
-use super::{ListFormat, at_least, list};
+use super::{ListFormat, list};
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, PushCommand, seconds};
+use crate::commands::elements::counted_pop;
 use crate::commands::errors::{unexpected_result, wrong_type};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
-use crate::commands::procedure::{Interrupted, StepExecutor};
-use crate::commands::{ParseResult, is_keyword, syntax_error};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
+use crate::commands::{ParseResult, choice, syntax_error};
 use crate::resp::reply::RespReply;
+
+const ENDS: &[(&str, ListEnd)] = &[("left", Left), ("right", Right)];
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ListProcedure {
@@ -36,7 +39,7 @@ pub struct FirstListPop {
 }
 
 impl ListProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         match self {
             ListProcedure::Move { source, destination, from, to } => {
                 match keys.stat(source)? {
@@ -47,21 +50,17 @@ impl ListProcedure {
                 if keys.stat(destination)?.is_some_and(|it| it.kind != ValueKind::List) {
                     return Ok(wrong_type());
                 }
-                let moved = match pop(keys, source, *from, 1)? {
-                    Ok(moved) => moved,
-                    Err(error) => return Ok(error),
-                };
+                let moved = pop(keys, source, *from, 1)?;
                 let push = Operation::List(ListOperation::push(*to, moved.clone()));
-                let reply = ListFormat::One.reply(ListReply::Elements(moved));
-                Ok(keys.collection(destination, &push)?.err().unwrap_or(reply))
+                keys.collection(destination, &push)??;
+                Ok(ListFormat::One.reply(ListReply::Elements(moved)))
             }
             ListProcedure::PopFirst(FirstListPop { sources, end, count }) => {
                 let format = if count.is_some() { ListFormat::All } else { ListFormat::One };
                 for source in sources {
                     if keys.stat(source)?.is_some() {
                         let popped = pop(keys, source, *end, count.unwrap_or(1))?;
-                        let popped = popped.map(|it| format.reply(ListReply::Elements(it)));
-                        return Ok(with_key(source, popped.unwrap_or_else(|error| error)));
+                        return Ok(with_key(source, format.reply(ListReply::Elements(popped))));
                     }
                 }
                 Ok(RespReply::NullArray)
@@ -76,12 +75,11 @@ fn pop(
     key: &Bytes,
     end: ListEnd,
     count: u64,
-) -> Result<Result<Vec<Bytes>, RespReply>, Interrupted> {
-    let reply = keys.collection(key, &Operation::List(ListOperation::Pop { end, count }))?;
-    Ok(reply.and_then(|reply| match reply {
+) -> ProcedureResult<Vec<Bytes>> {
+    match keys.collection(key, &Operation::List(ListOperation::Pop { end, count }))?? {
         OperationReply::List(ListReply::Elements(elements)) => Ok(elements),
-        _ => Err(unexpected_result()),
-    }))
+        _ => Err(unexpected_result().into()),
+    }
 }
 
 /// Prefixes popped elements with their key.
@@ -99,11 +97,7 @@ fn procedure(procedure: ListProcedure) -> ParseResult {
 }
 
 fn end(arg: &[u8]) -> Result<ListEnd, RespReply> {
-    match arg {
-        _ if is_keyword(arg, "left") => Ok(Left),
-        _ if is_keyword(arg, "right") => Ok(Right),
-        _ => Err(syntax_error()),
-    }
+    choice(arg, ENDS).ok_or_else(syntax_error)
 }
 
 fn move_element(args: &[Bytes], from: ListEnd, to: ListEnd) -> ParseResult {
@@ -152,21 +146,8 @@ impl FirstListPop {
 
     /// Parses `numkeys key... LEFT|RIGHT [COUNT count]`.
     fn counted(args: &[Bytes]) -> Result<FirstListPop, RespReply> {
-        let keys = at_least(1, &args[0], "ERR numkeys should be greater than 0")?;
-        let Some((sources, [side, options @ ..])) = args[1..].split_at_checked(keys as usize)
-        else {
-            return Err(syntax_error());
-        };
-        let (end, mut count) = (end(side)?, None);
-        for option in options.chunks(2) {
-            match option {
-                [name, value] if is_keyword(name, "count") && count.is_none() => {
-                    count = Some(at_least(1, value, "ERR count should be greater than 0")?);
-                }
-                _ => return Err(syntax_error()),
-            }
-        }
-        Ok(FirstListPop { sources: sources.to_vec(), end, count: count.or(Some(1)) })
+        let pop = counted_pop(args, ENDS)?;
+        Ok(FirstListPop { sources: pop.keys, end: pop.end, count: Some(pop.count) })
     }
 
     /// Each attempt is an `LPOP` or `RPOP`, which is a single step.
@@ -223,34 +204,4 @@ pub(super) fn plan_move(args: &[Bytes], attempt: &'static str) -> Option<Blockin
     };
     let timeout = seconds(timeout).ok()?;
     Some(BlockingPlan { keys: vec![args[1].clone()], timeout, mode: BlockingMode::Pop(pop) })
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: what a blocking command has popped for a disconnected client goes back in its order.
-    //! Method: the plans of commands, with replies by hand.
-
-    use super::*;
-
-    fn words(line: &'static str) -> Vec<Bytes> {
-        line.split(' ').map(Bytes::from).collect()
-    }
-
-    #[test]
-    fn a_pop_is_undone_at_the_same_end() {
-        let two = RespReply::Array(vec![RespReply::bulk("1"), RespReply::bulk("2")]);
-        for (line, popped, undo) in [
-            ("BLPOP a b 0", RespReply::bulk("1"), Some("lpush b 1")),
-            ("BLMPOP 0 2 a b RIGHT COUNT 2", two, Some("rpush b 2 1")),
-            ("BRPOP a b 0", RespReply::Null, None),
-            ("BRPOP a b 0", wrong_type(), None),
-        ] {
-            let args = words(line);
-            let plan = crate::commands::find(&args[0]).and_then(|spec| spec.blocking_plan(&args));
-            let BlockingPlan { keys, mode, .. } = plan.expect("it is valid");
-            let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
-            let parts = (pop.undo)(&keys[1], &popped).map(|push| push.parts().concat());
-            assert_eq!(parts, undo.map(words), "{line}");
-        }
-    }
 }

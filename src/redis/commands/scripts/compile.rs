@@ -57,30 +57,11 @@ pub enum DeclaredWriteMode {
     Forbidden,
 }
 
-/// Compiles a script, or returns the error reply.
-pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
-    let is_short = |body: &Bytes| body.len() <= INLINE_BYTES_MAX;
-    compile_with(source, |body| {
-        if is_short(&body) { bytecode(&body, CHUNK_NAME) } else { on_thread(body, CHUNK_NAME) }
-    })
-}
-
-/// Like `compile`, for an executor. Its server kills it if that takes too long.
-pub fn compile_on_this_thread(source: &[u8]) -> Result<CompiledScript, RespReply> {
-    compile_with(source, |body| bytecode(&body, CHUNK_NAME))
-}
-
 /// Compiles a library, after its `#!lua name=...` line. Only a thread that may block calls this.
 pub fn compile_library(code: &[u8], is_executor: bool) -> Result<CompiledScript, RespReply> {
     let source = Bytes::copy_from_slice(code);
     let body = source.slice(code.iter().position(|it| *it == b'\n').unwrap_or(code.len())..);
-    let is_inline = is_executor || body.len() <= INLINE_BYTES_MAX;
-    let bytecode = if is_inline {
-        bytecode(&body, LIBRARY_CHUNK_NAME)
-    } else {
-        on_thread(body, LIBRARY_CHUNK_NAME)
-    };
-    let bytecode = bytecode
+    let bytecode = compile_body(body, LIBRARY_CHUNK_NAME, is_executor)
         .map_err(|cause| RespReply::error(format!("ERR Error compiling function: {cause}")))?;
     let writes = DeclaredWriteMode::Possible;
     Ok(CompiledScript { digest: digest(code), source, bytecode, writes, is_library: true })
@@ -91,10 +72,8 @@ pub fn digest(source: &[u8]) -> String {
     sha1_smol::Sha1::from(source).digest().to_string()
 }
 
-fn compile_with(
-    source: &[u8],
-    bytecode: impl FnOnce(Bytes) -> Result<Vec<u8>, String>,
-) -> Result<CompiledScript, RespReply> {
+/// Compiles a script, or returns the error reply.
+pub fn compile(source: &[u8], is_executor: bool) -> Result<CompiledScript, RespReply> {
     // A slice of the request would keep the whole request in the cache.
     let source = Bytes::copy_from_slice(source);
     let (writes, body) = if source.starts_with(b"#!") {
@@ -105,7 +84,7 @@ fn compile_with(
     } else {
         (DeclaredWriteMode::Undeclared, source.clone())
     };
-    let bytecode = bytecode(body).map_err(|cause| {
+    let bytecode = compile_body(body, CHUNK_NAME, is_executor).map_err(|cause| {
         RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
     Ok(CompiledScript { digest: digest(&source), source, bytecode, writes, is_library: false })
@@ -138,7 +117,11 @@ fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
     Ok(writes)
 }
 
-fn on_thread(body: Bytes, name: &'static str) -> Result<Vec<u8>, String> {
+fn compile_body(body: Bytes, name: &'static str, is_executor: bool) -> Result<Vec<u8>, String> {
+    // An executor needs no thread, because its server kills it if compiling takes too long.
+    if is_executor || body.len() <= INLINE_BYTES_MAX {
+        return bytecode(&body, name);
+    }
     let args = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
     if args.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
         return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));

@@ -11,7 +11,10 @@ use super::kill::RunningScripts;
 use super::library::{Function, Library, LibraryLoader, library_name};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::procedure::{ProcedureResult, StepExecutor};
-use crate::commands::{CommandCall, CommandFlag, ParseResult, is_keyword, quoted, wrong_arity};
+use crate::commands::{
+    CommandCall, CommandFlag, ParseResult, choice, invalid_options, is_flush_mode, is_keyword,
+    quoted, wrong_arity,
+};
 use crate::resp::reply::RespReply;
 
 /// Each command runs the top level of all libraries.
@@ -84,7 +87,7 @@ pub(super) fn parse(args: &[Bytes], running: &RunningScripts) -> ParseResult {
             FunctionAction::Restore { payload: payload.clone(), policy }
         }
         ("delete", [name]) => FunctionAction::Delete(name.clone()),
-        ("flush", [mode]) if !is_keyword(mode, "sync") && !is_keyword(mode, "async") => {
+        ("flush", [mode]) if !is_flush_mode(mode) => {
             return Err(error("FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
         ("flush", [] | [_]) => FunctionAction::Flush,
@@ -92,15 +95,8 @@ pub(super) fn parse(args: &[Bytes], running: &RunningScripts) -> ParseResult {
         ("dump", []) => FunctionAction::Dump,
         ("stats", []) => FunctionAction::Stats,
         ("kill", []) => return Ok(ParsedCommand::Reply(running.kill_oldest())),
-        ("help", []) => {
-            let lines = HELP.iter().copied().map(RespReply::Simple);
-            return Ok(ParsedCommand::Reply(RespReply::Array(lines.collect())));
-        }
-        ("flush" | "restore", [_, ..]) => {
-            return Err(error(&format!(
-                "unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
-            )));
-        }
+        ("help", []) => return Ok(ParsedCommand::Reply(RespReply::help(HELP))),
+        ("flush" | "restore", [_, ..]) => return Err(invalid_options("FUNCTION", &args[1])),
         (known @ ("load" | "restore" | "delete" | "dump" | "stats" | "kill" | "help"), _) => {
             return Err(wrong_arity(&format!("function|{known}")));
         }
@@ -117,14 +113,10 @@ pub fn changes_libraries(call: &CommandCall) -> bool {
 }
 
 fn restore_policy(word: &[u8]) -> Result<RestorePolicy, RespReply> {
-    match &word.to_ascii_lowercase()[..] {
-        b"append" => Ok(RestorePolicy::Append),
-        b"replace" => Ok(RestorePolicy::Replace),
-        b"flush" => Ok(RestorePolicy::Flush),
-        _ => Err(error(
-            "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-        )),
-    }
+    use RestorePolicy::{Append, Flush, Replace};
+    let invalid = "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.";
+    let policy = choice(word, &[("append", Append), ("replace", Replace), ("flush", Flush)]);
+    policy.ok_or_else(|| error(invalid))
 }
 
 fn list_options(options: &[Bytes]) -> Result<FunctionAction, RespReply> {
@@ -177,7 +169,7 @@ impl FunctionProcedure {
                 };
                 let libraries = read()?.iter().map(load).collect::<Result<Vec<_>, _>>()?;
                 let listed = libraries.into_iter().filter(matches);
-                return Ok(RespReply::Array(listed.map(|it| describe(it, *has_code)).collect()));
+                return Ok(RespReply::array(listed.map(|it| describe(it, *has_code))));
             }
             FunctionAction::Dump => return Ok(RespReply::Bulk(stored::to_payload(&value))),
             FunctionAction::Stats => {
@@ -235,36 +227,29 @@ fn remove(codes: &mut Vec<Bytes>, name: &Bytes) -> bool {
     codes.extract_if(.., |code| library_name(code).is_ok_and(|it| it == name)).count() > 0
 }
 
-fn fields<const N: usize>(pairs: [(&str, RespReply); N]) -> Vec<(RespReply, RespReply)> {
-    pairs.into_iter().map(|(name, value)| (RespReply::bulk(name), value)).collect()
-}
-
 fn describe(library: Library, has_code: bool) -> RespReply {
     let function = |Function { name, description, flags }| {
-        RespReply::Map(fields([
+        RespReply::fields([
             ("name", RespReply::Bulk(name)),
             ("description", RespReply::value(description)),
             ("flags", RespReply::Set(flags.into_iter().map(RespReply::Status).collect())),
-        ]))
+        ])
     };
-    let mut described = fields([
+    let code = has_code.then(|| ("library_code", RespReply::Bulk(library.program.source.clone())));
+    let fields = [
         ("library_name", RespReply::Bulk(library.name)),
         ("engine", RespReply::bulk("LUA")),
-        ("functions", RespReply::Array(library.functions.into_iter().map(function).collect())),
-    ]);
-    if has_code {
-        described
-            .extend(fields([("library_code", RespReply::Bulk(library.program.source.clone()))]));
-    }
-    RespReply::Map(described)
+        ("functions", RespReply::array(library.functions.into_iter().map(function))),
+    ];
+    RespReply::fields(fields.into_iter().chain(code))
 }
 
 fn stats(libraries: &[Library]) -> RespReply {
     let functions: usize = libraries.iter().map(|library| library.functions.len()).sum();
-    let counts = fields([
+    let counts = RespReply::fields([
         ("libraries_count", RespReply::Integer(libraries.len() as i64)),
         ("functions_count", RespReply::Integer(functions as i64)),
     ]);
-    let engines = RespReply::Map(fields([("LUA", RespReply::Map(counts))]));
-    RespReply::Map(fields([("running_script", RespReply::Null), ("engines", engines)]))
+    let engines = RespReply::fields([("LUA", counts)]);
+    RespReply::fields([("running_script", RespReply::Null), ("engines", engines)])
 }

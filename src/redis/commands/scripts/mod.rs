@@ -19,7 +19,8 @@ use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::table::{NO_KEYS, read, write};
 use crate::commands::{
-    CommandSpec, ParseResult, counted_keys, is_keyword, subcommands, wrong_arity,
+    CommandSpec, ParseResult, counted_keys, is_flush_mode, is_keyword, number, subcommands,
+    wrong_arity,
 };
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
@@ -128,13 +129,11 @@ impl UserScripts {
             ("exists", digests @ [_, ..]) => {
                 let cache = self.cache.lock();
                 let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
-                RespReply::Array(
-                    digests.iter().map(|it| RespReply::Integer(exists(it).into())).collect(),
-                )
+                RespReply::array(digests.iter().map(|it| RespReply::Integer(exists(it).into())))
             }
-            ("flush", []) => self.flush(),
-            ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => {
-                self.flush()
+            ("flush", modes @ ([] | [_])) if modes.iter().all(|mode| is_flush_mode(mode)) => {
+                *self.cache.lock() = ScriptCache::default();
+                RespReply::OK
             }
             ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
             ("kill", []) => self.running.kill_oldest(),
@@ -145,7 +144,7 @@ impl UserScripts {
                 RespReply::error("ERR the Lua debugger is not supported")
             }
             ("debug", [_, ..]) => RespReply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
-            ("help", []) => RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()),
+            ("help", []) => RespReply::help(HELP),
             (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
                 wrong_arity(&format!("script|{known}"))
             }
@@ -155,11 +154,6 @@ impl UserScripts {
             RespReply::Error(_) => Err(reply),
             _ => Ok(ParsedCommand::Reply(reply)),
         }
-    }
-
-    fn flush(&self) -> RespReply {
-        *self.cache.lock() = ScriptCache::default();
-        RespReply::OK
     }
 
     /// The digest of a source and its program, which is compiled unless it is cached.
@@ -180,7 +174,7 @@ impl UserScripts {
             None => {
                 // Compiling can take long, so the cache is unlocked, and another thread may be
                 // faster.
-                let program = Arc::new(compile(source)?);
+                let program = Arc::new(compile(source, false)?);
                 let mut cache = self.cache.lock();
                 cache.get(&digest, origin).unwrap_or_else(|| {
                     cache.insert(&digest, program.clone(), origin);
@@ -210,10 +204,7 @@ fn invocation(
     is_read_only: bool,
     find: impl FnOnce() -> Result<FoundProgram, RespReply>,
 ) -> ParseResult {
-    let count = integer(&args[2]);
-    let count =
-        count.ok_or_else(|| RespReply::error("ERR value is not an integer or out of range"))?;
-    let count = usize::try_from(count)
+    let count = usize::try_from(number(&args[2])?)
         .map_err(|_| RespReply::error("ERR Number of keys can't be negative"))?;
     let Some((keys, arguments)) = args[3..].split_at_checked(count) else {
         return Err(RespReply::error("ERR Number of keys can't be greater than number of args"));

@@ -29,9 +29,7 @@ impl SortedSetFormat {
             SortedSetReply::Scores(scores) if self == SortedSetFormat::First => {
                 score(scores.first().copied().flatten())
             }
-            SortedSetReply::Scores(scores) => {
-                RespReply::Array(scores.into_iter().map(score).collect())
-            }
+            SortedSetReply::Scores(scores) => RespReply::array(scores.into_iter().map(score)),
             SortedSetReply::Rank(found) if is_flat => found.map_or(RespReply::NullArray, |it| {
                 RespReply::Array(vec![count_reply(it.0), RespReply::Double(it.1)])
             }),
@@ -61,9 +59,9 @@ impl SortedSetFormat {
             members.into_iter().map(|it| (RespReply::Bulk(it.member), RespReply::Double(it.score)));
         match self {
             SortedSetFormat::First => pairs.next().map_or(RespReply::Null, |it| it.0),
-            SortedSetFormat::Flat => RespReply::Array(pairs.flat_map(|it| [it.0, it.1]).collect()),
+            SortedSetFormat::Flat => RespReply::array(pairs.flat_map(|it| [it.0, it.1])),
             SortedSetFormat::Pairs => RespReply::Pairs(pairs.collect()),
-            _ => RespReply::Array(pairs.map(|it| it.0).collect()),
+            _ => RespReply::array(pairs.map(|it| it.0)),
         }
     }
 }

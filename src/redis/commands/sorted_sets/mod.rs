@@ -19,15 +19,11 @@ use super::CommandFlag::RemovesElements;
 use super::collections::{CollectionFormat, collection};
 use super::elements::{ElementScanArguments, one_random_element, random_elements};
 use super::set_algebra::SetOperator::{Difference, Intersection, Union};
-use super::table::{NO_KEYS, ONE, TWO, read, write};
-use super::{
-    CommandSpec, KeySpec, ParseResult, counted_keys, is_keyword, syntax_error, wrong_arity,
-};
+use super::table::{BEFORE_TIMEOUT, NO_KEYS, ONE, TWO, read, write};
+use super::{CommandSpec, ParseResult, counted_keys, is_keyword, syntax_error, wrong_arity};
 use crate::resp::number::float;
 use crate::resp::reply::RespReply;
 use tandem_protocol::collections::KeyEvent;
-
-const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
 
 pub const COMMANDS: &[CommandSpec] = &[
     write("bzmpop", -5, NO_KEYS, bzmpop)
@@ -159,11 +155,8 @@ fn zrank(args: &[Bytes], is_reversed: bool) -> ParseResult {
 
 fn zrandmember(args: &[Bytes]) -> ParseResult {
     if args.len() == 2 {
-        return sorted_set(
-            args,
-            SortedSetOperation::Random(one_random_element()),
-            SortedSetFormat::First,
-        );
+        let operation = SortedSetOperation::Random(one_random_element());
+        return sorted_set(args, operation, SortedSetFormat::First);
     }
     let (pick, with_scores) = random_elements(args, "withscores")?;
     let format = if with_scores { SortedSetFormat::Pairs } else { SortedSetFormat::Plain };
@@ -175,9 +168,6 @@ fn zscan(args: &[Bytes]) -> ParseResult {
     let operation = pattern.map_or(SortedSetOperation::Scan(scan), |pattern| {
         SortedSetOperation::ScanMatching { scan, pattern }
     });
-    sorted_set(
-        args,
-        operation,
-        if is_bare { SortedSetFormat::Plain } else { SortedSetFormat::Flat },
-    )
+    let format = if is_bare { SortedSetFormat::Plain } else { SortedSetFormat::Flat };
+    sorted_set(args, operation, format)
 }

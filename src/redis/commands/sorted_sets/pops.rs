@@ -5,11 +5,11 @@ use tandem_protocol::collections::sorted_set::SortedSetOperation;
 use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
 
 use super::{SortedSetFormat, SortedSetProcedure, sorted_set};
+use crate::commands::ParseResult;
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, PushCommand, seconds};
-use crate::commands::elements::{count_from, pop_count};
+use crate::commands::elements::{counted_pop, pop_count};
 use crate::commands::errors::unexpected_result;
-use crate::commands::procedure::{Interrupted, StepExecutor};
-use crate::commands::{ParseResult, is_keyword, syntax_error};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::reply::{RespReply, double_text};
 
 /// Pops from the first of several keys that exists.
@@ -61,11 +61,11 @@ fn with_key(key: &Bytes, popped: RespReply) -> RespReply {
         RespReply::Array(items) => items,
         RespReply::Pairs(pairs) => {
             let pairs = pairs.into_iter().map(|it| RespReply::Array(vec![it.0, it.1]));
-            vec![RespReply::Array(pairs.collect())]
+            vec![RespReply::array(pairs)]
         }
         error => return error,
     };
-    RespReply::Array([RespReply::Bulk(key.clone())].into_iter().chain(items).collect())
+    RespReply::array([RespReply::Bulk(key.clone())].into_iter().chain(items))
 }
 
 /// The command that puts popped members back. A member that was added again keeps its newer score.
@@ -93,32 +93,17 @@ impl FirstSortedSetPop {
 
     /// Parses `numkeys key... MIN|MAX [COUNT count]`.
     fn counted(args: &[Bytes]) -> Result<FirstSortedSetPop, RespReply> {
-        let count = count_from(1, &args[0], "ERR numkeys should be greater than 0")?;
-        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(count as usize) else {
-            return Err(syntax_error());
-        };
-        let is_reversed = is_keyword(end, "max");
-        if !is_reversed && !is_keyword(end, "min") {
-            return Err(syntax_error());
-        }
-        let count = match options {
-            [] => 1,
-            [name, count, rest @ ..] if is_keyword(name, "count") => {
-                let count = count_from(1, count, "ERR count should be greater than 0")?;
-                rest.is_empty().then_some(count).ok_or_else(syntax_error)?
-            }
-            _ => return Err(syntax_error()),
-        };
-        Ok(FirstSortedSetPop { keys: keys.to_vec(), count: Some(count), is_reversed })
+        let pop = counted_pop(args, &[("min", false), ("max", true)])?;
+        Ok(FirstSortedSetPop { keys: pop.keys, count: Some(pop.count), is_reversed: pop.end })
     }
 
-    pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub(super) fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         let (operation, format) = pop(self.count, self.is_reversed);
         let operation = Operation::SortedSet(operation);
         for key in &self.keys {
-            let reply = match keys.collection(key, &operation)? {
-                Ok(OperationReply::SortedSet(reply)) => with_key(key, format.reply(reply)),
-                other => other.err().unwrap_or_else(unexpected_result),
+            let reply = match keys.collection(key, &operation)?? {
+                OperationReply::SortedSet(reply) => with_key(key, format.reply(reply)),
+                _ => unexpected_result(),
             };
             if reply != RespReply::NullArray {
                 return Ok(reply);
@@ -143,39 +128,5 @@ impl FirstSortedSetPop {
             timeout: seconds(timeout).ok()?,
             mode: BlockingMode::Pop(pop),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: members that were popped for a client that has gone return with their exact scores.
-    //! Method: the plans of both forms of the command, and replies by hand.
-
-    use super::*;
-    use crate::commands::errors::wrong_type;
-
-    fn words(line: &str) -> Vec<Bytes> {
-        line.split(' ').map(|it| Bytes::from(it.to_owned())).collect()
-    }
-
-    #[test]
-    fn a_pop_is_undone_with_the_same_scores() {
-        let pair = |member, score| (RespReply::bulk(member), RespReply::Double(score));
-        let one = RespReply::Array(vec![RespReply::bulk("m"), RespReply::Double(0.1 + 0.2)]);
-        let two = RespReply::Pairs(vec![pair("m", f64::INFINITY), pair("n", -1e300)]);
-        for (line, popped, wanted) in [
-            ("bzpopmin a b 0", one, Some("zadd b nx 0.30000000000000004 m")),
-            ("bzmpop 0 2 a b max count 2", two, Some("zadd b nx inf m -1e+300 n")),
-            ("bzmpop 0 2 a b max", RespReply::Pairs(Vec::new()), None),
-            ("bzpopmax a b 0", RespReply::Array(Vec::new()), None),
-            ("bzpopmax a b 0", wrong_type(), None),
-        ] {
-            let args = words(line);
-            let plan = crate::commands::find(&args[0]).and_then(|spec| spec.blocking_plan(&args));
-            let BlockingPlan { keys, mode, .. } = plan.expect("it is valid");
-            let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
-            let parts = (pop.undo)(&keys[1], &popped).map(|push| push.parts().concat());
-            assert_eq!(parts, wanted.map(words), "{line}");
-        }
     }
 }

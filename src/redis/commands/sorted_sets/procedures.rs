@@ -8,11 +8,11 @@ use super::pops::FirstSortedSetPop;
 use super::score;
 use crate::commands::errors::unexpected_result;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::commands::set_algebra::{
     CombinedOutput, ScoreAggregate, SetCombination, SetOperator, cardinality_limit, store_members,
 };
-use crate::commands::{ParseResult, is_keyword, number, syntax_error};
+use crate::commands::{ParseResult, choice, is_keyword, number, syntax_error};
 use crate::resp::reply::RespReply;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -34,15 +34,15 @@ impl From<SortedSetProcedure> for ParsedCommand {
 }
 
 impl SortedSetProcedure {
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         match self {
             SortedSetProcedure::Combine(combination) => combination.run(keys),
             SortedSetProcedure::StoreRange { from, to, read } => {
-                match keys.collection(from, &Operation::SortedSet(read.clone()))? {
-                    Ok(OperationReply::SortedSet(SortedSetReply::Members(members))) => {
+                match keys.collection(from, &Operation::SortedSet(read.clone()))?? {
+                    OperationReply::SortedSet(SortedSetReply::Members(members)) => {
                         store_members(keys, to, ValueKind::SortedSet, members)
                     }
-                    other => Ok(other.err().unwrap_or_else(unexpected_result)),
+                    _ => Err(unexpected_result().into()),
                 }
             }
             SortedSetProcedure::Pop(pop) => pop.run(keys),
@@ -122,7 +122,6 @@ fn apply_options(
 }
 
 fn aggregate(arg: &[u8]) -> Result<ScoreAggregate, RespReply> {
-    let all =
-        [("sum", ScoreAggregate::Sum), ("min", ScoreAggregate::Min), ("max", ScoreAggregate::Max)];
-    all.into_iter().find(|it| is_keyword(arg, it.0)).map(|it| it.1).ok_or_else(syntax_error)
+    use ScoreAggregate::{Max, Min, Sum};
+    choice(arg, &[("sum", Sum), ("min", Min), ("max", Max)]).ok_or_else(syntax_error)
 }

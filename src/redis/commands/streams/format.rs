@@ -42,7 +42,7 @@ pub(super) fn id(id: StreamId) -> RespReply {
 }
 
 pub(super) fn list<T>(items: Vec<T>, format: impl FnMut(T) -> RespReply) -> RespReply {
-    RespReply::Array(items.into_iter().map(format).collect())
+    RespReply::array(items.into_iter().map(format))
 }
 
 pub(super) fn entry(entry: StreamEntry) -> RespReply {

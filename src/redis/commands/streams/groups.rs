@@ -7,7 +7,7 @@ use super::format::StreamFormat;
 use super::ids::{exact_id, id_or_extreme};
 use super::{EXISTENCE_CHECK, now, refuse_after, single};
 use crate::commands::parsed::ParsedCommand;
-use crate::commands::{ParseResult, is_keyword, number, quoted, wrong_arity};
+use crate::commands::{ParseResult, invalid_options, is_keyword, number, quoted, wrong_arity};
 use crate::resp::reply::RespReply;
 
 /// The entries that `XINFO STREAM FULL` lists without a `COUNT`.
@@ -41,12 +41,6 @@ const XINFO_HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-fn help(lines: &[&'static str]) -> ParseResult {
-    Ok(ParsedCommand::Reply(RespReply::Array(
-        lines.iter().map(|it| RespReply::Simple(it)).collect(),
-    )))
-}
-
 /// The error for arguments that match no subcommand. `known` has the names of the subcommands.
 fn no_match(command: &str, known: &[&str], subcommand: &[u8]) -> RespReply {
     if let Some(name) = known.iter().find(|it| is_keyword(subcommand, it)) {
@@ -56,15 +50,10 @@ fn no_match(command: &str, known: &[&str], subcommand: &[u8]) -> RespReply {
     RespReply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
 }
 
-fn invalid_options(command: &str, subcommand: &[u8]) -> RespReply {
-    let problem = "ERR unknown subcommand or wrong number of arguments";
-    RespReply::error(format!("{problem} for '{}'. Try {command} HELP.", quoted(subcommand)))
-}
-
 pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {
     let is = |name| is_keyword(&args[1], name);
     let operation = match &args[2..] {
-        [] if is("help") => return help(XGROUP_HELP),
+        [] if is("help") => return Ok(ParsedCommand::Reply(RespReply::help(XGROUP_HELP))),
         [_, _, _, ..] if is("create") || is("setid") => return set_position(args, is("create")),
         [_, group] if is("destroy") => StreamOperation::DestroyGroup { group: group.clone() },
         [_, group, consumer] if is("createconsumer") => {
@@ -126,7 +115,7 @@ pub(super) fn xinfo(args: &[Bytes]) -> ParseResult {
     let is = |name| is_keyword(&args[1], name);
     let (format, count) = (StreamFormat::Info { now: now() }, u64::MAX);
     match &args[2..] {
-        [] if is("help") => help(XINFO_HELP),
+        [] if is("help") => Ok(ParsedCommand::Reply(RespReply::help(XINFO_HELP))),
         [key] if is("groups") => {
             single(key, StreamOperation::Groups { after: None, count }, format)
         }

@@ -10,11 +10,6 @@ use crate::resp::reply::RespReply;
 /// The entries in a node of Redis's radix tree, from which its size is estimated.
 const NODE_ENTRIES: u64 = 100;
 
-fn map(fields: impl IntoIterator<Item = (&'static str, RespReply)>) -> RespReply {
-    let field = |(name, value): (&'static str, _)| (RespReply::Bulk(name.into()), value);
-    RespReply::Map(fields.into_iter().map(field).collect())
-}
-
 fn stream_fields(info: &StreamInfo) -> [(&'static str, RespReply); 7] {
     let nodes = info.len.div_ceil(NODE_ENTRIES);
     [
@@ -30,7 +25,7 @@ fn stream_fields(info: &StreamInfo) -> [(&'static str, RespReply); 7] {
 
 pub(super) fn stream(info: StreamInfo) -> RespReply {
     let (fields, mut ends) = (stream_fields(&info), info.entries.into_iter().map(entry));
-    map(fields.into_iter().chain([
+    RespReply::fields(fields.into_iter().chain([
         ("groups", count(info.group_count)),
         ("first-entry", ends.next().unwrap_or(RespReply::Null)),
         ("last-entry", ends.next().unwrap_or(RespReply::Null)),
@@ -38,9 +33,9 @@ pub(super) fn stream(info: StreamInfo) -> RespReply {
 }
 
 pub(super) fn full_stream(info: StreamInfo) -> RespReply {
-    map(stream_fields(&info)
-        .into_iter()
-        .chain([("entries", list(info.entries, entry)), ("groups", list(info.groups, full_group))]))
+    let fields = stream_fields(&info);
+    let lists = [("entries", list(info.entries, entry)), ("groups", list(info.groups, full_group))];
+    RespReply::fields(fields.into_iter().chain(lists))
 }
 
 fn group_position(info: &StreamGroupInfo) -> [(&'static str, RespReply); 3] {
@@ -58,7 +53,7 @@ pub(super) fn group(info: StreamGroupInfo) -> RespReply {
         ("consumers", count(info.consumer_count)),
         ("pending", count(info.pending_count)),
     ];
-    map(fields.into_iter().chain(position))
+    RespReply::fields(fields.into_iter().chain(position))
 }
 
 fn full_group(info: StreamGroupInfo) -> RespReply {
@@ -67,7 +62,7 @@ fn full_group(info: StreamGroupInfo) -> RespReply {
         let (time, deliveries) = (count(it.delivery_time), count(it.delivery_count));
         RespReply::Array(vec![id(it.id), RespReply::Bulk(it.consumer), time, deliveries])
     };
-    map([("name", RespReply::Bulk(info.name))].into_iter().chain(position).chain([
+    RespReply::fields([("name", RespReply::Bulk(info.name))].into_iter().chain(position).chain([
         ("pel-count", count(info.pending_count)),
         ("pending", list(info.pending, pending)),
         ("consumers", list(info.consumers, full_consumer)),
@@ -76,7 +71,7 @@ fn full_group(info: StreamGroupInfo) -> RespReply {
 
 pub(super) fn consumer(info: StreamConsumerInfo, now: u64) -> RespReply {
     let since = |time| count(now.saturating_sub(time));
-    map([
+    RespReply::fields([
         ("name", RespReply::Bulk(info.consumer.name)),
         ("pending", count(info.pending_count)),
         ("idle", since(info.consumer.seen_time)),
@@ -88,7 +83,7 @@ fn full_consumer(info: StreamConsumerInfo) -> RespReply {
     let pending = |it: PendingEntry| {
         RespReply::Array(vec![id(it.id), count(it.delivery_time), count(it.delivery_count)])
     };
-    map([
+    RespReply::fields([
         ("name", RespReply::Bulk(info.consumer.name)),
         ("seen-time", count(info.consumer.seen_time)),
         ("active-time", info.consumer.active_time.map_or(RespReply::Integer(-1), count)),

@@ -83,7 +83,7 @@ fn refuse_after(
     format: StreamFormat,
     error: RespReply,
 ) -> ParseResult {
-    Ok(StreamProcedure::new(vec![call(key, check, format)], Err(error)).into())
+    Ok(StreamProcedure { checks: vec![call(key, check, format)], then: Err(error) }.into())
 }
 
 fn call(key: &Bytes, operation: StreamOperation, format: StreamFormat) -> StreamCall {

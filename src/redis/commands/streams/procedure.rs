@@ -9,7 +9,7 @@ use crate::commands::collections::CollectionFormat;
 use crate::commands::errors::unexpected_result;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
-use crate::commands::procedure::{Interrupted, StepExecutor};
+use crate::commands::procedure::{ProcedureResult, StepExecutor, reply_of};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::{RespReply, memory_bytes};
 
@@ -24,23 +24,19 @@ pub(super) struct StreamCall {
 #[derive(Clone, Debug, PartialEq)]
 pub struct StreamProcedure {
     /// The first of these reads that fails determines the reply.
-    checks: Vec<StreamCall>,
+    pub(super) checks: Vec<StreamCall>,
     /// The reads of an `XREADGROUP`, or the error of an invalid argument.
-    then: Result<Vec<StreamCall>, RespReply>,
+    pub(super) then: Result<Vec<StreamCall>, RespReply>,
 }
 
 impl StreamCall {
     /// Returns the reply, as an error if the operation failed.
-    fn run(
-        &self,
-        keys: &mut dyn StepExecutor,
-    ) -> Result<Result<RespReply, RespReply>, Interrupted> {
-        Ok(keys.collection(&self.key, &self.operation)?.and_then(|reply| {
-            let OperationReply::Stream(reply) = reply else { return Err(unexpected_result()) };
-            let has_failed = matches!(reply, StreamReply::Failed(_));
-            let reply = self.format.named_reply(&self.key, || Some(self.operation.clone()), reply);
-            if has_failed { Err(reply) } else { Ok(reply) }
-        }))
+    fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
+        let reply = keys.collection(&self.key, &self.operation)??;
+        let OperationReply::Stream(reply) = reply else { return Err(unexpected_result().into()) };
+        let has_failed = matches!(reply, StreamReply::Failed(_));
+        let reply = self.format.named_reply(&self.key, || Some(self.operation.clone()), reply);
+        if has_failed { Err(reply.into()) } else { Ok(reply) }
     }
 }
 
@@ -52,30 +48,18 @@ impl From<StreamCall> for KeyCommand {
 }
 
 impl StreamProcedure {
-    pub(super) fn new(
-        checks: Vec<StreamCall>,
-        then: Result<Vec<StreamCall>, RespReply>,
-    ) -> StreamProcedure {
-        StreamProcedure { checks, then }
-    }
-
-    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> ProcedureResult {
         for check in &self.checks {
-            if let Err(reply) = check.run(keys)? {
-                return Ok(reply);
-            }
+            check.run(keys)?;
         }
-        let reads = match &self.then {
-            Ok(reads) => reads,
-            Err(error) => return Ok(error.clone()),
-        };
-        let replies = reads.iter().map(|read| {
-            let reply = read.run(keys)?.unwrap_or_else(|error| error);
+        let mut replies = Vec::new();
+        for read in self.then.as_ref().map_err(RespReply::clone)? {
+            let reply = reply_of(read.run(keys))?;
             // A command can name one stream many times.
             keys.reserve(memory_bytes(&reply))?;
-            Ok(reply)
-        });
-        Ok(merge_reads(replies.collect::<Result<_, _>>()?))
+            replies.push(reply);
+        }
+        Ok(merge_reads(replies))
     }
 }
 

@@ -152,14 +152,17 @@ pub(super) fn xread(args: &[Bytes]) -> ParseResult {
         match options.read(key, id) {
             Ok(read) => reads.push(read),
             Err(error) => {
-                return Ok(StreamProcedure::new(checks(reads.len() + 1), Err(error)).into());
+                let checks = checks(reads.len() + 1);
+                return Ok(StreamProcedure { checks, then: Err(error) }.into());
             }
         }
     }
     Ok(match reads.len() {
         1 => ParsedCommand::SingleKey(reads.remove(0).into()),
         // No entry may be delivered if the command fails on another stream.
-        count if options.group.is_some() => StreamProcedure::new(checks(count), Ok(reads)).into(),
+        count if options.group.is_some() => {
+            StreamProcedure { checks: checks(count), then: Ok(reads) }.into()
+        }
         _ => {
             let reads = reads.into_iter().map(Into::into).collect();
             ParsedCommand::Compound(reads, ReplyAggregation::Streams)

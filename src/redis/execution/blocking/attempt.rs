@@ -88,6 +88,8 @@ impl BlockingAttempt {
     /// first, because a pop is logged even if it finds nothing (rule 49).
     async fn pop_first(&self, pop: &BlockingPop, keys: &[Bytes]) -> BlockingProgress {
         let CommandRunner { cluster, session, .. } = &self.runner;
+        // A read can time out without an effect, so it probes a destination that may be down before
+        // any element is removed.
         if let Some(destination) = pop.destination.as_ref().filter(|key| cluster.is_suspect(key)) {
             if let Err(error) = session.engine().execute(observe(destination.clone())).await {
                 return BlockingProgress::of(error_reply(&error));
@@ -95,6 +97,7 @@ impl BlockingAttempt {
             cluster.shared.key_locks.clear_suspicion(&cluster.sets_of([destination]));
         }
         let blocked = &cluster.blocked;
+        // If the key had more elements at the last read, and nobody waits for them, skip the read.
         let is_ready =
             |key: &&Bytes| blocked.has_backlog(key) && blocked.consumers(key, pop.kind) == 0;
         if let Some(key) = keys.first().filter(is_ready) {

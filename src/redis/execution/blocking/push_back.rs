@@ -55,6 +55,8 @@ impl PushBack {
         let parse = |args| runner.cluster.parse(&CommandCall::internal(args, self.database));
         let name = push[1].clone();
         let push = parse(push);
+        // Popping the last element has deleted the key with its TTL. A key that exists keeps its
+        // own.
         if let Some(ttl_ms) = self.ttl_ms {
             let absent = Condition::new(self.database.key(&name), Only::Absent);
             let expire = parse(vec!["pexpire".into(), name, ttl_ms.to_string().into()]);

@@ -60,8 +60,8 @@ impl DatabaseRange {
         database: Database,
         name_prefix: &[u8],
     ) -> Result<DatabaseRange, Error> {
-        let (partitioner, prefix) =
-            (session.engine().spread().await?, [database.prefix(), name_prefix].concat());
+        let partitioner = session.engine().spread().await?;
+        let prefix = [database.prefix(), name_prefix].concat();
         let sets = if database == Database::DEFAULT {
             0..partitioner.count.into()
         } else {
@@ -113,7 +113,9 @@ impl DatabaseRange {
             .started
             .retain(|it| self.sets.contains(&it.set) && it.prefix < self.prefixes.len());
         position.next_set = position.next_set.max(self.sets.start);
-        let (mut found, mut sets_read, mut sets) = (Vec::new(), 0, 1);
+        let mut found = Vec::new();
+        let mut sets_read = 0;
+        let mut sets = 1;
         while !self.is_complete(&position) {
             found.extend(self.read(session, &mut position, sets, keys_per_set_max).await?);
             sets_read += sets;
@@ -122,6 +124,7 @@ impl DatabaseRange {
             if !found.is_empty() && (missing == 0 || !position.started.is_empty()) {
                 break;
             }
+            // Extrapolate from the keys per key set so far.
             let expected = (missing * sets_read).checked_div(found.len());
             sets = expected.unwrap_or(EMPTY_GROWTH * sets_read).clamp(1, CONCURRENT_SETS);
         }
@@ -152,10 +155,12 @@ impl DatabaseRange {
             keys_only: true,
         });
         let replies = session.engine().execute_all(scans.collect()).await;
-        let (mut found, mut incomplete) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut incomplete = Vec::new();
         for (&KeySetPosition { set, prefix, .. }, reply) in starts.iter().zip(replies) {
             let Reply::Page { records, more, .. } = reply? else { continue };
             let after = records.last().filter(|_| more).map(|last| self.resume_after(&last.key));
+            // A key set that has no more keys with this prefix continues with the next prefix.
             let prefix = prefix + usize::from(after.is_none());
             incomplete.extend((prefix < self.prefixes.len()).then_some(KeySetPosition {
                 set,

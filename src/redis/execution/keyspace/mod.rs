@@ -78,7 +78,8 @@ pub async fn matching(
 ) -> Result<Vec<Bytes>, RespReply> {
     let session = &runner.session;
     let mut scan = range(runner, database, pattern).await?.scan();
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     let reservation = session.engine().reserve_memory();
     while let Some(keys) = scan.next(session).await.map_err(|error| error_reply(&error))? {
         for name in keys.iter().map(name_of).filter(|name| glob::matches(pattern, name)) {
@@ -96,13 +97,15 @@ pub async fn matching(
 
 /// Servers count only whole databases, so the keys under a user's prefixes are scanned.
 pub async fn count(runner: &CommandRunner, database: Database) -> Result<i64, RespReply> {
-    let (session, restriction) = (&runner.session, runner.cluster.user().restriction());
+    let session = &runner.session;
+    let restriction = runner.cluster.user().restriction();
     let failed = |error| error_reply(&error);
     if restriction.is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
         let keys = session.engine().count_keys_in(Some(database)).await.map_err(failed)?;
         return Ok(i64::try_from(keys).unwrap_or(i64::MAX));
     }
-    let (mut scan, mut count) = (range(runner, database, b"*").await?.scan(), 0);
+    let mut scan = range(runner, database, b"*").await?.scan();
+    let mut count = 0;
     while let Some(keys) = scan.next(session).await.map_err(failed)? {
         count += keys.len() as i64;
     }
@@ -118,7 +121,8 @@ pub async fn scan(
     count: u32,
     kind: Option<ValueKind>,
 ) -> Result<(u64, Vec<Bytes>), RespReply> {
-    let (session, cursors) = (&runner.session, &runner.cluster.shared.cursors);
+    let session = &runner.session;
+    let cursors = &runner.cluster.shared.cursors;
     let start = cursors.lock().find(cursor);
     let count = count.min(SCAN_COUNT_MAX);
     let size = RangePageSize { keys_wanted: count, keys_per_set_max: count };
@@ -151,7 +155,8 @@ pub async fn random(
 
 /// Deletes the keys that the user may write.
 async fn delete(runner: &CommandRunner, databases: &[Database]) -> Result<RespReply, RespReply> {
-    let (session, restriction) = (&runner.session, runner.cluster.user().restriction());
+    let session = &runner.session;
+    let restriction = runner.cluster.user().restriction();
     let permissions = runner.cluster.user().permissions();
     let may_write = |key: &Key| permissions.as_ref().is_none_or(|it| it.grant.writes(key));
     if let ([database], Some(permissions)) = (databases, &permissions)

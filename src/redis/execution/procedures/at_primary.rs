@@ -84,10 +84,13 @@ async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Vec<Co
     {
         return Vec::new();
     }
-    let (mut results, mut count_max) = (Vec::with_capacity(commands.len()), usize::MAX);
+    let mut results = Vec::with_capacity(commands.len());
+    let mut sends_singly = false;
+    // An executor may stop between two scripts, so each request starts at the first command without
+    // a result.
     while let Some(same_set) = sets[results.len()..].chunk_by(KeySet::eq).next() {
-        let next = commands[results.len()..].iter().take(same_set.len().min(count_max));
-        let next = Vec::from_iter(next);
+        let count = if sends_singly { 1 } else { same_set.len() };
+        let next = Vec::from_iter(commands[results.len()..].iter().take(count));
         match send(runner, &next, Unit::EachCommand, &BTreeMap::new()).await {
             Ok(Answer::Finished(replies)) => {
                 runner.note_used(&[same_set[0]].into());
@@ -95,10 +98,11 @@ async fn run_pipeline(runner: &CommandRunner, commands: &[ParsedCall]) -> Vec<Co
             }
             Ok(Answer::Declined | Answer::GuardFailed) => break,
             // Only the script that causes the crash must fail.
-            Ok(Answer::Crashed) if next.len() > 1 => count_max = 1,
+            Ok(Answer::Crashed) if next.len() > 1 => sends_singly = true,
             Ok(Answer::Crashed) => results.push(Err(crashed())),
             Err(error) => {
                 results.extend(vec![Err(error); next.len()]);
+                // No command runs after a timeout or an unknown outcome (rule 44).
                 results.resize(commands.len(), Err(cancelled()));
             }
         }
@@ -175,6 +179,7 @@ async fn send(
 ) -> Result<Answer, RespReply> {
     let CommandRunner { cluster, session, .. } = runner;
     let keys = commands.iter().flat_map(|(call, _)| cluster.stored_keys(call));
+    // The conditions name the keys that the primary latches before the script starts (rule 68).
     let mut conditions = BTreeMap::from_iter(keys.map(|key| (key, Only::Always)));
     conditions.extend(guards.clone());
     let conditions = conditions.into_iter().map(|(key, only)| Condition::new(key, only));
@@ -186,7 +191,9 @@ async fn send(
         ParsedCommand::Eval(script) => script.is_read_only,
         _ => !call.spec.is_write,
     });
-    let (mut has_sources, mut has_crashed) = (false, false);
+    // Scripts are sent as digests, until an executor lacks one.
+    let mut has_sources = false;
+    let mut has_crashed = false;
     let answer = loop {
         let program = program(cluster, commands, unit, has_sources).encode();
         let script = ScriptCall { program, is_read_only, is_retry: false };
@@ -205,7 +212,10 @@ async fn send(
             DeclineReason::UnknownScript if !has_sources => has_sources = true,
             // An executor may also be killed from outside. A script that crashes the interpreter
             // must not run in the sidecar.
-            DeclineReason::Crashed if !has_crashed => (has_sources, has_crashed) = (true, true),
+            DeclineReason::Crashed if !has_crashed => {
+                has_sources = true;
+                has_crashed = true;
+            }
             DeclineReason::Crashed | DeclineReason::Unavailable if has_crashed => {
                 return Ok(Answer::Crashed);
             }
@@ -252,6 +262,7 @@ fn program(
 }
 
 fn decode(bytes: &[u8], commands: usize, unit: Unit) -> Result<Vec<RespReply>, RespReply> {
+    // An executor may stop between the transactions of a pipeline, but not within one.
     let least = if unit == Unit::AllCommands { commands } else { 1 };
     let replies = replies::decode(bytes).filter(|all| (least..=commands).contains(&all.len()));
     replies.ok_or_else(|| {

@@ -106,6 +106,13 @@ pub struct CacheGuesses {
     pub declared: Vec<Bytes>,
 }
 
+/// When a run starts to guess the keys that it has not read, instead of waiting for them.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Guessing {
+    AfterReads(usize),
+    Never,
+}
+
 /// A transaction and its way to the cluster.
 pub struct BufferedKeys {
     /// `None` only after the connection has ended.
@@ -117,8 +124,7 @@ pub struct BufferedKeys {
     cache: Option<CacheGuesses>,
     /// The runs that a wrong guess has ended.
     restarts: u32,
-    /// The reads that this run still waits for, before it guesses.
-    awaited_reads: usize,
+    guessing: Guessing,
     /// The number of guesses at the last signal.
     guesses_at_signal: usize,
     steps_since_guess: usize,
@@ -141,7 +147,7 @@ impl BufferedKeys {
             limits,
             cache,
             restarts: 0,
-            awaited_reads: 0,
+            guessing: Guessing::AfterReads(0),
             guesses_at_signal: 0,
             steps_since_guess: 0,
             reserved_bytes: 0,
@@ -161,6 +167,8 @@ impl BufferedKeys {
 
     /// Reads the guessed keys. If one exists, the transaction is ready for the next run.
     pub fn check_guesses(&mut self) -> Result<(), Abort> {
+        // The results of a run on the cache are always discarded. It only predicts the keys and
+        // pages, which one round then reads (rule 58).
         if let Some(CacheGuesses { declared, .. }) = self.cache.take() {
             let transaction = self.transaction()?;
             let used = transaction.used_keys().collect();
@@ -180,14 +188,14 @@ impl BufferedKeys {
         }
         self.transaction()?.restart();
         self.restarts += 1;
-        self.awaited_reads = match read {
+        self.guessing = match read {
             Err(Abort::Failed(error)) if is_unavailable(&error) => return Err(error.into()),
             // Only a wrong guess may have led to a key that is refused.
-            Err(_) => usize::MAX,
-            Ok(_) => self
-                .restarts
-                .checked_sub(GUESSING_RUNS)
-                .map_or(0, |run| 4_usize.saturating_pow(run + 1)),
+            Err(_) => Guessing::Never,
+            Ok(_) => {
+                let run = self.restarts.checked_sub(GUESSING_RUNS);
+                Guessing::AfterReads(run.map_or(0, |run| 4_usize.saturating_pow(run + 1)))
+            }
         };
         Err(Abort::WrongGuess)
     }
@@ -205,10 +213,12 @@ impl BufferedKeys {
             }
             return Ok(());
         }
-        if self.awaited_reads > 0 {
+        if self.guessing != Guessing::AfterReads(0) {
             let unread = Vec::from_iter(keys.filter(|key| !transaction.has_read(key)));
             if !unread.is_empty() {
-                self.awaited_reads -= 1;
+                if let Guessing::AfterReads(reads) = &mut self.guessing {
+                    *reads -= 1;
+                }
                 self.request(ClusterRequest::Keys(unread))?;
             }
             return Ok(());
@@ -290,7 +300,8 @@ impl EvaluatedKeys for BufferedKeys {
         let unread = steps.iter().filter(|step| transaction.lacks_key(step));
         let unread = Vec::from_iter(unread.map(|step| step.key.clone()));
         self.read_or_guess(unread.into_iter())?;
-        let (mut results, reserved_bytes) = (Vec::with_capacity(steps.len()), self.reserved_bytes);
+        let mut results = Vec::with_capacity(steps.len());
+        let reserved_bytes = self.reserved_bytes;
         for step in &steps {
             let result = self.buffer(step, Caller::Command)?;
             // A command can name one key many times. Only a plain string is shared.

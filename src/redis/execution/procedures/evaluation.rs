@@ -128,10 +128,12 @@ async fn apply(
         skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
+    // The pool's thread owns the transaction until it is done. An empty one holds its place.
     let lent =
         Box::new(std::mem::replace(transaction, runner.session.engine().begin_transaction()));
     let keys = Box::new(BufferedKeys::new(lent, link, signals.0.clone(), limits, cache));
-    let (key_bytes_max, script) = (cluster.key_bytes_max(), ScriptLimits::current());
+    let key_bytes_max = cluster.key_bytes_max();
+    let script = ScriptLimits::current();
     let evaluation = Evaluation::new(keys, EvaluationLimits { key_bytes_max, script });
     let reply_limits = ReplyLimits {
         bytes_max: cluster.reply_bytes_max(),
@@ -238,7 +240,7 @@ async fn read_predicted(
 
 fn buffer_of(evaluation: &mut Evaluation) -> &mut BufferedKeys {
     let keys: &mut dyn Any = evaluation.keys.as_mut();
-    keys.downcast_mut().expect("`apply_all` has created the evaluation")
+    keys.downcast_mut().expect("`apply` has created the evaluation")
 }
 
 /// Runs on a thread of the pool, until a run has made no wrong guess.
@@ -253,6 +255,7 @@ fn evaluate(
     loop {
         let result;
         (result, evaluation) = run_once(commands, unit, reply_limits, &mut killed, evaluation);
+        // A wrong guess can also cause an error, so errors are checked like results (rule 58).
         let result = match result {
             Err(Abort::Failed(ref error)) if is_unavailable(error) => result,
             Err(Abort::Killed(_) | Abort::WrongGuess | Abort::Declined(_)) => result,
@@ -277,7 +280,8 @@ fn run_once(
     let mut stopped = killed.clone();
     evaluation.drop_replies();
     let is_group = unit == Unit::EachCommand && commands.len() > 1;
-    let (mut results, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
+    let mut results = Vec::with_capacity(commands.len());
+    let mut reply_bytes = 0;
     while let Some((command, database)) = commands.get(results.len()) {
         if is_group && !results.is_empty() {
             evaluation.keys.start_transaction();
@@ -307,10 +311,13 @@ fn run_once(
             {
                 transaction.discard_writes();
                 stopped.insert(results.len(), error.clone());
+                // A kill outlasts this run. A limit does not, because a wrong guess may have caused
+                // it.
                 if let Abort::Killed(_) = abort {
                     killed.insert(results.len(), error.clone());
                 }
-                (results, reply_bytes) = (Vec::new(), 0);
+                results = Vec::new();
+                reply_bytes = 0;
                 evaluation.drop_replies();
             }
             Err(abort) => return (Err(abort), evaluation),

@@ -199,6 +199,8 @@ impl GroupRunner<'_> {
         };
         let mut session = runner.session.clone();
         if is_shared {
+            // A group that stalls before its commit is disbanded, but its commit gets the full
+            // timeout, so that the outcome is known.
             session = session
                 .with_timeout(cluster.stall_timeout())
                 .engine()

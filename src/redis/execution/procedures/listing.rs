@@ -53,6 +53,8 @@ pub async fn run(
                 written.kind.is_some_and(|it| kind.is_none_or(|kind| kind == it))
             };
             names.retain(|name| listing.written(name).as_ref().is_none_or(is_listed));
+            // The stored pages lack the keys that the transaction has created, so the last page
+            // adds them.
             if next == 0 {
                 let changes = listing.changes(pattern, &mut cache.is_stored).await?.into_iter();
                 // The stored key may have another type.

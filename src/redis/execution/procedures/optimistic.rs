@@ -61,6 +61,7 @@ pub async fn run(
             is_read.entry(key).or_insert(!call.spec.has(CommandFlag::Overwrites));
         }
     }
+    // One key above the limit is enough for `lock` to see that the transaction is large.
     let mut held =
         HeldKeys::lock(cluster, is_read.keys().take(LOCKED_KEYS_MAX + 1).cloned().collect())
             .await?;
@@ -178,12 +179,15 @@ impl<'a> HeldKeys<'a> {
             if has_committed {
                 return Ok(Outcome::Finished(results?.into_iter().map(Ok).collect()));
             }
+            // A changed watched key ends the transaction, but any other conflict is retried. A
+            // commit of the guards alone tells them apart.
             let check_guards = Box::pin(guarded(session.engine().begin_transaction()).commit());
             let checked = self.release_on_stall(check_guards).await;
             if checked.map_err(|error| error_reply(&error))? == Commit::Conflict {
                 return Ok(Outcome::GuardFailed);
             }
-            (conflicts, contention) = (conflicts + 1, Contention::AFTER_CONFLICT);
+            conflicts += 1;
+            contention = Contention::AFTER_CONFLICT;
             let is_overdue = clock::now() >= self.deadline;
             if is_overdue && conflicts >= ATTEMPTS_MIN {
                 return Err(contended());
@@ -206,6 +210,8 @@ impl<'a> HeldKeys<'a> {
             {
                 return output;
             }
+            // A key set may be down, and must not block those who queue for the other keys (rule
+            // 58).
             self.cluster.shared.key_locks.suspect(&self.sets);
             self.locks.clear();
         }

@@ -35,7 +35,8 @@ struct Backoff {
 impl DeclinedScripts {
     /// Counts a call of each command, and returns whether one of them is backing off.
     pub fn skips<'a>(&self, commands: impl Iterator<Item = &'a ParsedCall>) -> bool {
-        let (mut all, mut skips) = (self.0.lock(), false);
+        let mut all = self.0.lock();
+        let mut skips = false;
         for name in commands.filter_map(name_of) {
             if let Some(backoff) = all.get_mut(&name).filter(|backoff| backoff.left > 0) {
                 backoff.left -= 1;

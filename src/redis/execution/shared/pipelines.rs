@@ -156,6 +156,7 @@ async fn drive(
             Some(executed) = running.next() => inputs.push(executed),
             () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
         }
+        // Collect all finished batches, so that the tick below sees them together.
         inputs.extend(std::iter::from_fn(|| running.next().now_or_never().flatten()));
         for PipelineSubmission { connection, pipeline, owner } in received.drain(..) {
             owners.insert(connection, owner);

@@ -100,7 +100,9 @@ impl WaitingScripts {
         let mut size = own.commands.len();
         let overlapping =
             waiting.iter().take(CANDIDATES_MAX).filter(|(_, it)| !it.0.keys.is_disjoint(&own.keys));
-        let (mut group, mut record) = (vec![own], own.sets.last().copied());
+        let mut group = vec![own];
+        // The highest key set of a transaction has its record.
+        let mut record = own.sets.last().copied();
         let independent = overlapping.filter(|&(_, (next, _))| {
             let highest = record.max(next.sets.last().copied());
             let accepts = |it: &OptimisticCommands| highest.is_none_or(|set| it.may_depend_on(set));

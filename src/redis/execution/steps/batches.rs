@@ -87,11 +87,13 @@ impl CommandRunner {
             let limits = TransactionLimits { patience: None, read_bytes_max: Some(read_bytes_max) };
             self.session.engine().execute_batch_within(batch(), limits)
         };
-        let (buffer_bytes, reply_bytes_max) =
-            (self.cluster.options.reply_bytes_max, self.cluster.reply_bytes_max());
+        let buffer_bytes = self.cluster.options.reply_bytes_max;
+        let reply_bytes_max = self.cluster.reply_bytes_max();
         let outcome = match self.session.engine().reserve_memory() {
             None => execute(reply_bytes_max).await,
             Some(reservation) => {
+                // The size of the results is unknown in advance, so only a batch that exceeds a
+                // small limit reserves memory and runs again.
                 match execute_unreserved(&self.session, batch(), None, buffer_bytes).await {
                     Err(error) if needs_reservation(&error, buffer_bytes) => {
                         reservation.grow(reply_bytes_max, &self.session).await?;

@@ -1,9 +1,10 @@
 //! Single-key commands of one connection that are sent as separate, concurrent requests: a lone
-//! command, an unordered pipeline, or consecutive commands on one key at format 1.
+//! command, an unordered pipeline, or consecutive commands on one key that `plan` keeps out of
+//! the ordered pipeline.
 //!
 //! A session does not preserve order, so a batch has one operation per key. Commands of one kind on
-//! one key are coalesced: reads share one read, and at format 2 puts or increments are the steps of
-//! one request, which a watch sees separately. The batch of an ordered connection has only one key.
+//! one key are coalesced: reads share one read, and puts or increments are the steps of one
+//! request, which a watch sees separately. The batch of an ordered connection has only one key.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -82,6 +83,7 @@ impl CoalescedOp {
 
     fn add(&mut self, next: &KeyCommand) {
         if self.op.is_write() {
+            // A lone write is a plain request, so the first one becomes a step only now.
             if self.steps.is_empty() {
                 self.steps.push(self.op.step(self.key.clone()));
             }
@@ -97,7 +99,8 @@ impl CoalescedOp {
         }
         let mut steps = std::mem::take(&mut self.steps);
         mark_merged(&mut steps, 0..);
-        let (batch, role) = (Batch { conditions: Vec::new(), steps }, BatchRole::Standalone);
+        let batch = Batch { conditions: Vec::new(), steps };
+        let role = BatchRole::Standalone;
         pipeline.submit(Command::Batch(Box::new(BatchCommand { batch, role })), tag);
     }
 
@@ -162,7 +165,8 @@ impl CoalescedCommands {
 
     /// Adds the first command, or a command that `accepts` has allowed.
     pub fn add(&mut self, key_command: KeyCommand) {
-        let (hash, bytes) = (hash(&key_command.key), key_command.data_bytes());
+        let hash = hash(&key_command.key);
+        let bytes = key_command.data_bytes();
         let found = self.find(hash, &key_command.key);
         if let Some(index) = found {
             self.operations[index].add(&key_command);
@@ -171,15 +175,14 @@ impl CoalescedCommands {
         let operation = found.unwrap_or_else(|| {
             self.reads += usize::from(op == KeyOp::Get);
             self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
-            let (steps, answer, dropped) = (Vec::new(), None, None);
             self.operations.push(CoalescedOp {
                 key,
                 op,
-                steps,
+                steps: Vec::new(),
                 key_commands: 1,
                 bytes,
-                answer,
-                dropped,
+                answer: None,
+                dropped: None,
             });
             self.operations.len() - 1
         });
@@ -241,7 +244,10 @@ impl CoalescedCommands {
                 };
                 match result {
                     Ok(remaining) => *ttl_ms = remaining,
-                    Err(error) => (*answer, failure) = (Some(Err(error.clone())), Some(error)),
+                    Err(error) => {
+                        *answer = Some(Err(error.clone()));
+                        failure = Some(error);
+                    }
                 }
             }
         }

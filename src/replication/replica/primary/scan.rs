@@ -1,8 +1,8 @@
 //! Range reads: pages of a scan, pages of the keys that changed after a revision, and counts.
 //!
 //! Like every read, a page is returned only if the leases are valid after the store has read it
-//! (rule 2). The worker's `ScanScheduler` decides when the next page may start. At format 2,
-//! a page omits the system rows, which are one contiguous range of keys (rule 47).
+//! (rule 2). The worker's `ScanScheduler` decides when the next page may start. A page omits the
+//! system rows, which are one contiguous range of keys (rule 47).
 
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};

@@ -1,24 +1,21 @@
 //! Goal: `WatchRows` gives a backup every position, and the dependencies of a lease's deletions
 //! (rule 42). A hold delays commits, but only for a bounded time.
-//! Method: a primary of format 2 commits one entry while such a request waits, or under a hold.
+//! Method: a primary commits one entry while such a request waits, or under a hold.
 
-use tandem_protocol::message::{
-    Action, Batch, BatchCommand, BatchRole, ChangeEvent, Condition, Only, SetRevision, Step, Update,
-};
+use tandem_protocol::message::{Action, ChangeEvent, Condition, Only, SetRevision, Step, Update};
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::system::ResidentRow;
-use tandem_protocol::types::{KeySet, Position, Revision};
+use tandem_protocol::types::{KeySet, Revision};
 
 use super::*;
 
 /// Commits `command`, which must append the entry `op`, and returns the events of that entry.
 fn events_of(harness: &mut WorkerHarness, command: Command, op: u64) -> Vec<ChangeEvent> {
-    let after = Some(Position { epoch: Epoch(1), op: Op(op - 1), ..Position::default() });
+    let after = Some(position(op - 1));
     let waiting = harness.request(Command::WatchRows { set: SET, after, bytes_max: u32::MAX });
     harness.request(command);
     harness.settle();
-    harness.peer(10, harness.ack(1, op));
-    harness.settle();
+    harness.acknowledge(op);
     match harness.answer(waiting) {
         Some(Reply::Events { position, events, .. }) if position.op == Op(op) => events.clone(),
         other => panic!("{other:?}"),
@@ -31,8 +28,7 @@ fn an_entry_without_rows_ends_the_wait() {
     let failing = || {
         let conditions = vec![Condition::new("absent".into(), Only::Present)];
         let update = Update { only: Only::Always, action: Action::Delete };
-        let batch = Batch { conditions, steps: vec![Step::update("k".into(), update, "".into())] };
-        Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+        standalone(conditions, vec![Step::update("k".into(), update, "".into())])
     };
     // The first entry also writes the row `Format`.
     events_of(&mut harness, failing(), 1);
@@ -59,8 +55,7 @@ fn hold(harness: &mut WorkerHarness, hold_ms: u32) -> u64 {
 /// Lets time pass, and then acknowledges `op`, which also renews the lease.
 fn acknowledge_after(harness: &mut WorkerHarness, ms: u64, op: u64) {
     harness.now += Span::from_millis(ms);
-    harness.peer(10, harness.ack(1, op));
-    harness.settle();
+    harness.acknowledge(op);
 }
 
 #[test]
@@ -75,8 +70,7 @@ fn a_hold_delays_a_commit_until_its_release_or_its_timeout() {
         if op == 1 {
             assert_eq!(hold(&mut harness, 0), 0);
         } else {
-            harness.now += Span::from_millis(50);
-            harness.settle();
+            harness.pass(50);
         }
         assert!(matches!(harness.answer(write), Some(Reply::Written { .. })));
     }

@@ -2,12 +2,10 @@
 //! clock (rule 30).
 //! Method: one worker whose wall clock is two hours off. The test acts as the metaserver.
 
-use tandem_protocol::message::Registration;
 use tandem_protocol::types::Expiry;
 
 use super::recovered::RECOVERED;
 use super::*;
-use crate::worker::harness::settings;
 
 const WALL: u64 = 1_795_000_000_000;
 const TWO_HOURS: u64 = 7_200_000;
@@ -18,7 +16,7 @@ fn true_time(harness: &WorkerHarness) -> Expiry {
 
 fn relay(harness: &mut WorkerHarness, now: Expiry, origin: u64, source: u64) {
     let (origin, source) = (Incarnation(origin), Incarnation(source));
-    harness.input(WorkerInput::FromMeta(ToServer::Clock { now, origin, source }));
+    harness.order(ToServer::Clock { now, origin, source });
 }
 
 /// The last reading that the worker sent to the metaserver.
@@ -41,16 +39,7 @@ fn last_idle_heartbeat(harness: &WorkerHarness) -> Option<u64> {
 
 /// Worker 0 of a process that is sent the clock of incarnation 2, and then registered.
 fn restarted(ahead_ms: u64) -> WorkerHarness {
-    let start = WorkerIdentitySource::Register(Registration {
-        server: RECOVERED.server,
-        workers: Vec::new(),
-        cluster: None,
-        highest_epoch: Epoch(0),
-        inherits: None,
-        process: 1,
-    });
-    let mut harness =
-        WorkerHarness::of(WorkerSettings { start, ..settings(ServerLimits::default(), 1) });
+    let mut harness = unregistered();
     harness.input(WorkerInput::WallClock { ahead_ms });
     harness.input(WorkerInput::MetaUp);
     assert_eq!(reported(&harness), None, "an unregistered process has no origin to report");
@@ -58,7 +47,7 @@ fn restarted(ahead_ms: u64) -> WorkerHarness {
     relay(&mut harness, now, 2, 3);
     let view = View::unborn(ClusterId([1; 16]), 1);
     let registered = ToServer::Registered { member: RECOVERED, cluster: view.cluster, view };
-    harness.input(WorkerInput::FromMeta(registered));
+    harness.order(registered);
     harness
 }
 
@@ -97,7 +86,7 @@ fn an_idle_worker_exchanges_readings_and_stays_idle() {
         harness.now += Span::from_millis(60_000);
         harness.input(WorkerInput::Tick);
         let sequence = last_idle_heartbeat(&harness).expect("the worker proposes to be idle");
-        harness.input(WorkerInput::FromMeta(ToServer::HeartbeatEcho { sequence }));
+        harness.order(ToServer::HeartbeatEcho { sequence });
         let now = true_time(&harness);
         assert_eq!(reported(&harness), Some((now, Incarnation(2))));
         relay(&mut harness, now, 2, 3);

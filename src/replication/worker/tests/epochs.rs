@@ -15,6 +15,13 @@ fn follower_of_2(secondaries: &[u16]) -> WorkerHarness {
     harness
 }
 
+/// The same follower with the uncommitted ops 1 and 2.
+fn follower_with_two_writes(secondaries: &[u16]) -> WorkerHarness {
+    let mut harness = follower_of_2(secondaries);
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 0));
+    harness
+}
+
 fn prepared(harness: &WorkerHarness) -> Op {
     harness.worker.replica(SET).map_or(Op(0), |it| it.log().prepared())
 }
@@ -63,9 +70,7 @@ fn a_primary_waits_for_every_earlier_one() {
 /// A secondary whose log is longer than its new primary's returns to that primary.
 #[test]
 fn a_secondary_truncates_what_its_primary_lacks() {
-    let mut harness = follower_of_2(&[1, 3]);
-    let writes = harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 0);
-    harness.peer(20, writes);
+    let mut harness = follower_with_two_writes(&[1, 3]);
     harness.settle();
     harness.accept(3, 30);
     let first = harness.new_epoch(configuration(2, 3, &[1]), 0, 1);
@@ -77,9 +82,7 @@ fn a_secondary_truncates_what_its_primary_lacks() {
 /// truncates its log.
 #[test]
 fn a_truncation_is_durable_before_it_is_acknowledged() {
-    let mut harness = follower_of_2(&[1, 3]);
-    let writes = harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 0);
-    harness.peer(20, writes);
+    let mut harness = follower_with_two_writes(&[1, 3]);
     harness.accept(3, 30);
     harness.learn(configuration(2, 3, &[1]), &[]);
     harness.settle();
@@ -88,17 +91,13 @@ fn a_truncation_is_durable_before_it_is_acknowledged() {
     let first = harness.new_epoch(configuration(2, 3, &[1]), 0, 0);
     harness.peer(30, first);
     harness.settle();
-    let is_ack =
-        |it| matches!(it, &WorkerEffect::SendPeer { message: PeerMessage::Ack { .. }, .. });
-    assert!(!harness.effects.iter().any(is_ack), "joined although a crash would undo the cut");
+    assert!(harness.acks().is_empty(), "joined although a crash would undo the cut");
 }
 
 /// The first message of an epoch arrives a second time, after writes of that epoch.
 #[test]
 fn a_repeated_first_message_truncates_nothing() {
-    let mut harness = follower_of_2(&[1]);
-    let writes = harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 0);
-    harness.peer(20, writes);
+    let mut harness = follower_with_two_writes(&[1]);
     harness.settle();
     let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
     harness.peer(20, first);
@@ -126,24 +125,9 @@ fn a_chunk_of_an_earlier_resync_is_ignored() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(1, 2, &[3]), &[]);
     harness.accept(2, 20);
-    let start = PeerMessage::RunStart {
-        set: SET,
-        run: CopyRunId(2),
-        configuration: configuration(1, 2, &[3]),
-        committed: Op(5),
-        dedup: Default::default(),
-        lease_request: harness.ask(),
-    };
-    harness.peer(20, start);
-    let (after, through, read_at, records) = (None, None, Op(3), Vec::new());
-    let chunk =
-        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
-    harness.peer(20, chunk);
-    let stored = harness
-        .effects
-        .iter()
-        .any(|it| matches!(it, WorkerEffect::Store(StoreEffect::StoreChunk { .. })));
-    assert!(!stored, "stored a chunk of a run that was given up");
+    harness.peer(20, harness.run_start(2, configuration(1, 2, &[3]), 5));
+    harness.peer(20, only_chunk(CopyRunId(1), 3, Vec::new()));
+    assert!(!harness.has_stored_chunk(), "stored a chunk of a run that was given up");
 }
 
 /// A primary loses its role to another server and gets it back, but only learns of the second
@@ -177,24 +161,13 @@ fn with_complete_learner() -> WorkerHarness {
     harness.up(3, 30);
     let ack = harness.ack(1, 0);
     harness.peer(30, ack);
-    let read = harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::Read(StoreRead::Range { set, token, .. }) => Some((*set, *token)),
-        _ => None,
-    });
-    let Some((set, token)) = read else { panic!("the set is not copied") };
-    harness.input(WorkerInput::RangeDone {
-        set,
-        token,
-        applied: Op(0),
-        records: Vec::new(),
-        through: None,
-    });
+    harness.finish_first_range_read();
     let run = harness.sent().find_map(|message| match message {
         PeerMessage::CopyChunk { run, .. } => Some(*run),
         _ => None,
     });
     let Some(run) = run else { panic!("no chunk is sent") };
-    harness.peer(30, PeerMessage::ChunkStored { set, run, through: None });
+    harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: None });
     harness
 }
 
@@ -208,35 +181,24 @@ fn a_resync_ends_with_a_missed_epoch() {
     let ack = harness.ack(3, 0);
     harness.peer(10, ack);
     harness.settle();
-    let proposes = |effect: &WorkerEffect| match effect {
-        WorkerEffect::SendMeta { message: ToMeta::Change { kind, .. } } => {
-            matches!(kind, ReconfigurationKind::Add { .. })
-        }
-        _ => false,
-    };
-    assert!(!harness.effects.iter().any(proposes), "proposed a learner that holds nothing");
+    let proposes =
+        |it: &ToMeta| matches!(it, ToMeta::Change { kind: ReconfigurationKind::Add { .. }, .. });
+    assert!(!harness.sent_to_meta().any(proposes), "proposed a learner that holds nothing");
 }
 
 /// The lease ends while a page is being read.
 #[test]
 fn the_lease_is_checked_after_the_read() {
     let mut harness = open_primary(ServerLimits::default());
-    let (prefix, after, items_max, bytes_max) = (Bytes::new(), None, 1, 1);
     let request = harness.request(Command::Scan {
         set: SET,
-        prefix,
-        after,
-        items_max,
-        bytes_max,
+        prefix: Bytes::new(),
+        after: None,
+        items_max: 1,
+        bytes_max: 1,
         keys_only: false,
     });
-    let token = harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
-        _ => None,
-    });
-    let token = token.expect("the scan did not begin");
     harness.now += Timing::default().lease;
-    let (records, through) = (Vec::new(), None);
-    harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
+    harness.finish_first_range_read();
     assert!(harness.answer(request).is_none(), "answered a read after its lease had run out");
 }

@@ -55,7 +55,7 @@ fn a_known_read_index_serves_reads_that_allow_its_staleness() {
     harness.now += Span::from_millis(30);
     let (old, new) = (harness.follower_read(50, 0), harness.follower_read(10, 0));
     assert_eq!(position(&harness, old), Some(Op(1)));
-    assert_eq!(harness.answer(new), None, "the send_index is older than that");
+    assert_eq!(harness.answer(new), None, "the read index is older than that");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_read_is_redirected_if_the_primary_is_silent() {
     };
     assert!(is_sent_on(harness.answer(read)));
     let next = harness.follower_read(0, 0);
-    assert!(is_sent_on(harness.answer(next)), "an older version never answers");
+    assert!(is_sent_on(harness.answer(next)), "the primary is still silent");
 }
 
 #[test]

@@ -2,45 +2,29 @@
 //! only when its data is durable.
 //! Method: an open primary whose secondary acknowledges late.
 
-use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{DiskIdentity, Refusal, Reply, ToMeta, ToServer};
-use tandem_protocol::time::Span;
+use tandem_protocol::message::DiskIdentity;
 use tandem_protocol::types::DiskGeneration;
 
 use super::super::storage::StorageReports;
-use crate::effect::{StoreEffect, WorkerEffect, WorkerInput};
-use crate::worker::harness::{WorkerHarness, open_primary};
+use super::*;
 
-fn order(harness: &mut WorkerHarness, message: ToServer) {
-    harness.input(WorkerInput::FromMeta(message));
-}
-
-fn has_sent(harness: &WorkerHarness, wanted: &ToMeta) -> bool {
-    let said =
-        |it: &WorkerEffect| matches!(it, WorkerEffect::SendMeta { message } if message == wanted);
-    harness.effects.iter().any(said)
-}
-
-/// Advances the clock to the next housekeeping.
-fn pass(harness: &mut WorkerHarness) {
-    harness.now += Span::from_millis(30);
-    harness.settle();
-}
+/// Long enough for the next housekeeping.
+const HOUSEKEEPING_MS: u64 = 30;
 
 #[test]
 fn admitted_requests_finish_and_new_ones_are_refused() {
     let mut harness = open_primary(ServerLimits::default());
     let admitted = harness.put("in flight");
-    order(&mut harness, ToServer::Quiesce);
+    harness.order(ToServer::Quiesce);
     let late = harness.put("too late");
     assert_eq!(harness.answer(late), Some(&Reply::Refused(Refusal::Busy)));
-    pass(&mut harness);
+    harness.pass(HOUSEKEEPING_MS);
     assert_eq!(harness.answer(admitted), None);
-    assert!(!has_sent(&harness, &ToMeta::Quiesced), "a write waits for its commit");
+    assert!(!harness.has_sent_to_meta(&ToMeta::Quiesced), "a write waits for its commit");
     harness.peer(10, harness.ack(1, 1));
-    pass(&mut harness);
+    harness.pass(HOUSEKEEPING_MS);
     assert!(matches!(harness.answer(admitted), Some(Reply::Written { .. })));
-    assert!(has_sent(&harness, &ToMeta::Quiesced));
+    assert!(harness.has_sent_to_meta(&ToMeta::Quiesced));
 }
 
 #[test]
@@ -48,32 +32,32 @@ fn queued_requests_are_refused() {
     let mut harness = open_primary(ServerLimits::default());
     // The lease expires, so requests are queued.
     harness.now += Span::from_millis(1_000);
-    let queued = harness.request(tandem_protocol::message::Command::Get { key: "k".into() });
+    let queued = harness.request(Command::Get { key: "k".into() });
     assert_eq!(harness.answer(queued), None);
-    order(&mut harness, ToServer::Quiesce);
+    harness.order(ToServer::Quiesce);
     assert_eq!(harness.answer(queued), Some(&Reply::Refused(Refusal::Busy)));
-    assert!(has_sent(&harness, &ToMeta::Quiesced));
+    assert!(harness.has_sent_to_meta(&ToMeta::Quiesced));
 }
 
 #[test]
 fn quiescence_is_reported_again_to_a_new_metaserver() {
     let mut harness = open_primary(ServerLimits::default());
-    order(&mut harness, ToServer::Quiesce);
+    harness.order(ToServer::Quiesce);
     harness.effects.clear();
-    pass(&mut harness);
-    assert!(!has_sent(&harness, &ToMeta::Quiesced), "it was reported");
-    order(&mut harness, ToServer::Quiesce);
-    assert!(has_sent(&harness, &ToMeta::Quiesced));
+    harness.pass(HOUSEKEEPING_MS);
+    assert!(!harness.has_sent_to_meta(&ToMeta::Quiesced), "it was reported");
+    harness.order(ToServer::Quiesce);
+    assert!(harness.has_sent_to_meta(&ToMeta::Quiesced));
 }
 
 #[test]
 fn the_worker_exits_when_its_data_is_durable() {
     let mut harness = open_primary(ServerLimits::default());
     harness.put("in flight");
-    order(&mut harness, ToServer::Halt);
+    harness.order(ToServer::Halt);
     assert!(harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)));
     assert!(!harness.effects.contains(&WorkerEffect::MayExit));
-    order(&mut harness, ToServer::Halt);
+    harness.order(ToServer::Halt);
     let asked = harness
         .effects
         .iter()
@@ -81,11 +65,11 @@ fn the_worker_exits_when_its_data_is_durable() {
         .count();
     assert_eq!(asked, 1);
     harness.input(WorkerInput::Settled);
-    assert!(has_sent(&harness, &ToMeta::Halted));
+    assert!(harness.has_sent_to_meta(&ToMeta::Halted));
     assert!(harness.effects.contains(&WorkerEffect::MayExit));
     harness.effects.clear();
     harness.peer(10, harness.ack(1, 1));
-    pass(&mut harness);
+    harness.pass(HOUSEKEEPING_MS);
     assert_eq!(
         harness.effects,
         [],
@@ -97,13 +81,13 @@ fn the_worker_exits_when_its_data_is_durable() {
 fn the_worker_waits_for_its_final_age() {
     let mut harness = open_primary(ServerLimits::default());
     harness.worker.storage = StorageReports::new(harness.worker.id, Some(DiskIdentity::default()));
-    order(&mut harness, ToServer::Halt);
+    harness.order(ToServer::Halt);
     harness.input(WorkerInput::Settled);
     assert!(harness.effects.contains(&WorkerEffect::AdvanceDiskGeneration { last: true }));
     harness
         .input(WorkerInput::DiskGenerationSynced { generation: DiskGeneration(6), asked: false });
-    assert!(has_sent(&harness, &ToMeta::DiskGeneration { generation: DiskGeneration(6) }));
-    assert!(!has_sent(&harness, &ToMeta::Halted), "another worker asked for that one");
+    assert!(harness.has_sent_to_meta(&ToMeta::DiskGeneration { generation: DiskGeneration(6) }));
+    assert!(!harness.has_sent_to_meta(&ToMeta::Halted), "another worker asked for that one");
     harness.effects.clear();
     harness.input(WorkerInput::DiskGenerationSynced { generation: DiskGeneration(7), asked: true });
     let last = [ToMeta::DiskGeneration { generation: DiskGeneration(7) }, ToMeta::Halted];
@@ -117,19 +101,15 @@ fn a_durable_server_halts_if_no_server_takes_over() {
     harness.worker.storage = StorageReports::new(harness.worker.id, Some(DiskIdentity::default()));
     harness.put("in flight");
     harness.input(WorkerInput::Stop);
-    let wait = |harness: &mut WorkerHarness, span| {
-        harness.now += Span::from_millis(span);
-        harness.settle();
-    };
-    wait(&mut harness, 4_900);
+    harness.pass(4_900);
     let late = harness.put("in time");
     assert_eq!(harness.answer(late), None, "it serves until then");
-    wait(&mut harness, 200);
+    harness.pass(200);
     assert!(
         !harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)),
         "two writes are in flight"
     );
-    wait(&mut harness, 1_000);
+    harness.pass(1_000);
     assert!(harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)));
     harness.input(WorkerInput::Settled);
     let asks = harness
@@ -143,7 +123,7 @@ fn a_durable_server_halts_if_no_server_takes_over() {
             asked: true,
         });
     }
-    assert!(has_sent(&harness, &ToMeta::Left));
+    assert!(harness.has_sent_to_meta(&ToMeta::Left));
     assert!(harness.effects.contains(&WorkerEffect::MayExit));
 }
 
@@ -152,8 +132,7 @@ fn an_in_memory_server_does_not_exit_with_the_last_replica() {
     let mut harness = open_primary(ServerLimits::default());
     harness.input(WorkerInput::Stop);
     for _ in 0..20 {
-        harness.now += Span::from_millis(1_000);
-        harness.settle();
+        harness.pass(1_000);
     }
     assert!(!harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)));
     assert!(!harness.effects.contains(&WorkerEffect::MayExit));

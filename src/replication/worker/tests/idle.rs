@@ -17,15 +17,14 @@ fn worker_that_may_idle() -> WorkerHarness {
 fn run(harness: &mut WorkerHarness, milliseconds: u64) -> Vec<Time> {
     let mut heartbeats = Vec::new();
     for _ in 0..milliseconds {
-        harness.now += Span::from_millis(1);
-        harness.settle();
+        harness.pass(1);
         for effect in std::mem::take(&mut harness.effects) {
             if let WorkerEffect::SendMetaDatagram {
                 message: ToMeta::Heartbeat { sequence, .. } | ToMeta::Idle { sequence, .. },
             } = effect
             {
                 heartbeats.push(harness.now);
-                harness.input(WorkerInput::FromMeta(ToServer::HeartbeatEcho { sequence }));
+                harness.order(ToServer::HeartbeatEcho { sequence });
             }
         }
     }

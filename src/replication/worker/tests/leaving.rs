@@ -5,19 +5,10 @@
 
 use tandem_protocol::message::DiskIdentity;
 use tandem_protocol::types::{DiskGeneration, KeySet, StateDirectoryId};
-use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::*;
-use crate::worker::harness::settings;
 
 const OTHER: KeySet = KeySet(1);
-
-fn learn(harness: &mut WorkerHarness, set: KeySet, configuration: Configuration) {
-    let (configuration, state) = (Some(configuration), SetState::Available);
-    let sets = vec![SetEntry { set, configuration, state }];
-    let update = ViewUpdate { sets, ..ViewUpdate::default() };
-    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
-}
 
 #[test]
 fn an_aborted_resync_does_not_delay_the_exit() {
@@ -29,7 +20,7 @@ fn an_aborted_resync_does_not_delay_the_exit() {
         WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), 2) });
     harness.accept(9, 20);
     harness.peer(20, harness.new_epoch(configuration(1, 9, &[1]), 0, 0));
-    learn(&mut harness, OTHER, configuration(1, 9, &[3]));
+    harness.learn_for([OTHER], configuration(1, 9, &[3]));
     let start = PeerMessage::RunStart {
         set: OTHER,
         run: CopyRunId(1),
@@ -42,16 +33,15 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     assert!(harness.worker.replica(OTHER).is_some_and(|it| it.is_learner()));
     harness.input(WorkerInput::Stop);
     let kept = |harness: &WorkerHarness| {
-        let is_kept =
-            |it: &&WorkerEffect| matches!(it, WorkerEffect::Log { note: WorkerEvent::Kept { .. } });
-        harness.effects.iter().any(|it| is_kept(&it))
+        harness
+            .effects
+            .iter()
+            .any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Kept { .. } }))
     };
-    harness.now += Span::from_millis(4_900);
-    harness.settle();
+    harness.pass(4_900);
     assert!(!kept(&harness), "another server may still take over");
-    learn(&mut harness, OTHER, configuration(2, 3, &[]));
+    harness.learn_for([OTHER], configuration(2, 3, &[]));
     harness.settle();
-    harness.now += Span::from_millis(200);
-    harness.settle();
+    harness.pass(200);
     assert!(kept(&harness), "others stop as well, and this waits for a host that is going down");
 }

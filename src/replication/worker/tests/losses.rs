@@ -4,7 +4,6 @@
 //! replica.
 
 use tandem_protocol::message::{LogEnd, StaleReplica};
-use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::recovered::{RECOVERED, come_back, points, recovered_replica};
 use super::*;
@@ -18,7 +17,7 @@ fn lost(whole_from: Option<Op>) -> WorkerHarness {
     let mut harness = come_back(recovered_replica(whole_from), newest.clone());
     let entry = SetEntry { set: SET, configuration: Some(newest), state: SetState::Lost };
     let update = ViewUpdate { sets: vec![entry], dead: vec![member(2)], ..ViewUpdate::default() };
-    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    harness.order(ToServer::Update(update));
     harness
 }
 
@@ -31,18 +30,11 @@ fn reopen(harness: &mut WorkerHarness) {
     assert!(harness.is_open());
 }
 
-fn sent_to_meta(harness: &WorkerHarness) -> Vec<&ToMeta> {
-    let sent_to_meta = harness.effects.iter().filter_map(|effect| match effect {
-        WorkerEffect::SendMeta { message } => Some(message),
-        _ => None,
-    });
-    sent_to_meta
+fn stale_reports(harness: &WorkerHarness) -> Vec<&ToMeta> {
+    harness
+        .sent_to_meta()
         .filter(|it| matches!(it, ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }))
         .collect()
-}
-
-fn is_cleared(harness: &WorkerHarness) -> bool {
-    harness.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
 }
 
 #[test]
@@ -50,45 +42,40 @@ fn a_recovered_stale_replica_is_kept_and_served() {
     let mut harness = lost(Some(Op(0)));
     let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
     let copies = vec![StaleReplica { end, written: None }];
-    assert_eq!(sent_to_meta(&harness), [&ToMeta::StaleReplicas { copies }]);
+    assert_eq!(stale_reports(&harness), [&ToMeta::StaleReplicas { copies }]);
     harness.effects.clear();
     harness.never_persists = true;
     for _ in 0..2 {
-        harness.input(WorkerInput::FromMeta(TAKE_BACK));
+        harness.order(TAKE_BACK);
     }
-    assert!(sent_to_meta(&harness).is_empty(), "a restart would forget it");
-    let numbers = harness.effects.iter().filter_map(|effect| match effect {
-        WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
-        _ => None,
-    });
-    let number = numbers.last().expect("it is to be remembered");
-    harness.input(WorkerInput::Persisted { set: SET, number });
+    assert!(stale_reports(&harness).is_empty(), "a restart would forget it");
+    harness.finish_last_persist();
     harness.never_persists = false;
-    harness.input(WorkerInput::FromMeta(TAKE_BACK));
+    harness.order(TAKE_BACK);
     assert_eq!(
-        sent_to_meta(&harness),
+        stale_reports(&harness),
         [&ToMeta::StaleReplicaKept { set: SET, loss_epoch: LossEpoch(1) }]
     );
     reopen(&mut harness);
-    assert!(!is_cleared(&harness));
+    assert!(!harness.has_cleared());
     assert_eq!(points(&harness), (Op(3), Op(3)));
 }
 
 #[test]
 fn an_unrequested_stale_replica_is_dropped_when_the_key_set_reopens() {
     let mut harness = lost(Some(Op(0)));
-    assert!(!is_cleared(&harness), "until then it stays");
+    assert!(!harness.has_cleared(), "until then it stays");
     reopen(&mut harness);
-    assert!(is_cleared(&harness));
+    assert!(harness.has_cleared());
     assert_eq!(points(&harness), (Op(0), Op(0)));
 }
 
 #[test]
 fn an_incomplete_copy_is_not_reported() {
     let mut harness = lost(None);
-    harness.input(WorkerInput::FromMeta(TAKE_BACK));
-    harness.input(WorkerInput::FromMeta(TAKE_BACK));
-    assert!(sent_to_meta(&harness).is_empty());
+    harness.order(TAKE_BACK);
+    harness.order(TAKE_BACK);
+    assert!(stale_reports(&harness).is_empty());
 }
 
 #[test]
@@ -96,10 +83,7 @@ fn the_configuration_of_a_lost_key_set_gives_no_role() {
     let mut harness = open_primary(ServerLimits::default());
     let (configuration, state) = (Some(configuration(2, 1, &[])), SetState::Lost);
     let sets = vec![SetEntry { set: SET, configuration, state }];
-    harness.input(WorkerInput::FromMeta(ToServer::Update(ViewUpdate {
-        sets,
-        ..ViewUpdate::default()
-    })));
+    harness.order(ToServer::Update(ViewUpdate { sets, ..ViewUpdate::default() }));
     let replica = harness.worker.replica(SET).expect("the only key set");
     assert!(!replica.is_primary() && replica.stale_log_end().is_some());
 }
@@ -107,7 +91,7 @@ fn the_configuration_of_a_lost_key_set_gives_no_role() {
 #[test]
 fn a_kept_replica_fences_a_late_message_of_the_lost_primary() {
     let mut harness = lost(Some(Op(0)));
-    harness.input(WorkerInput::FromMeta(TAKE_BACK));
+    harness.order(TAKE_BACK);
     harness.up(2, 20);
     let late = harness.new_epoch(configuration(2, 2, &[]), 0, 0);
     harness.peer(20, late);

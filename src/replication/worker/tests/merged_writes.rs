@@ -1,10 +1,9 @@
 //! Goal: a watch gets each transaction of a merged batch at a revision of its own, from any
 //! position, and never a part of them without a restart (rule 24).
-//! Method: a primary of format 2 commits marked batches, and watches read its history.
+//! Method: a primary commits marked batches, and watches read its history.
 
 use tandem_protocol::merged::mark_merged;
-use tandem_protocol::message::{Action, Batch, BatchCommand, BatchRole, Only, Step, Ttl, Update};
-use tandem_protocol::types::Position;
+use tandem_protocol::message::{Action, Only, Step, Ttl, Update};
 
 use super::*;
 
@@ -14,18 +13,8 @@ fn send_merged(harness: &mut WorkerHarness) {
     let puts = [("a", "1"), ("b", "2"), ("a", "3"), ("a", "4"), ("a", "5"), ("b", "6")];
     let mut steps = puts.map(|it| Step::update(it.0.into(), update.clone(), it.1.into())).into();
     mark_merged(&mut steps, [0, 0, 0, 1, 2, 2]);
-    let batch = Batch { conditions: Vec::new(), steps };
-    harness.request(Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone })));
+    harness.request(standalone(Vec::new(), steps));
     harness.settle();
-}
-
-fn acknowledge(harness: &mut WorkerHarness, op: u64) {
-    harness.peer(10, harness.ack(1, op));
-    harness.settle();
-}
-
-fn position(op: u64) -> Position {
-    Position { epoch: Epoch(1), op: Op(op), ..Position::default() }
 }
 
 fn watch(harness: &mut WorkerHarness, prefix: &'static str, after: Option<u64>) -> u64 {
@@ -56,9 +45,9 @@ fn each_transaction_is_a_change() {
     let waiting = watch(harness, "a", Some(0));
     watch(harness, "b", None);
     send_merged(harness);
-    acknowledge(harness, 2);
+    harness.acknowledge(2);
     assert_eq!(read(harness, "", None), "0", "reserved ops commit only with their entry");
-    acknowledge(harness, 3);
+    harness.acknowledge(3);
     assert_eq!(page(harness, waiting), "a3@1 a4@2 a5@3 3");
     assert_eq!(read(harness, "", Some(0)), "a3@1 b2@1 a4@2 a5@3 b6@3 3");
     assert_eq!(read(harness, "", Some(1)), "a4@2 a5@3 b6@3 3");
@@ -73,7 +62,7 @@ fn a_watch_does_not_pass_omitted_versions() {
     send_merged(harness);
     assert_eq!(read(harness, "a", None), "Some(Refused(Busy))");
     assert_eq!(read(harness, "c", None), "0");
-    acknowledge(harness, 1);
+    harness.acknowledge(1);
     assert_eq!(read(harness, "a", None), "1");
     assert!(read(harness, "a", Some(0)).contains("ChangesForgotten"));
     let after = Some(position(0));
@@ -86,7 +75,7 @@ fn only_watched_keys_have_versions() {
     let harness = &mut open_primary(ServerLimits::default());
     watch(harness, "b", None);
     send_merged(harness);
-    acknowledge(harness, 2);
+    harness.acknowledge(2);
     assert_eq!(read(harness, "b", Some(0)), "b2@1 b6@2 2");
     assert!(read(harness, "a", Some(0)).contains("ChangesForgotten"));
 }

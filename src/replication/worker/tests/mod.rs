@@ -29,21 +29,160 @@ mod write_window;
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    AckLevel, Command, Expect, LeaseRequest, PeerMessage, Refusal, Reply, ToMeta, ToServer,
+    AckLevel, Batch, BatchCommand, BatchRole, Command, Condition, Expect, LeaseRequest,
+    PeerMessage, Refusal, Registration, Reply, Step, ToMeta, ToServer,
 };
+use tandem_protocol::row::Row;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
-    ClusterId, Configuration, CopyRunId, Epoch, Incarnation, LinkId, LossEpoch, Member, Op,
-    ServerId, WorkerId,
+    ClusterId, Configuration, CopyRunId, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op,
+    Position, ServerId,
 };
-use tandem_protocol::view::{SetState, View};
+use tandem_protocol::view::{SetEntry, SetState, View, ViewUpdate};
 
-use super::{Worker, WorkerIdentitySource, WorkerSettings};
-use crate::effect::{PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
-use crate::worker::harness::{
-    CLIENT, SET, WorkerHarness, configuration, entry, member, open_primary,
+use super::{WorkerIdentitySource, WorkerSettings};
+use crate::effect::{
+    PeerChannel, ReadToken, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
 };
+use crate::worker::harness::{
+    CLIENT, SET, WorkerHarness, configuration, entry, member, open_primary, settings,
+};
+
+/// The steps and checks that the tests of several modules share.
+impl WorkerHarness {
+    /// Delivers a message of the metaserver.
+    fn order(&mut self, message: ToServer) {
+        self.input(WorkerInput::FromMeta(message));
+    }
+
+    /// Like `learn`, for other key sets than `SET`.
+    fn learn_for(&mut self, sets: impl IntoIterator<Item = KeySet>, configuration: Configuration) {
+        let state = SetState::Available;
+        let entry = |set| SetEntry { set, configuration: Some(configuration.clone()), state };
+        let sets = sets.into_iter().map(entry).collect();
+        self.order(ToServer::Update(ViewUpdate { sets, ..ViewUpdate::default() }));
+    }
+
+    /// The secondary of `open_primary` acknowledges `op`.
+    fn acknowledge(&mut self, op: u64) {
+        self.peer(10, self.ack(1, op));
+        self.settle();
+    }
+
+    fn pass(&mut self, milliseconds: u64) {
+        self.now += Span::from_millis(milliseconds);
+        self.settle();
+    }
+
+    /// Lets time pass for `open_primary`, while messages show that the metaserver is reachable.
+    fn pass_with_metaserver(&mut self, milliseconds: u64) {
+        for _ in 0..milliseconds / 100 {
+            self.now += Span::from_millis(100);
+            self.learn(configuration(1, 1, &[2]), &[]);
+            self.settle();
+        }
+    }
+
+    fn range_read_tokens(&self) -> impl Iterator<Item = ReadToken> {
+        self.effects.iter().filter_map(|effect| match effect {
+            WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
+            _ => None,
+        })
+    }
+
+    /// The store finds no rows up to the end of the range.
+    fn finish_range_read(&mut self, token: ReadToken, applied: u64) {
+        let applied = Op(applied);
+        let records = Vec::new();
+        self.input(WorkerInput::RangeDone { set: SET, token, applied, records, through: None });
+    }
+
+    fn finish_first_range_read(&mut self) {
+        let token = self.range_read_tokens().next().expect("a range read has started");
+        self.finish_range_read(token, 0);
+    }
+
+    fn finish_last_persist(&mut self) {
+        let number = self.effects.iter().rev().find_map(|effect| match effect {
+            WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
+            _ => None,
+        });
+        let number = number.expect("the engine is asked to persist the state");
+        self.input(WorkerInput::Persisted { set: SET, number });
+    }
+
+    fn first_run(&self) -> CopyRunId {
+        let run = self.sent().find_map(|message| match message {
+            PeerMessage::RunStart { run, .. } => Some(*run),
+            _ => None,
+        });
+        run.expect("a resync has started")
+    }
+
+    fn sent_to_meta(&self) -> impl Iterator<Item = &ToMeta> {
+        self.effects.iter().filter_map(|effect| match effect {
+            WorkerEffect::SendMeta { message } => Some(message),
+            _ => None,
+        })
+    }
+
+    fn has_sent_to_meta(&self, wanted: &ToMeta) -> bool {
+        self.sent_to_meta().any(|message| message == wanted)
+    }
+
+    fn has_cleared(&self) -> bool {
+        self.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
+    }
+
+    fn has_stored_chunk(&self) -> bool {
+        let mut effects = self.effects.iter();
+        effects.any(|it| matches!(it, WorkerEffect::Store(StoreEffect::StoreChunk { .. })))
+    }
+
+    fn has_resigned(&self) -> bool {
+        let mut effects = self.effects.iter();
+        effects.any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Resigned { .. } }))
+    }
+}
+
+/// A position in epoch 1.
+fn position(op: u64) -> Position {
+    Position { epoch: Epoch(1), op: Op(op), ..Position::default() }
+}
+
+fn standalone(conditions: Vec<Condition>, steps: Vec<Step>) -> Command {
+    let batch = Batch { conditions, steps };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+}
+
+/// A chunk that covers the whole key set.
+fn only_chunk(run: CopyRunId, read_at: u64, records: Vec<Row>) -> PeerMessage {
+    let read_at = Op(read_at);
+    PeerMessage::CopyChunk { set: SET, run, after: None, through: None, read_at, records }
+}
+
+/// The worker of a new process of server 1, before its registration.
+fn unregistered() -> WorkerHarness {
+    let start = WorkerIdentitySource::Register(Registration {
+        server: ServerId(1),
+        workers: Vec::new(),
+        cluster: None,
+        highest_epoch: Epoch(0),
+        inherits: None,
+        process: 1,
+    });
+    WorkerHarness::of(WorkerSettings { start, ..settings(ServerLimits::default(), 1) })
+}
+
+/// A worker that knows `configuration`, and has accepted link 20 from its primary.
+fn linked_to_primary(limits: ServerLimits, configuration: Configuration) -> WorkerHarness {
+    let mut harness = WorkerHarness::new(limits);
+    let primary = configuration.primary.server.0;
+    harness.learn(configuration, &[]);
+    harness.accept(primary, 20);
+    harness
+}
 
 /// A secondary that has acknowledged a write, and is promoted before the write commits.
 fn successor_with_a_write() -> WorkerHarness {
@@ -69,9 +208,7 @@ fn a_promoted_secondary_opens_only_after_its_window_is_committed() {
 
 #[test]
 fn a_learners_stream_continues_across_an_epoch_change() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(5, 9, &[3]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(ServerLimits::default(), configuration(5, 9, &[3]));
     harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 99));
     harness.learn(configuration(6, 9, &[]), &[3]);
     let late = harness.prepare(5, vec![entry(5, 100)], 99);
@@ -88,7 +225,7 @@ fn below_the_write_floor_commits_stop_at_the_confirmed_op() {
     let first = harness.put("before the question");
     let sets = vec![(SET, Epoch(1))];
     let question = ToServer::ConfirmRemoval { nonce: 1, member: member(2), sets };
-    harness.input(WorkerInput::FromMeta(question));
+    harness.order(question);
     let confirmed = harness.effects.iter().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::RemovalConfirmed { sets, .. } } => Some(sets[0]),
         _ => None,
@@ -143,9 +280,7 @@ fn a_queued_transaction_is_charged_for_its_decoded_updates() {
 
 #[test]
 fn an_excessive_lease_request_only_closes_the_link() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(ServerLimits::default(), configuration(1, 9, &[1]));
     let ask = LeaseRequest { sent: harness.now, lease: Span(u64::MAX) };
     let (committed, prepared) = (Op(0), Op(0));
     let configuration = configuration(1, 9, &[1]);
@@ -165,9 +300,7 @@ fn an_excessive_lease_request_only_closes_the_link() {
 
 #[test]
 fn a_beacon_of_an_older_epoch_is_answered_with_the_newer_configuration() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(2, 9, &[1]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(ServerLimits::default(), configuration(2, 9, &[1]));
     let ask = harness.ask();
     harness.peer(
         20,
@@ -188,15 +321,11 @@ fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
     harness.now += Span::from_millis(100);
     harness.up(3, 31);
     harness.settle();
-    let scans = |harness: &WorkerHarness| {
-        let scan = |it: &&WorkerEffect| matches!(it, WorkerEffect::Read(StoreRead::Range { .. }));
-        harness.effects.iter().filter(scan).count()
-    };
     harness.peer(31, old);
-    assert_eq!(scans(&harness), 0, "an old acknowledgement began the scan");
+    assert_eq!(harness.range_read_tokens().count(), 0, "an old acknowledgement began the scan");
     let new = harness.ack(1, 0);
     harness.peer(31, new);
-    assert_eq!(scans(&harness), 1);
+    assert_eq!(harness.range_read_tokens().count(), 1);
 }
 
 #[test]
@@ -205,13 +334,7 @@ fn only_resync_chunks_use_the_bulk_connection() {
     harness.add_learner(1, 3);
     harness.up(3, 30);
     harness.peer(30, harness.ack(1, 0));
-    let token = harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
-        _ => None,
-    });
-    let token = token.expect("the scan began");
-    let (records, through) = (Vec::new(), None);
-    harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
+    harness.finish_first_range_read();
     for effect in &harness.effects {
         if let WorkerEffect::SendPeer { lane, message, .. } = effect {
             let is_chunk = matches!(message, PeerMessage::CopyChunk { .. });
@@ -239,14 +362,9 @@ fn messages_on_a_superseded_link_are_ignored() {
 
 #[test]
 fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(5, 9, &[3]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(ServerLimits::default(), configuration(5, 9, &[3]));
     harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 99));
-    let (after, through, read_at, records) = (None, None, Op(99), Vec::new());
-    let chunk =
-        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
-    harness.peer(20, chunk);
+    harness.peer(20, only_chunk(CopyRunId(1), 99, Vec::new()));
     harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     // The primary does not know of epoch 6 yet, and its link is a new one.
     harness.learn(configuration(6, 9, &[3]), &[]);
@@ -264,17 +382,11 @@ fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
 
 #[test]
 fn a_rejected_resync_also_ends_the_previous_one() {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    harness.learn(configuration(5, 9, &[3]), &[]);
-    harness.accept(9, 20);
-    let start = |harness: &WorkerHarness, run, committed| {
-        harness.run_start(run, configuration(5, 9, &[3]), committed)
-    };
-    let first = start(&harness, 1, 99);
-    harness.peer(20, first);
+    let mut harness = linked_to_primary(ServerLimits::default(), configuration(5, 9, &[3]));
+    harness.peer(20, harness.run_start(1, configuration(5, 9, &[3]), 99));
     // The primary has aborted that resync and starts another. It does not know of epoch 6 yet.
     harness.learn(configuration(6, 9, &[]), &[3]);
-    let second = start(&harness, 2, 104);
+    let second = harness.run_start(2, configuration(5, 9, &[3]), 104);
     harness.peer(20, second);
     let feed = harness.prepare(5, vec![entry(5, 105)], 104);
     harness.peer(20, feed);
@@ -293,24 +405,10 @@ fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
         if others_move {
             harness.peer(10, harness.ack(1, 1));
         }
-        let resigned = |harness: &WorkerHarness| {
-            let notes = harness.effects.iter();
-            notes
-                .filter(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Resigned { .. } }))
-                .count()
-        };
-        let pass = |harness: &mut WorkerHarness, steps| {
-            for _ in 0..steps {
-                harness.now += Span::from_millis(100);
-                // A message from the metaserver shows that it is reachable.
-                harness.learn(configuration(1, 1, &[2]), &[]);
-                harness.settle();
-            }
-        };
-        pass(&mut harness, 19);
-        assert_eq!(resigned(&harness), 0, "a disk may take a while");
-        pass(&mut harness, 2);
-        assert_eq!(resigned(&harness) > 0, resigns);
+        harness.pass_with_metaserver(1_900);
+        assert!(!harness.has_resigned(), "a disk may take a while");
+        harness.pass_with_metaserver(200);
+        assert_eq!(harness.has_resigned(), resigns);
     }
 }
 
@@ -322,12 +420,7 @@ fn a_stalled_worker_extends_its_timeouts() {
         harness.put("a write that is not acknowledged");
         harness.now += Timing::default().complain.scaled(3, 2);
         harness.settle();
-        harness.effects.iter().any(|effect| {
-            matches!(
-                effect,
-                WorkerEffect::SendMeta { message: ToMeta::FollowerUnresponsive { .. } }
-            )
-        })
+        harness.sent_to_meta().any(|it| matches!(it, ToMeta::FollowerUnresponsive { .. }))
     };
     assert!(complains(false), "a follower is silent");
     assert!(!complains(true), "its replies may have arrived while the worker was stopped");

@@ -9,18 +9,11 @@ use crate::recovered_replica::PersistentState;
 fn not_in_target(harness: &mut WorkerHarness, epoch: u64) {
     harness.effects.clear();
     let sets = vec![(SET, Epoch(epoch))];
-    harness.input(WorkerInput::FromMeta(ToServer::NotInTarget { sets }));
+    harness.order(ToServer::NotInTarget { sets });
 }
 
 fn departs(harness: &WorkerHarness) -> bool {
-    let departs = |it: &WorkerEffect| {
-        matches!(it, WorkerEffect::SendMeta { message: ToMeta::RequestRemoval { .. } })
-    };
-    harness.effects.iter().any(departs)
-}
-
-fn clears(harness: &WorkerHarness) -> bool {
-    harness.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
+    harness.sent_to_meta().any(|it| matches!(it, ToMeta::RequestRemoval { .. }))
 }
 
 /// Server 1 as secondary of server 9, with one committed write.
@@ -38,7 +31,7 @@ fn a_secondary_requests_its_removal_and_follows_until_then() {
     not_in_target(&mut harness, 0);
     assert!(!departs(&harness), "a word about an older epoch");
     not_in_target(&mut harness, 1);
-    assert!(departs(&harness) && !clears(&harness));
+    assert!(departs(&harness) && !harness.has_cleared());
     harness.peer(20, harness.prepare(1, vec![entry(1, 2)], 1));
     harness.settle();
     assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))));
@@ -49,11 +42,11 @@ fn a_non_member_drops_its_data_once() {
     let mut harness = secondary();
     harness.effects.clear();
     harness.learn(configuration(2, 9, &[3]), &[]);
-    assert!(!clears(&harness), "it may rejoin, and then has a base");
+    assert!(!harness.has_cleared(), "it may rejoin, and then has a base");
     not_in_target(&mut harness, 1);
-    assert!(!clears(&harness), "a word about an older epoch");
+    assert!(!harness.has_cleared(), "a word about an older epoch");
     not_in_target(&mut harness, 2);
-    assert!(clears(&harness) && !departs(&harness));
+    assert!(harness.has_cleared() && !departs(&harness));
     let remembered = harness.effects.iter().find_map(|it| match it {
         WorkerEffect::Store(StoreEffect::Persist { persistent_state, .. }) => {
             Some(persistent_state.clone())
@@ -64,26 +57,26 @@ fn a_non_member_drops_its_data_once() {
         panic!("a recovered replica knows that it is no copy: {remembered:?}");
     };
     not_in_target(&mut harness, 2);
-    assert!(!clears(&harness), "nothing is left");
+    assert!(!harness.has_cleared(), "nothing is left");
     // The next resync is a full one.
     harness.peer(20, harness.run_start(1, configuration(2, 9, &[3]), 5));
     harness.settle();
     assert!(!harness.sent().any(|it| matches!(it, PeerMessage::RunHolds { .. })));
     not_in_target(&mut harness, 2);
-    assert!(!clears(&harness) && !departs(&harness), "a copy is in progress");
+    assert!(!harness.has_cleared() && !departs(&harness), "a copy is in progress");
 }
 
 #[test]
 fn a_primary_stays() {
     let mut harness = open_primary(ServerLimits::default());
     not_in_target(&mut harness, 1);
-    assert!(!departs(&harness) && !clears(&harness));
+    assert!(!departs(&harness) && !harness.has_cleared());
 }
 
 fn drop_copy(harness: &mut WorkerHarness, epoch: u64, last_run: u64) {
     harness.effects.clear();
     let (last_run, sets) = (CopyRunId(last_run), vec![(SET, Epoch(epoch))]);
-    harness.input(WorkerInput::FromMeta(ToServer::DropCopy { last_run, sets }));
+    harness.order(ToServer::DropCopy { last_run, sets });
 }
 
 /// Server 1 as a learner of server 9 in epoch 2, in the run 7.
@@ -100,10 +93,10 @@ fn a_learner_drops_only_a_copy_that_was_cancelled() {
     let mut harness = learner();
     for (epoch, last_run) in [(1, 7), (2, 6)] {
         drop_copy(&mut harness, epoch, last_run);
-        assert!(!clears(&harness) && is_learner(&harness), "the run may be proposed");
+        assert!(!harness.has_cleared() && is_learner(&harness), "the run may be proposed");
     }
     drop_copy(&mut harness, 2, 7);
-    assert!(clears(&harness) && !is_learner(&harness));
+    assert!(harness.has_cleared() && !is_learner(&harness));
 }
 
 #[test]
@@ -111,24 +104,22 @@ fn a_non_member_drops_a_partial_copy_but_keeps_a_stale_replica() {
     let mut harness = learner();
     harness.learn(configuration(3, 3, &[]), &[]);
     drop_copy(&mut harness, 3, 0);
-    assert!(clears(&harness));
+    assert!(harness.has_cleared());
     let mut harness = secondary();
     drop_copy(&mut harness, 1, 7);
-    assert!(!clears(&harness), "a member");
+    assert!(!harness.has_cleared(), "a member");
     harness.learn(configuration(2, 9, &[3]), &[]);
     drop_copy(&mut harness, 2, 7);
-    assert!(!clears(&harness), "a lost key set can be recovered from it");
+    assert!(!harness.has_cleared(), "a lost key set can be recovered from it");
 }
 
 /// The last run that the primary confirms as cancelled.
 fn cancel(harness: &mut WorkerHarness, learner: u16) -> Option<CopyRunId> {
     harness.effects.clear();
     let cancel = ToServer::CancelCopy { learner: member(learner), sets: vec![SET] };
-    harness.input(WorkerInput::FromMeta(cancel));
-    harness.effects.iter().find_map(|it| match it {
-        WorkerEffect::SendMeta { message: ToMeta::CopyCancelled { last_run, .. } } => {
-            Some(*last_run)
-        }
+    harness.order(cancel);
+    harness.sent_to_meta().find_map(|it| match it {
+        ToMeta::CopyCancelled { last_run, .. } => Some(*last_run),
         _ => None,
     })
 }
@@ -138,13 +129,9 @@ fn a_primary_confirms_a_cancellation_only_if_it_is_final() {
     let mut harness = open_primary(ServerLimits::default());
     harness.add_learner(1, 3);
     harness.up(3, 30);
-    let started = harness.sent().find_map(|it| match it {
-        PeerMessage::RunStart { run, .. } => Some(*run),
-        _ => None,
-    });
-    assert!(started.is_some());
-    assert!(cancel(&mut harness, 3).map(|it| it.0) >= started.map(|it| it.0));
+    let started = harness.first_run();
+    assert!(cancel(&mut harness, 3).map(|it| it.0) >= Some(started.0));
     assert_eq!(cancel(&mut harness, 2), None, "a member");
-    harness.input(WorkerInput::FromMeta(ToServer::Resign { sets: vec![(SET, Epoch(1))] }));
+    harness.order(ToServer::Resign { sets: vec![(SET, Epoch(1))] });
     assert_eq!(cancel(&mut harness, 3), None, "it has forgotten its proposals");
 }

@@ -1,11 +1,10 @@
 //! Goal: messages and key events reach only the watches that ask for them, in order, and messages
 //! cannot evict the changes of keys (rule 56).
-//! Method: a primary of format 2 commits batches, and watches read its history.
+//! Method: a primary commits batches, and watches read its history.
 
 use tandem_protocol::collections::KeyEvent;
-use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Rejection, Step};
+use tandem_protocol::message::{Rejection, Step};
 use tandem_protocol::system::{NotificationKind, is_notification, key_events_row};
-use tandem_protocol::types::Position;
 
 use super::*;
 
@@ -19,24 +18,18 @@ fn watched_primary(watch_history_bytes_max: usize, prefix: Bytes) -> WorkerHarne
 fn commit(harness: &mut WorkerHarness, op: u64, command: Command) {
     harness.request(command);
     harness.settle();
-    harness.peer(10, harness.ack(1, op));
-    harness.settle();
+    harness.acknowledge(op);
 }
 
 fn publish(messages: &[(&'static str, &str)]) -> Command {
     let step = |&(channel, message): &(&'static str, &str)| {
         Step::publish(channel.into(), message.to_owned().into())
     };
-    let batch = Batch { conditions: Vec::new(), steps: messages.iter().map(step).collect() };
-    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
-}
-
-fn after(op: u64) -> Option<Position> {
-    Some(Position { epoch: Epoch(1), op: Op(op), ..Position::default() })
+    standalone(Vec::new(), messages.iter().map(step).collect())
 }
 
 fn watch(prefix: Bytes, op: u64) -> Command {
-    Command::Watch { set: SET, prefix, after: after(op), bytes_max: u32::MAX }
+    Command::Watch { set: SET, prefix, after: Some(position(op)), bytes_max: u32::MAX }
 }
 
 /// The keys and values that a watch gets at once, or `None` if it is rejected.
@@ -66,7 +59,7 @@ fn only_a_subscription_sees_messages() {
     let expected = [("b", "2"), ("a", "1"), ("b", "1")].map(|it| (row(it.0), Bytes::from(it.1)));
     assert_eq!(read(&mut harness, watch(row(""), 0)), Some(expected.into()));
     assert_eq!(read(&mut harness, watch(Bytes::new(), 0)), Some(Vec::new()));
-    let backup = Command::WatchRows { set: SET, after: after(0), bytes_max: u32::MAX };
+    let backup = Command::WatchRows { set: SET, after: Some(position(0)), bytes_max: u32::MAX };
     assert!(
         read(&mut harness, backup).is_some_and(|it| !it.iter().any(|it| is_notification(&it.0)))
     );

@@ -2,7 +2,7 @@
 //! acknowledges nothing that a restart would lose.
 //! Method: a worker that starts with recovered state. The test acts as its metaserver and peers.
 
-use tandem_protocol::message::{DedupSnapshot, Registration};
+use tandem_protocol::message::DedupSnapshot;
 
 use super::*;
 use crate::lease::PersistedPromise;
@@ -44,16 +44,11 @@ pub(super) fn come_back(
         inherits: Some(Incarnation(1)),
         process: 1,
     };
+    let limits = ServerLimits { primary_only_ops_max: 0, ..ServerLimits::default() };
     let settings = WorkerSettings {
-        worker: WorkerId(0),
-        workers: 1,
-        timing: Timing::default(),
-        limits: ServerLimits { primary_only_ops_max: 0, ..ServerLimits::default() },
         start: WorkerIdentitySource::Register(registration),
         recovered_replica: vec![recovered_replica],
-        disk: None,
-        stored: Vec::new(),
-        written: None,
+        ..settings(limits, 1)
     };
     let mut harness = WorkerHarness::of(settings);
     harness.input(WorkerInput::MetaUp);
@@ -62,7 +57,7 @@ pub(super) fn come_back(
     view.sets[0].state = SetState::Available;
     let cluster = view.cluster;
     let answer = ToServer::Registered { member: RECOVERED, cluster, view };
-    harness.input(WorkerInput::FromMeta(answer));
+    harness.order(answer);
     harness
 }
 
@@ -138,12 +133,7 @@ fn acknowledgements_wait_for_the_persistent_state() {
     harness.peer(20, harness.new_epoch(configuration(1, 2, &[1]), 0, 0));
     harness.settle();
     assert_eq!(harness.acks(), [], "the disk does not know of server 2 yet");
-    let number = harness.effects.iter().rev().find_map(|effect| match effect {
-        WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
-        _ => None,
-    });
-    let number = number.expect("the engine is asked to persist the state");
-    harness.input(WorkerInput::Persisted { set: SET, number });
+    harness.finish_last_persist();
     harness.settle();
     assert_eq!(harness.acks(), [(Epoch(1), Op(0))]);
 }

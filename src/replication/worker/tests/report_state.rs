@@ -1,23 +1,15 @@
 //! Goal: a server keeps serving under an outdated metaserver, and reports its state.
 //! Method: an open primary. The test acts as its metaserver.
 
-use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{
-    Registration, RegistrationRefusal, ReplicaActivity, ToMeta, ToServer, WorkerStateReport,
-};
-use tandem_protocol::types::{Epoch, WorkerId};
+use tandem_protocol::message::{RegistrationRefusal, ReplicaActivity, WorkerStateReport};
 
-use crate::effect::WorkerEffect;
-use crate::worker::harness::{SET, WorkerHarness, configuration, member, open_primary};
-use crate::worker::{Worker, WorkerIdentitySource, WorkerInput, WorkerSettings};
+use super::*;
 
 fn state_report(harness: &mut WorkerHarness, round: u64) -> Option<WorkerStateReport> {
     harness.effects.clear();
-    harness.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
-    harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::SendMeta { message: ToMeta::StateReport(it) } => {
-            Some(WorkerStateReport::clone(it))
-        }
+    harness.order(ToServer::ReportState { round });
+    harness.sent_to_meta().find_map(|message| match message {
+        ToMeta::StateReport(it) => Some(WorkerStateReport::clone(it)),
         _ => None,
     })
 }
@@ -59,26 +51,6 @@ fn a_primary_reports_its_configuration_and_its_proposal() {
 
 #[test]
 fn an_unregistered_process_sends_no_report() {
-    let mut harness = open_primary(ServerLimits::default());
-    let registration = Registration {
-        server: member(1).server,
-        workers: Vec::new(),
-        cluster: None,
-        highest_epoch: Epoch(0),
-        inherits: None,
-        process: 7,
-    };
-    let settings = WorkerSettings {
-        worker: WorkerId(0),
-        workers: 1,
-        timing: Default::default(),
-        limits: ServerLimits::default(),
-        start: WorkerIdentitySource::Register(registration),
-        recovered_replica: Vec::new(),
-        disk: None,
-        stored: Vec::new(),
-        written: None,
-    };
-    harness.worker = Worker::new(settings, harness.now);
+    let mut harness = unregistered();
     assert_eq!(state_report(&mut harness, 1), None);
 }

@@ -101,12 +101,7 @@ fn the_base_includes_the_writes_of_an_unfinished_resync() {
         None,
         "no chunk of this run would replace the write of op 4"
     );
-    assert!(
-        harness
-            .effects
-            .iter()
-            .any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
-    );
+    assert!(harness.has_cleared());
 }
 
 #[test]
@@ -115,12 +110,8 @@ fn a_copy_is_complete_only_when_its_log_reaches_its_newest_record() {
     start_run(&mut harness, RUN, 2);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(3) };
     let records = vec![Record { key: "k".into(), value: "v".into(), revision }.into()];
-    let (set, run, read_at) = (SET, RUN, Op(2));
-    harness.peer(
-        20,
-        PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records },
-    );
-    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    harness.peer(20, only_chunk(RUN, 2, records));
+    harness.input(WorkerInput::ChunkStored { set: SET, run: RUN, through: None });
     let log_end = |it: &WorkerHarness| it.worker.replica(SET)?.stale_log_end().map(|end| end.op);
     assert_eq!(log_end(&harness), None);
     let feed = harness.prepare(5, vec![entry(5, 3)], 3);
@@ -146,15 +137,10 @@ fn a_store_with_limited_memory_clears_stale_records_before_a_full_resync() {
     harness.input(WorkerInput::ResyncCapacity(ResyncCapacity::Available(1)));
     for (run, is_accepted) in [(RUN, false), (CopyRunId(RUN.0 + 1), true)] {
         start_run(&mut harness, run, 2);
-        let (set, read_at, records) = (SET, Op(2), Vec::new());
-        let chunk =
-            PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records };
-        harness.peer(20, chunk);
-        let has = |wanted: fn(&WorkerEffect) -> bool| harness.effects.iter().any(wanted);
-        let cleared = has(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })));
-        let stored = has(|it| matches!(it, WorkerEffect::Store(StoreEffect::StoreChunk { .. })));
-        assert_eq!((cleared, stored), (is_accepted, is_accepted));
-        assert_ne!(harness.sent().any(|it| *it == PeerMessage::RunLost { set, run }), is_accepted);
+        harness.peer(20, only_chunk(run, 2, Vec::new()));
+        assert_eq!((harness.has_cleared(), harness.has_stored_chunk()), (is_accepted, is_accepted));
+        let lost = PeerMessage::RunLost { set: SET, run };
+        assert_ne!(harness.sent().any(|it| *it == lost), is_accepted);
     }
 }
 

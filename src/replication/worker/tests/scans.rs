@@ -11,7 +11,6 @@ use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
 
 use super::*;
 use crate::effect::{ReadToken, StoreRead, WorkerEffect};
-use crate::worker::harness::settings;
 
 fn scan(bytes_max: u32) -> Command {
     Command::Scan {
@@ -71,8 +70,7 @@ fn a_page_has_the_position_of_the_state_that_a_slow_store_read() {
         harness.put("written meanwhile");
         harness.peer(10, harness.ack(1, op));
     }
-    let (applied, records) = (Op(1), Vec::new());
-    harness.input(WorkerInput::RangeDone { set: SET, token, applied, records, through: None });
+    harness.finish_range_read(token, 1);
     let position = harness.answer(request).and_then(Reply::position);
     assert_eq!(position.map(|it| it.op), Some(Op(1)));
 }
@@ -109,13 +107,7 @@ fn a_page_that_waited_for_an_intent_has_the_position_of_its_read() {
     acknowledge(&mut harness, 3);
     harness.settle();
     let token = range_reads(&harness).1.expect("the scan began");
-    harness.input(WorkerInput::RangeDone {
-        set: SET,
-        token,
-        applied: Op(0),
-        records: Vec::new(),
-        through: None,
-    });
+    harness.finish_range_read(token, 0);
     let answer = harness.answer(request);
     assert!(
         matches!(answer, Some(Reply::Page { position, .. }) if position.op == Op(3)),

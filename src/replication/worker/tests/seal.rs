@@ -11,14 +11,12 @@ use super::*;
 const SEAL: KeySetSeal = KeySetSeal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
 
 fn seal(harness: &mut WorkerHarness, committed: Option<Op>) {
-    harness.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed }));
+    harness.order(ToServer::Seal { seal: SEAL, committed });
 }
 
 fn sealed_at(harness: &WorkerHarness) -> Option<Op> {
-    harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::SendMeta { message: ToMeta::Sealed { seal: SEAL, committed } } => {
-            Some(*committed)
-        }
+    harness.sent_to_meta().find_map(|message| match message {
+        ToMeta::Sealed { seal: SEAL, committed } => Some(*committed),
         _ => None,
     })
 }
@@ -129,7 +127,6 @@ fn a_stopping_server_does_not_exit_with_a_sealed_replica() {
     harness.input(WorkerInput::Stop);
     seal(&mut harness, None);
     assert_eq!(sealed_at(&harness), Some(Op(0)));
-    harness.now += Span::from_millis(100);
-    harness.settle();
+    harness.pass(100);
     assert!(!harness.effects.contains(&WorkerEffect::MayExit), "it may have the only replica");
 }

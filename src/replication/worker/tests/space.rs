@@ -4,7 +4,7 @@
 //! are in the window.
 
 use tandem_protocol::message::TransactionNonce;
-use tandem_protocol::row::{Row, RowChange};
+use tandem_protocol::row::RowChange;
 use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::system::ResidentKey;
 use tandem_protocol::types::{EntryChange, Record, ReplicationLogEntry, Revision, RowsChange};
@@ -79,6 +79,22 @@ fn a_full_primary_refuses_only_writes_that_add_data() {
     assert!(admits(&mut harness, put("another", "space is free again, without a notification")));
 }
 
+fn grant_leases_for_two_seconds(harness: &mut WorkerHarness) {
+    for _ in 0..40 {
+        harness.now += Span::from_millis(50);
+        let sets = vec![(SET, Epoch(1), Op(0))];
+        harness.peer(10, PeerMessage::Grant { number: 1, sent: harness.now, sets });
+        harness.settle();
+    }
+}
+
+/// Asks whether server 2 may be removed.
+fn confirms_removal(harness: &mut WorkerHarness) -> bool {
+    let sets = vec![(SET, Epoch(1))];
+    harness.order(ToServer::ConfirmRemoval { nonce: 1, member: member(2), sets });
+    harness.sent_to_meta().any(|it| matches!(it, ToMeta::RemovalConfirmed { .. }))
+}
+
 #[test]
 fn a_full_secondary_blocks_growth_and_is_not_suspected() {
     let mut harness = open_primary(ServerLimits::default());
@@ -88,34 +104,12 @@ fn a_full_secondary_blocks_growth_and_is_not_suspected() {
     assert_eq!(harness.answer(refused).cloned(), full(2));
     assert_only_growth_is_refused(&mut harness);
     // The secondary does not acknowledge the writes that it has, but grants leases.
-    for _ in 0..40 {
-        harness.now += Span::from_millis(50);
-        let sets = vec![(SET, Epoch(1), Op(0))];
-        harness.peer(10, PeerMessage::Grant { number: 1, sent: harness.now, sets });
-        harness.settle();
-    }
-    let question = || {
-        let sets = vec![(SET, Epoch(1))];
-        WorkerInput::FromMeta(ToServer::ConfirmRemoval { nonce: 1, member: member(2), sets })
-    };
-    let confirms = |harness: &WorkerHarness| {
-        let confirmed = |it: &WorkerEffect| {
-            matches!(it, WorkerEffect::SendMeta { message: ToMeta::RemovalConfirmed { .. } })
-        };
-        harness.effects.iter().any(confirmed)
-    };
-    harness.input(question());
-    assert!(!confirms(&harness), "it is full, not failed");
+    grant_leases_for_two_seconds(&mut harness);
+    assert!(!confirms_removal(&mut harness), "it is full, not failed");
     says(&mut harness, SpaceLevel::Soft);
     assert!(admits(&mut harness, put("another", "space is free again")));
-    for _ in 0..40 {
-        harness.now += Span::from_millis(50);
-        let sets = vec![(SET, Epoch(1), Op(0))];
-        harness.peer(10, PeerMessage::Grant { number: 1, sent: harness.now, sets });
-        harness.settle();
-    }
-    harness.input(question());
-    assert!(confirms(&harness), "it confirms once space is free");
+    grant_leases_for_two_seconds(&mut harness);
+    assert!(confirms_removal(&mut harness), "it confirms once space is free");
 }
 
 #[test]
@@ -124,39 +118,16 @@ fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     harness.learn(configuration(2, 1, &[]), &[]);
     harness.add_learner(2, 3);
     harness.up(3, 30);
-    let run = harness.sent().find_map(|message| match message {
-        PeerMessage::RunStart { run, .. } => Some(*run),
-        _ => None,
-    });
-    let run = run.expect("the copy begins");
+    let run = harness.first_run();
     let level = |level| PeerMessage::Space { set: SET, level };
     harness.peer(30, level(SpaceLevel::Hard));
     harness.put("nobody waits for a learner");
     assert!(harness.answer(1).is_some_and(|it| matches!(it, Reply::Written { .. })));
     harness.peer(30, harness.ack(2, 1));
-    let reads = |harness: &WorkerHarness| {
-        harness
-            .effects
-            .iter()
-            .filter(|it| matches!(it, WorkerEffect::Read(StoreRead::Range { .. })))
-            .count()
-    };
-    assert_eq!(reads(&harness), 0, "a full learner is sent no chunk");
+    assert_eq!(harness.range_read_tokens().count(), 0, "a full learner is sent no chunk");
     harness.peer(30, level(SpaceLevel::High));
-    assert_eq!(reads(&harness), 1, "the copy resumes automatically");
-    let token = harness.effects.iter().find_map(|it| match it {
-        WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
-        _ => None,
-    });
-    let token = token.expect("a read");
-    let records = Vec::new();
-    harness.input(WorkerInput::RangeDone {
-        set: SET,
-        token,
-        applied: Op(0),
-        records,
-        through: None,
-    });
+    assert_eq!(harness.range_read_tokens().count(), 1, "the copy resumes automatically");
+    harness.finish_first_range_read();
     harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: None });
     let replica = harness.worker.replica(SET).expect("its only key set");
     let said = replica.state_report(harness.now, &Timing::default());
@@ -174,16 +145,8 @@ fn the_stall_timeout_of_a_full_primary_starts_when_it_has_space_again() {
     harness.peer(10, harness.ack(1, 1));
     let mut resigns_within = |level, millis: u64| {
         harness.input(measured(level));
-        for _ in 0..millis / 100 {
-            harness.now += Span::from_millis(100);
-            // A message from the metaserver shows that it is reachable.
-            harness.learn(configuration(1, 1, &[2]), &[]);
-            harness.settle();
-        }
-        harness
-            .effects
-            .iter()
-            .any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Resigned { .. } }))
+        harness.pass_with_metaserver(millis);
+        harness.has_resigned()
     };
     assert!(!resigns_within(SpaceLevel::Hard, 5_000));
     assert!(!resigns_within(SpaceLevel::High, 1_500), "the blocked write has yet to be retried");
@@ -223,6 +186,14 @@ fn a_follower_reports_its_level_once_per_epoch_and_on_change() {
     assert_eq!(levels(&harness), [SpaceLevel::Hard, SpaceLevel::Hard, SpaceLevel::Ok]);
 }
 
+/// Op 1, with 128 KiB of a staged transaction.
+fn intent_part() -> ReplicationLogEntry {
+    let key = ResidentKey::IntentPart(TransactionNonce(1), 0).encode();
+    let rows = vec![RowChange::put(key, vec![0; 128 << 10].into())];
+    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
+    ReplicationLogEntry { change, ..(*entry(1, 1)).clone() }
+}
+
 #[test]
 fn a_secondary_reports_its_free_space_before_it_acknowledges_a_part() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
@@ -232,18 +203,11 @@ fn a_secondary_reports_its_free_space_before_it_acknowledges_a_part() {
     harness.settle();
     harness.effects.clear();
 
-    let part = RowChange::put(
-        ResidentKey::IntentPart(TransactionNonce(1), 0).encode(),
-        vec![0; 128 << 10].into(),
-    );
-    let change = EntryChange::Rows(Box::new(RowsChange { rows: vec![part], outcome: None }));
-    let entries = vec![ReplicationLogEntry { change, ..(*entry(1, 1)).clone() }.into()];
-    let (epoch, commit, lease_request) = (Epoch(1), Op(0), harness.ask());
-    harness.peer(20, PeerMessage::Prepare { set: SET, epoch, entries, commit, lease_request });
+    harness.peer(20, harness.prepare(1, vec![intent_part().into()], 0));
     harness.settle();
     let free = budget.less(512 << 10);
     assert_eq!(harness.sent().next(), Some(&PeerMessage::FreeSpace { set: SET, free }));
-    assert_eq!(harness.acks().last(), Some(&(epoch, Op(1))));
+    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(1))));
 }
 
 fn large_row() -> Row {
@@ -274,12 +238,9 @@ fn read_chunk(harness: &mut WorkerHarness, through: Option<&'static str>) -> boo
 fn start_resync(harness: &mut WorkerHarness, committed: u64) -> CopyRunId {
     harness.add_learner(2, 3);
     harness.up(3, 30);
-    let run = harness.sent().find_map(|message| match message {
-        PeerMessage::RunStart { run, .. } => Some(*run),
-        _ => None,
-    });
+    let run = harness.first_run();
     harness.peer(30, harness.ack(2, committed));
-    run.expect("the resync starts")
+    run
 }
 
 #[test]
@@ -317,11 +278,7 @@ fn a_learner_is_proposed_only_if_it_can_apply_the_stored_parts() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.input(WorkerInput::MetaUp);
     harness.join(configuration(1, 2, &[1]));
-    let key = ResidentKey::IntentPart(TransactionNonce(1), 0).encode();
-    let rows = vec![RowChange::put(key, vec![0; 128 << 10].into())];
-    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
-    let part = ReplicationLogEntry { change, ..(*entry(1, 1)).clone() };
-    harness.peer(20, harness.prepare(1, vec![part.into()], 1));
+    harness.peer(20, harness.prepare(1, vec![intent_part().into()], 1));
     harness.learn(configuration(2, 1, &[]), &[2]);
     harness.settle();
     assert!(harness.is_open());

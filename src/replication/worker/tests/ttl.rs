@@ -64,8 +64,7 @@ fn wall_clock(harness: &mut WorkerHarness, later_ms: u64) {
     let ahead_ms = WALL + later_ms;
     harness.worker.clock.forget();
     harness.input(WorkerInput::WallClock { ahead_ms });
-    harness.now += Span::from_millis(60);
-    harness.settle();
+    harness.pass(60);
 }
 
 #[test]
@@ -128,7 +127,7 @@ fn a_learner_receives_the_ttl_table_before_any_chunk() {
     });
     let mut copies_after = |sent| {
         harness.peer(30, PeerMessage::Ack { set: SET, epoch: Epoch(EPOCH), accepted: Op(1), sent });
-        harness.effects.iter().any(|it| matches!(it, WorkerEffect::Read(StoreRead::Range { .. })))
+        harness.range_read_tokens().next().is_some()
     };
     let start = start.expect("the copy begins");
     assert!(!copies_after(start));
@@ -139,8 +138,7 @@ fn a_learner_receives_the_ttl_table_before_any_chunk() {
 fn changing_the_wall_clock_changes_no_ttl() {
     let mut harness = primary_with_ttls(&["lock"], 3_600_000);
     harness.input(WorkerInput::WallClock { ahead_ms: WALL + 7_200_000 });
-    harness.now += Span::from_millis(60);
-    harness.settle();
+    harness.pass(60);
     assert_eq!(deleted(&harness), Vec::<Bytes>::new());
 }
 
@@ -151,8 +149,7 @@ fn the_clock_of_the_older_process_wins() {
         let mut harness = primary_with_ttls(&["lock"], 3_600_000);
         let now = Expiry(WALL + harness.now.0 / 1_000_000 + 7_200_000);
         harness.peer(10, PeerMessage::Clock { now, of });
-        harness.now += Span::from_millis(60);
-        harness.settle();
+        harness.pass(60);
         assert_eq!(deleted(&harness).len(), usize::from(follows), "{of}");
     }
 }
@@ -184,9 +181,7 @@ fn clock_readings_precede_all_other_messages_of_an_epoch() {
     assert!(clocks_first(&primary, |it| matches!(it, PeerMessage::NewEpoch { .. })));
     let mut secondary = WorkerHarness::new(ServerLimits::default());
     secondary.input(WorkerInput::WallClock { ahead_ms: WALL });
-    secondary.learn(configuration(1, 9, &[1]), &[]);
-    secondary.accept(9, 20);
-    secondary.peer(20, secondary.new_epoch(configuration(1, 9, &[1]), 0, 0));
+    secondary.join(configuration(1, 9, &[1]));
     secondary.settle();
     assert!(clocks_first(&secondary, |it| matches!(it, PeerMessage::Ack { .. })));
 }
@@ -196,6 +191,5 @@ fn a_maximal_clock_reading_does_not_overflow() {
     let mut harness = open_primary(ServerLimits::default());
     wall_clock(&mut harness, 0);
     harness.peer(10, PeerMessage::Clock { now: Expiry(u64::MAX), of: Incarnation(0) });
-    harness.now += Span::from_millis(60_000);
-    harness.settle();
+    harness.pass(60_000);
 }

@@ -7,10 +7,8 @@ use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{
     KeySet, Origin, Position, ReplicationLogEntry, RequestNumber, Revision, SessionId,
 };
-use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
 use super::*;
-use crate::worker::harness::settings;
 
 /// Limits with a budget for ten of the changes that `put` writes.
 const BUDGET: usize = 11_000;
@@ -25,7 +23,7 @@ fn watch_from(
     prefix: &'static str,
     op: Option<u64>,
 ) -> u64 {
-    let from = op.map(|op| Position { epoch: Epoch(1), op: Op(op), ..Position::default() });
+    let from = op.map(position);
     let (prefix, bytes_max) = (prefix.into(), u32::MAX);
     harness.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
 }
@@ -45,18 +43,13 @@ fn put(harness: &mut WorkerHarness, key: impl Into<Bytes>) {
     harness.request(Command::Put { key: key.into(), value: vec![0; 1_000].into() });
 }
 
-fn acknowledge(harness: &mut WorkerHarness, op: u64) {
-    harness.peer(10, harness.ack(1, op));
-    harness.settle();
-}
-
 #[test]
 fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
     let mut harness = open_primary(limits());
     let waiting = watch_from(&mut harness, SET, "state", Some(0));
     put(&mut harness, "state");
     (0..30).for_each(|_| put(&mut harness, "other"));
-    acknowledge(&mut harness, 31);
+    harness.acknowledge(31);
     assert_eq!(delivered(&harness, waiting), Some((vec![1], 31)));
     let late = watch_from(&mut harness, SET, "state", Some(0));
     assert_eq!(delivered(&harness, late), None);
@@ -66,13 +59,7 @@ fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
 #[test]
 fn key_sets_share_the_budget_and_the_oldest_changes_are_evicted_first() {
     let mut harness = WorkerHarness::of(settings(limits(), 64));
-    let entry = |set| SetEntry {
-        set: KeySet(set),
-        configuration: Some(configuration(1, 1, &[])),
-        state: SetState::Available,
-    };
-    let update = ViewUpdate { sets: (0..64).map(entry).collect(), ..ViewUpdate::default() };
-    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    harness.learn_for((0..64).map(KeySet), configuration(1, 1, &[]));
     let sets = ["a", "b"].map(|key| harness.worker.view().spread().key_set(key.as_bytes()));
     assert_ne!(sets[0], sets[1]);
     for (key, set) in ["a", "b"].into_iter().zip(sets) {
@@ -92,7 +79,7 @@ fn an_idle_watch_gets_a_new_position_before_its_old_one_is_evicted() {
     let waiting = watch_from(&mut harness, SET, "state", Some(0));
     (0..4).for_each(|_| put(&mut harness, "other"));
     harness.now += Timing::default().heartbeat;
-    acknowledge(&mut harness, 4);
+    harness.acknowledge(4);
     assert_eq!(delivered(&harness, waiting), Some((vec![], 4)));
 }
 
@@ -104,7 +91,7 @@ fn a_primary_without_its_leases_reports_no_position() {
     harness.settle();
     assert_eq!(harness.answer(request), None, "another primary may have committed more");
     harness.now += Timing::default().heartbeat;
-    acknowledge(&mut harness, 0);
+    harness.acknowledge(0);
     assert_eq!(delivered(&harness, request), Some((vec![], 0)));
 }
 
@@ -131,17 +118,18 @@ fn a_watch_skips_no_op_entries() {
     assert_eq!(delivered(&harness, waiting), Some((vec![], 5)));
 }
 
+/// A secondary of a watched key set that has received op 1, with the commit point `commit`.
+fn watched_secondary(configuration: Configuration, commit: u64) -> WorkerHarness {
+    let mut harness = WorkerHarness::new(limits());
+    harness.join(configuration);
+    harness.peer(20, WATCHED);
+    harness.peer(20, harness.prepare(1, vec![entry(1, 1)], commit));
+    harness
+}
+
 #[test]
 fn a_change_keeps_its_time_across_a_failover() {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
-    let keep = Span::from_millis(60_000);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    let write = harness.prepare(1, vec![entry(1, 1)], 0);
-    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
-        harness.peer(20, message);
-    }
+    let mut harness = watched_secondary(configuration(1, 9, &[1]), 0);
     harness.now += Span::from_millis(3_000);
     harness.learn(configuration(2, 1, &[]), &[9]);
     harness.settle();
@@ -171,15 +159,7 @@ fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
 }
 
 fn check_backfill_of_returning_primary(known_commit_point: u64) {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[1]), &[]);
-    harness.accept(9, 20);
-    let keep = Span::from_millis(60_000);
-    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    let write = harness.prepare(1, vec![entry(1, 1)], known_commit_point);
-    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
-        harness.peer(20, message);
-    }
+    let mut harness = watched_secondary(configuration(1, 9, &[1]), known_commit_point);
     // Member 2 represents the next process of member 9.
     harness.learn(configuration(2, 1, &[2]), &[9]);
     harness.up(2, 10);
@@ -190,15 +170,7 @@ fn check_backfill_of_returning_primary(known_commit_point: u64) {
 
 #[test]
 fn the_history_is_sent_again_by_a_new_primary_and_on_a_new_link() {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[1, 2]), &[]);
-    harness.accept(9, 20);
-    let keep = Span::from_millis(60_000);
-    let first = harness.new_epoch(configuration(1, 9, &[1, 2]), 0, 0);
-    let write = harness.prepare(1, vec![entry(1, 1)], 1);
-    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
-        harness.peer(20, message);
-    }
+    let mut harness = watched_secondary(configuration(1, 9, &[1, 2]), 1);
     harness.learn(configuration(2, 1, &[2]), &[9]);
     let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Backfill { .. });
     for (pages, link) in [(1, 10), (2, 11)] {
@@ -224,13 +196,11 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     for pages in 0..=8 {
         assert_eq!(primary.sent().filter(is_page).count(), pages);
         primary.now += Span::from_micros(1);
-        acknowledge(&mut primary, 8);
+        primary.acknowledge(8);
     }
 
     // A learner receives these pages, and then becomes primary.
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(limits(), configuration(1, 9, &[]));
     harness.peer(20, harness.run_start(1, configuration(1, 9, &[]), 8));
     harness.peer(20, WATCHED);
     primary.sent().filter(is_page).for_each(|page| harness.peer(20, page.clone()));
@@ -322,9 +292,7 @@ fn a_truncated_entry_does_not_date_the_write_that_replaces_it() {
 
 #[test]
 fn a_learner_dates_a_delayed_entry_by_its_send_time() {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(limits(), configuration(1, 9, &[]));
     let start = harness.run_start(1, configuration(1, 9, &[]), 0);
     let messages = [start, WATCHED, harness.prepare(1, Vec::new(), 0)];
     messages.into_iter().for_each(|message| harness.peer(20, message));
@@ -338,9 +306,7 @@ fn a_learner_dates_a_delayed_entry_by_its_send_time() {
 
 #[test]
 fn a_learner_does_not_date_an_entry_of_an_earlier_primary() {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(2, 9, &[]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(limits(), configuration(2, 9, &[]));
     let start = harness.run_start(1, configuration(2, 9, &[]), 0);
     let inherited = ReplicationLogEntry { first_epoch: Epoch(1), ..(*entry(2, 1)).clone() };
     let messages = [start, WATCHED, harness.prepare(2, vec![inherited.into()], 1)];
@@ -381,9 +347,7 @@ fn a_primary_without_a_lease_dates_an_entry_by_the_time_of_its_request() {
 
 #[test]
 fn a_learner_that_knows_the_next_epoch_first_still_dates_its_primarys_entries() {
-    let mut harness = WorkerHarness::new(limits());
-    harness.learn(configuration(1, 9, &[3]), &[]);
-    harness.accept(9, 20);
+    let mut harness = linked_to_primary(limits(), configuration(1, 9, &[3]));
     let start = harness.run_start(1, configuration(1, 9, &[3]), 0);
     [start, WATCHED].into_iter().for_each(|message| harness.peer(20, message));
     harness.learn(configuration(2, 9, &[]), &[3]);
@@ -403,7 +367,7 @@ fn a_learner_gets_a_backfill_for_entries_that_are_first_sent_in_a_later_epoch() 
     watch_from(&mut primary, SET, "", None);
     primary.up(2, 10);
     primary.add_learner(1, 2);
-    acknowledge(&mut primary, 0);
+    primary.acknowledge(0);
     // The write and the configuration are in one batch of inputs, so no flush is between them.
     let number = RequestNumber(1);
     let origin =

@@ -4,7 +4,6 @@
 
 use tandem_protocol::placement;
 use tandem_protocol::types::KeySet;
-use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::*;
 
@@ -12,30 +11,9 @@ const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
 
 /// A primary of both key sets, whose secondary has link 10.
 fn primary_of_two() -> WorkerHarness {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
-    let view = View::unborn(ClusterId([1; 16]), 2);
-    let start =
-        WorkerIdentitySource::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
-    let settings = WorkerSettings {
-        worker: WorkerId(0),
-        workers: 1,
-        timing: Timing::default(),
-        limits: ServerLimits::default(),
-        start,
-        recovered_replica: Vec::new(),
-        disk: None,
-        stored: Vec::new(),
-        written: None,
-    };
-    harness.worker = Worker::new(settings, harness.now);
+    let mut harness = WorkerHarness::of(settings(ServerLimits::default(), 2));
     harness.input(WorkerInput::MetaUp);
-    let entry = |set| SetEntry {
-        set,
-        configuration: Some(configuration(1, 1, &[2])),
-        state: SetState::Available,
-    };
-    let update = ViewUpdate { sets: SETS.map(entry).to_vec(), ..ViewUpdate::default() };
-    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    harness.learn_for(SETS, configuration(1, 1, &[2]));
     harness.up(2, 10);
     SETS.iter().for_each(|&set| acknowledge(&mut harness, set, 0));
     harness

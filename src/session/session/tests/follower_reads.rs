@@ -22,11 +22,8 @@ fn connected() -> Harness {
 }
 
 fn read(harness: &mut Harness) -> Vec<SessionEffect> {
-    harness.calls += 1;
-    let (call, deadline) = (CallId(harness.calls), harness.now + Span::from_millis(5_000));
     let consistency = ReadConsistency::follower(Span::from_millis(100));
-    let request = Request { consistency, ..Request::new(get()) };
-    harness.input(SessionInput::Submit { call, request, deadline })
+    harness.submit_request(Request { consistency, ..Request::new(get()) })
 }
 
 fn follower(seen: u64) -> ReadConsistency {

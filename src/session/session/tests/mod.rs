@@ -51,11 +51,17 @@ impl Harness {
         Harness { session: SessionMachine::new(settings), now: Time(1_000_000_000), calls: 0 }
     }
 
-    /// A session that knows that S1 is primary, and has link 1 to it.
-    fn connected() -> Harness {
+    /// A session that knows that S1 is primary.
+    fn with_view() -> Harness {
         let mut harness = Harness::new();
         harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-        let (_, effects) = harness.submit(get());
+        harness
+    }
+
+    /// A session that knows that S1 is primary, and has link 1 to it.
+    fn connected() -> Harness {
+        let mut harness = Harness::with_view();
+        let effects = harness.submit(get());
         assert_eq!(dials(&effects), vec![S1]);
         let sent = harness.link_up(S1, 1);
         harness.answer(&sent[0], absent(1, 5));
@@ -69,19 +75,19 @@ impl Harness {
         effects
     }
 
-    fn submit(&mut self, operation: Command) -> (CallId, Vec<SessionEffect>) {
+    fn submit(&mut self, operation: Command) -> Vec<SessionEffect> {
+        self.submit_request(Request::new(operation))
+    }
+
+    fn submit_request(&mut self, request: Request) -> Vec<SessionEffect> {
         self.calls += 1;
-        let call = CallId(self.calls);
         let deadline = self.now + Span::from_millis(5_000);
-        let effects =
-            self.input(SessionInput::Submit { call, request: Request::new(operation), deadline });
-        (call, effects)
+        self.input(SessionInput::Submit { call: CallId(self.calls), request, deadline })
     }
 
     /// Submits a command, and expects one immediate attempt.
-    fn send(&mut self, operation: Command) -> (CallId, Sent) {
-        let (call, effects) = self.submit(operation);
-        (call, only(sends(effects)))
+    fn send(&mut self, operation: Command) -> Sent {
+        only(sends(self.submit(operation)))
     }
 
     fn link_up(&mut self, peer: Member, link: u64) -> Vec<Sent> {
@@ -136,9 +142,7 @@ fn only<T>(mut items: Vec<T>) -> T {
 fn sends(effects: Vec<SessionEffect>) -> Vec<Sent> {
     let sent = effects.into_iter().filter_map(|effect| match effect {
         SessionEffect::Send { link, attempt, request } => Some(Sent { link, attempt, request }),
-        SessionEffect::Connect { .. }
-        | SessionEffect::FetchView
-        | SessionEffect::Complete { .. } => None,
+        _ => None,
     });
     sent.collect()
 }
@@ -146,9 +150,7 @@ fn sends(effects: Vec<SessionEffect>) -> Vec<Sent> {
 fn dials(effects: &[SessionEffect]) -> Vec<Member> {
     let dialled = effects.iter().filter_map(|effect| match effect {
         SessionEffect::Connect { peer, .. } => Some(*peer),
-        SessionEffect::Send { .. } | SessionEffect::FetchView | SessionEffect::Complete { .. } => {
-            None
-        }
+        _ => None,
     });
     dialled.collect()
 }
@@ -156,11 +158,14 @@ fn dials(effects: &[SessionEffect]) -> Vec<Member> {
 fn outcomes(effects: &[SessionEffect]) -> Vec<SessionCallOutcome> {
     let ended = effects.iter().filter_map(|effect| match effect {
         SessionEffect::Complete { outcome, .. } => Some(outcome.clone()),
-        SessionEffect::Send { .. } | SessionEffect::FetchView | SessionEffect::Connect { .. } => {
-            None
-        }
+        _ => None,
     });
     ended.collect()
+}
+
+#[track_caller]
+fn assert_not_done(effects: &[SessionEffect], reason: NotDoneReason) {
+    assert_eq!(outcomes(effects), [SessionCallOutcome::NotDone(reason)]);
 }
 
 fn asks_for_view(effects: &[SessionEffect]) -> bool {

@@ -6,10 +6,22 @@ use super::*;
 
 const LOST: SessionInput = SessionInput::LinkDown { link: LinkId(1) };
 
+/// Breaks the link to S1, and returns the attempt that the session sends on the next link.
+fn retry_on_new_link(harness: &mut Harness) -> Sent {
+    harness.input(LOST);
+    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
+    only(harness.link_up(S1, 2))
+}
+
+#[track_caller]
+fn assert_unknown(effects: &[SessionEffect], reason: UnknownOutcomeReason) {
+    assert_eq!(outcomes(effects), [SessionCallOutcome::Unknown(reason)]);
+}
+
 #[test]
 fn an_answer_completes_its_call_once() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
+    let sent = harness.send(put());
     let effects = harness.answer(&sent, stored(1, 6));
     assert_eq!(outcomes(&effects), vec![SessionCallOutcome::Done(stored(1, 6))]);
     assert!(harness.answer(&sent, stored(1, 6)).is_empty(), "a second answer is ignored");
@@ -19,7 +31,7 @@ fn an_answer_completes_its_call_once() {
 #[test]
 fn an_answer_on_another_link_is_ignored() {
     let mut harness = Harness::connected();
-    let (_, mut sent) = harness.send(put());
+    let mut sent = harness.send(put());
     sent.link = LinkId(9);
     assert!(harness.answer(&sent, stored(1, 6)).is_empty());
     sent.link = LinkId(1);
@@ -38,7 +50,7 @@ fn an_unsent_write_has_no_effect() {
 #[test]
 fn a_refused_write_has_no_effect() {
     let mut harness = Harness::connected();
-    let (_, mut sent) = harness.send(put());
+    let mut sent = harness.send(put());
     let floor = Refusal::BelowWriteFloor { copies: 1, floor: 2 };
     let outcome = loop {
         harness.refuse(&sent, floor.clone());
@@ -72,14 +84,9 @@ fn an_unanswered_write_is_unknown_at_its_deadline_and_a_read_is_not_done() {
 fn a_write_whose_link_broke_stays_unknown_although_its_retry_is_refused() {
     let mut harness = Harness::connected();
     harness.send(put());
-    harness.input(LOST);
-    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(harness.link_up(S1, 2));
+    let retry = retry_on_new_link(&mut harness);
     let effects = harness.refuse(&retry, Refusal::Lost);
-    assert_eq!(
-        outcomes(&effects),
-        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(Refusal::Lost))]
-    );
+    assert_unknown(&effects, UnknownOutcomeReason::Refused(Refusal::Lost));
 }
 
 #[test]
@@ -95,29 +102,24 @@ fn final_refusals_end_a_call_at_once() {
         Refusal::Full { server: ServerId(2) },
     ] {
         let mut harness = Harness::connected();
-        let (_, sent) = harness.send(put());
+        let sent = harness.send(put());
         let effects = harness.refuse(&sent, refusal.clone());
-        assert_eq!(
-            outcomes(&effects),
-            vec![SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal))]
-        );
+        assert_not_done(&effects, NotDoneReason::Refused(refusal));
     }
 }
 
 #[test]
 fn a_retry_keeps_number_and_base() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     assert_eq!(first.origin().number, RequestNumber(1));
     assert_eq!(first.origin().base, revision(5), "the newest answer's position");
-    let (_, read) = harness.send(get());
+    let read = harness.send(get());
     harness.answer(&read, absent(1, 9));
-    harness.input(LOST);
-    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(harness.link_up(S1, 2));
+    let retry = retry_on_new_link(&mut harness);
     assert_eq!(retry.origin(), first.origin());
     assert_ne!(retry.attempt, first.attempt);
-    let (_, next) = harness.send(put());
+    let next = harness.send(put());
     assert_eq!(next.origin().number, RequestNumber(2));
     assert_eq!(next.origin().base, revision(9));
     assert_eq!(next.origin().answered_below, RequestNumber(1));
@@ -125,8 +127,7 @@ fn a_retry_keeps_number_and_base() {
 
 #[test]
 fn the_first_base_comes_with_the_link() {
-    let mut harness = Harness::new();
-    harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
+    let mut harness = Harness::with_view();
     harness.submit(put());
     let sent = only(harness.link_up(S1, 1));
     assert_eq!(sent.origin().base, revision(3));
@@ -136,32 +137,32 @@ fn the_first_base_comes_with_the_link() {
 #[test]
 fn answered_below_is_the_lowest_unanswered_number() {
     let mut harness = Harness::connected();
-    let (_, one) = harness.send(put());
-    let (_, two) = harness.send(put());
+    let one = harness.send(put());
+    let two = harness.send(put());
     harness.answer(&two, stored(1, 6));
-    let (_, three) = harness.send(put());
+    let three = harness.send(put());
     assert_eq!(three.origin().answered_below, RequestNumber(1));
     harness.answer(&one, stored(1, 7));
-    let (_, four) = harness.send(put());
+    let four = harness.send(put());
     assert_eq!(four.origin().answered_below, RequestNumber(3));
 }
 
 #[test]
 fn an_abandoned_write_counts_as_unanswered_until_its_answer_or_its_links_end() {
     let mut harness = Harness::connected();
-    let (_, abandoned) = harness.send(put());
+    let abandoned = harness.send(put());
     harness.tick_until_complete();
-    let (_, next) = harness.send(put());
+    let next = harness.send(put());
     assert_eq!(next.origin().answered_below, RequestNumber(1));
     assert!(outcomes(&harness.answer(&abandoned, stored(1, 6))).is_empty());
-    let (_, last) = harness.send(put());
+    let last = harness.send(put());
     assert_eq!(last.origin().answered_below, RequestNumber(2));
 }
 
 #[test]
 fn a_missing_base_is_supplied_at_once() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     let base = revision(40);
     let retry = only(sends(harness.refuse(&first, Refusal::BaseNeeded { base })));
     assert_eq!(retry.origin(), Origin { base, ..first.origin() });
@@ -174,31 +175,21 @@ fn a_missing_base_is_supplied_at_once() {
 fn a_newer_base_is_never_given_to_a_write_that_may_be_done() {
     let mut harness = Harness::connected();
     harness.send(put());
-    harness.input(LOST);
-    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(harness.link_up(S1, 2));
+    let retry = retry_on_new_link(&mut harness);
     let effects = harness.refuse(&retry, Refusal::BaseNeeded { base: revision(40) });
-    assert_eq!(
-        outcomes(&effects),
-        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)]
-    );
+    assert_unknown(&effects, UnknownOutcomeReason::Forgotten);
 }
 
 #[test]
 fn a_forgotten_retry_is_unknown_and_a_forgotten_first_attempt_begins_anew() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     let forgotten = Reply::Forgotten { position: position(1, 50) };
     let anew = only(sends(harness.answer(&first, forgotten.clone())));
     assert_eq!(anew.origin().base, revision(50));
-    harness.input(LOST);
-    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(harness.link_up(S1, 2));
+    let retry = retry_on_new_link(&mut harness);
     let effects = harness.answer(&retry, forgotten);
-    assert_eq!(
-        outcomes(&effects),
-        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)]
-    );
+    assert_unknown(&effects, UnknownOutcomeReason::Forgotten);
 }
 
 /// A compare-and-swap is lost with its link, and its retry at S2 gets a mismatch. `dead` is whether
@@ -228,7 +219,7 @@ fn a_mismatch_is_conclusive_only_if_older_attempts_are_fenced() {
 fn the_new_primary_resolves_a_write_that_a_deposed_primary_admitted() {
     for told in [stored(2, 8), mismatch(2, 8)] {
         let mut harness = Harness::connected();
-        let (_, first) = harness.send(cas());
+        let first = harness.send(cas());
         let configuration = Some(configuration(2, S2));
         let effects = harness.answer(&first, Reply::Moved { configuration });
         assert_eq!((outcomes(&effects).len(), dials(&effects)), (0, vec![S2]));
@@ -246,7 +237,7 @@ fn the_new_primary_resolves_a_write_that_a_deposed_primary_admitted() {
 #[test]
 fn a_write_that_a_deposed_primary_admitted_stays_unknown_without_a_new_primary() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     harness.answer(&first, Reply::Moved { configuration: None });
     harness.input(LOST);
     assert!(matches!(
@@ -258,18 +249,12 @@ fn a_write_that_a_deposed_primary_admitted_stays_unknown_without_a_new_primary()
 #[test]
 fn an_unexpected_reply_is_an_error() {
     let mut harness = Harness::connected();
-    let (_, write) = harness.send(put());
+    let write = harness.send(put());
     let effects = harness.answer(&write, mismatch(1, 6));
-    assert_eq!(
-        outcomes(&effects),
-        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::UnexpectedReply)]
-    );
-    let (_, read) = harness.send(get());
+    assert_unknown(&effects, UnknownOutcomeReason::UnexpectedReply);
+    let read = harness.send(get());
     let effects = harness.answer(&read, stored(1, 6));
-    assert_eq!(
-        outcomes(&effects),
-        vec![SessionCallOutcome::NotDone(NotDoneReason::UnexpectedReply)]
-    );
+    assert_not_done(&effects, NotDoneReason::UnexpectedReply);
 }
 
 #[test]
@@ -278,9 +263,8 @@ fn outstanding_operations_are_bounded() {
     for _ in 0..4 {
         harness.send(put());
     }
-    let (_, effects) = harness.submit(put());
-    let expected = SessionCallOutcome::NotDone(NotDoneReason::TooMany { outstanding_max: 4 });
-    assert_eq!(outcomes(&effects), vec![expected]);
+    let effects = harness.submit(put());
+    assert_not_done(&effects, NotDoneReason::TooMany { outstanding_max: 4 });
 }
 
 #[test]

@@ -6,15 +6,9 @@ use tandem_protocol::message::AckLevel;
 
 use super::*;
 
-fn put() -> Command {
-    Command::Put { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"v") }
-}
-
 fn submit(harness: &mut Harness) -> Sent {
-    harness.calls += 1;
-    let (call, deadline) = (CallId(harness.calls), harness.now + Span::from_millis(5_000));
     let request = Request { ack_level: AckLevel::Primary, ..Request::new(put()) };
-    only(sends(harness.input(SessionInput::Submit { call, request, deadline })))
+    only(sends(harness.submit_request(request)))
 }
 
 #[test]
@@ -22,10 +16,9 @@ fn a_primary_only_ack_does_not_advance_the_base() {
     let mut harness = Harness::connected();
     let early = submit(&mut harness);
     assert_eq!(early.request.ack_level, AckLevel::Primary);
-    let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(90) };
-    let ended = harness.answer(&early, Reply::committed(position, Written::Stored));
+    let ended = harness.answer(&early, stored(1, 90));
     assert_eq!(outcomes(&ended).len(), 1);
-    let (_, next) = harness.send(put());
+    let next = harness.send(put());
     assert_eq!(next.origin().base, revision(5));
 }
 
@@ -41,10 +34,10 @@ fn an_older_server_gets_a_fully_replicated_write() {
 #[test]
 fn a_primary_only_ack_by_rule_does_not_advance_the_base() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
-    let (written, ack_level) = (Written::Stored, AckLevel::Primary);
-    let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(90) };
-    let ended = harness.answer(&sent, Reply::Written { position, written, ack_level });
+    let sent = harness.send(put());
+    let ack_level = AckLevel::Primary;
+    let reply = Reply::Written { position: position(1, 90), written: Written::Stored, ack_level };
+    let ended = harness.answer(&sent, reply);
     assert_eq!(outcomes(&ended).len(), 1);
-    assert_eq!(harness.send(put()).1.origin().base, revision(5));
+    assert_eq!(harness.send(put()).origin().base, revision(5));
 }

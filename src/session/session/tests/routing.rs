@@ -7,7 +7,7 @@ use super::*;
 fn view_requests_back_off_exponentially() {
     let mut harness = Harness::new();
     let start = harness.now;
-    let (_, effects) = harness.submit(get());
+    let effects = harness.submit(get());
     assert!(asks_for_view(&effects));
     let mut delays = Vec::new();
     for _ in 0..8 {
@@ -25,10 +25,9 @@ fn view_requests_back_off_exponentially() {
 
 #[test]
 fn one_dial_serves_all_calls_to_a_worker() {
-    let mut harness = Harness::new();
-    harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-    let (_, first) = harness.submit(get());
-    let (_, second) = harness.submit(put());
+    let mut harness = Harness::with_view();
+    let first = harness.submit(get());
+    let second = harness.submit(put());
     assert_eq!(dials(&first), vec![S1]);
     assert!(dials(&second).is_empty());
     assert_eq!(harness.link_up(S1, 1).len(), 2);
@@ -36,8 +35,7 @@ fn one_dial_serves_all_calls_to_a_worker() {
 
 #[test]
 fn a_failed_dial_is_tried_again_later_and_the_view_is_asked_for() {
-    let mut harness = Harness::new();
-    harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
+    let mut harness = Harness::with_view();
     harness.submit(get());
     let effects = harness.input(SessionInput::ConnectFailed { peer: S1, worker: W0 });
     assert!(asks_for_view(&effects) && dials(&effects).is_empty());
@@ -63,7 +61,7 @@ fn a_revocation_ends_calls_without_a_link_and_keeps_unanswered_writes_unknown() 
 #[test]
 fn a_refusal_with_a_newer_configuration_leads_to_its_primary_at_once() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
+    let sent = harness.send(put());
     let configuration = Some(configuration(2, S2));
     let effects = harness.refuse(&sent, Refusal::NotPrimary { configuration });
     assert_eq!(dials(&effects), vec![S2]);
@@ -74,7 +72,7 @@ fn a_refusal_with_a_newer_configuration_leads_to_its_primary_at_once() {
 #[test]
 fn a_refusal_without_a_newer_configuration_backs_off_and_requests_a_view() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
+    let sent = harness.send(put());
     let effects = harness.refuse(&sent, Refusal::NotPrimary { configuration: None });
     assert!(asks_for_view(&effects) && sends(effects).is_empty());
     assert_eq!(dials(&harness.learn_failover()), vec![S2], "the view wakes it");
@@ -83,7 +81,7 @@ fn a_refusal_without_a_newer_configuration_backs_off_and_requests_a_view() {
 #[test]
 fn busy_is_retried_after_a_backoff() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
+    let sent = harness.send(put());
     assert!(sends(harness.refuse(&sent, Refusal::Busy)).is_empty());
     let before = harness.now;
     assert_eq!(harness.tick_until_sent().origin(), sent.origin());
@@ -93,7 +91,7 @@ fn busy_is_retried_after_a_backoff() {
 #[test]
 fn a_replaced_primary_s_calls_go_to_the_new_one_at_once_and_either_may_answer() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     assert_eq!(dials(&harness.learn_failover()), vec![S2]);
     let retry = only(harness.link_up(S2, 2));
     assert_eq!(retry.origin(), first.origin());
@@ -126,10 +124,8 @@ fn a_slow_reply_triggers_a_view_request_but_no_resend() {
 fn a_superseded_incarnation_is_not_dialled() {
     let mut harness = Harness::new();
     let reborn = Member { incarnation: Incarnation(9), ..S1 };
-    let effects = {
-        harness.submit(get());
-        harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[reborn, S2]))))
-    };
+    harness.submit(get());
+    let effects = harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[reborn, S2]))));
     assert!(dials(&effects).is_empty());
     assert_eq!(harness.session.waiting(CallId(1)), Some(Waiting::Primary));
 }
@@ -142,8 +138,7 @@ fn calls_to_a_lost_key_set_are_refused() {
     lost.sets[0].state = SetState::Lost;
     lost.dead = vec![S1, S2];
     let effects = harness.input(SessionInput::ViewLearned(Rc::new(lost)));
-    let expected = SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::Lost));
-    assert_eq!(outcomes(&effects), vec![expected]);
+    assert_not_done(&effects, NotDoneReason::Refused(Refusal::Lost));
 }
 
 #[test]
@@ -159,14 +154,13 @@ fn a_scan_of_no_key_set_is_refused() {
         keys_only: false,
     });
     let effects = harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-    let expected = SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::UnknownSet));
-    assert_eq!(outcomes(&effects), vec![expected]);
+    assert_not_done(&effects, NotDoneReason::Refused(Refusal::UnknownSet));
 }
 
 #[test]
 fn a_link_that_was_replaced_still_loses_its_attempts() {
     let mut harness = Harness::connected();
-    let (_, first) = harness.send(put());
+    let first = harness.send(put());
     harness.link_up(S1, 2);
     let retry = only(sends(harness.input(SessionInput::LinkDown { link: LinkId(1) })));
     assert_eq!((retry.link, retry.origin()), (LinkId(2), first.origin()));
@@ -176,7 +170,7 @@ fn a_link_that_was_replaced_still_loses_its_attempts() {
 fn equal_inputs_give_equal_sessions() {
     let (mut left, mut right) = (Harness::connected(), Harness::connected());
     for harness in [&mut left, &mut right] {
-        let (_, sent) = harness.send(put());
+        let sent = harness.send(put());
         harness.refuse(&sent, Refusal::Busy);
     }
     assert!(left.session == right.session);
@@ -211,7 +205,7 @@ impl SessionHost for Abandoned {
 #[test]
 fn a_cancelled_call_is_not_retried() {
     let mut harness = Harness::connected();
-    let (_, sent) = harness.send(put());
+    let sent = harness.send(put());
     harness.refuse(&sent, Refusal::Busy);
     let due = harness.session.deadline().expect("a retry is scheduled");
     let mut host = Abandoned::default();

@@ -88,7 +88,7 @@ struct Evaluator<'a> {
 }
 
 impl Mutation {
-    /// An entry of format 2. `outcome` is the reply, if a request waits for the entry.
+    /// An entry that changes `rows`. `outcome` is the reply, if a request waits for the entry.
     pub fn of_rows(rows: Vec<RowChange>, outcome: Option<Outcome>) -> Mutation {
         let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome }));
         Mutation { key: Key::new(), change, written: Written::Stored }

@@ -292,7 +292,7 @@ impl WatchState {
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
             let expiration = lease.map_or(Expiration::Never, Expiration::WithLease);
             let is_omitted = planted(Mutant::MessagesNotBackfilled) && is_notification(&key);
-            if !ReplicationLogEntry::is_no_op_key(&key) && !is_omitted {
+            if !is_omitted {
                 older.push(
                     revision.op,
                     committed_at,
