@@ -92,11 +92,11 @@ impl MemoryCollection {
         rest.pages.is_empty()
     }
 
-    fn stored(&self) -> Option<(ValueKind, &Bytes)> {
+    pub(crate) fn stored(&self) -> Option<(ValueKind, &Bytes)> {
         self.header.as_ref().map(|(kind, header)| (*kind, header))
     }
 
-    fn context<'a>(&self, pages: &'a dyn PageSource) -> ExecutionContext<'a> {
+    pub(crate) fn context<'a>(&self, pages: &'a dyn PageSource) -> ExecutionContext<'a> {
         ExecutionContext { pages, unused_id: CollectionId::default(), limits: self.limits }
     }
 

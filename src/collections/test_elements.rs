@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::collection::{CollectionLimits, ExecutionContext};
 use crate::execution::execute;
-use crate::header::CollectionId;
 use crate::memory::MemoryCollection;
 use crate::operation::Operation;
 use crate::random::SeededNumbers;
@@ -22,10 +21,9 @@ pub fn some_elements(numbers: &mut SeededNumbers, range: u64) -> Vec<Bytes> {
 /// first executed without limits, and then replayed, which must make the same change.
 pub fn replayed_bytes(stored: &MemoryCollection, operation: &Operation) -> usize {
     let change = |operation: &Operation, limits| {
-        let context =
-            ExecutionContext { pages: stored, unused_id: CollectionId::default(), limits };
-        let header = stored.header.as_ref().map(|(kind, header)| (*kind, header));
-        execute(operation, header, context).expect("within limits").change.expect("a change")
+        let context = ExecutionContext { limits, ..stored.context(stored) };
+        let executed = execute(operation, stored.stored(), context).expect("within limits");
+        executed.change.expect("a change")
     };
     let first = change(operation, stored.limits);
     let limits = CollectionLimits { read_entries_max: 1_500, ..stored.limits };

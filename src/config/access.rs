@@ -86,7 +86,7 @@ fn grant(section: &TomlSection<'_>) -> Result<Grant, ConfigError> {
         {
             let problem = "database 0 can be granted only by prefix";
             let remedy = "add write = [\"PREFIX\"], or use one of the databases 1 to 15";
-            return Err(section.error("databases", &section.span_of("databases"), problem, remedy));
+            return Err(section.error_at("databases", problem, remedy));
         }
         for rules in [&mut read, &mut write] {
             let within = |database| rules.iter().map(move |it| Grant::rule_in(database, it));
@@ -111,14 +111,10 @@ mod tests {
     use tandem_protocol::types::Key;
 
     use crate::ClusterConfig;
+    use crate::tests::parse_minimal;
 
     fn parse(access: &str) -> Result<ClusterConfig, String> {
-        let text = format!(
-            "[cluster]\nname = \"a\"\nreplicas = 1\n[meta]\nlisten = \"10.0.0.1:4\"\n\
-             client_listen = \"10.0.0.1:5\"\n[[server]]\nid = 1\nworkers = [\"10.0.0.9:6\"]\n\
-             [[client]]\nname = \"app\"\n{access}"
-        );
-        ClusterConfig::parse(&text, "cluster.toml").map_err(|error| error.to_string())
+        parse_minimal("", &format!("[[client]]\nname = 'app'\n{access}"))
     }
 
     #[test]

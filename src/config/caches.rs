@@ -17,9 +17,7 @@ pub(super) fn cache_rules(root: &TomlSection<'_>) -> Result<CacheRules, ConfigEr
     let mut caches = CacheRules::default();
     for (table, span) in root.tables("cache")? {
         let section = TomlSection::new(root.source, "cache", CACHE, table, span)?;
-        let wrong = |key, problem, remedy: &str| {
-            Err(section.error(key, &section.span_of(key), problem, remedy))
-        };
+        let wrong = |key, problem, remedy: &str| Err(section.error_at(key, problem, remedy));
         let number = section.number("database", 0, u64::from(Database::COUNT) - 1)?;
         let name = section.text("prefix")?.map(Spanned::into_inner);
         if number.is_none() && name.is_none_or(str::is_empty) {
@@ -62,15 +60,12 @@ mod tests {
     //! Goal: a cache has exactly the keys that its section names.
     //! Method: valid sections, and likely mistakes.
 
-    use std::path::Path;
-
     use super::*;
-    use crate::error::ConfigSource;
-    use crate::{loopback_example, parse};
+    use crate::{ClusterConfig, loopback_example};
 
     fn caches(sections: &str) -> Result<CacheRules, String> {
         let text = loopback_example("test", 2, 4_700) + sections;
-        let config = parse::cluster(ConfigSource { path: Path::new("cluster.toml"), text: &text });
+        let config = ClusterConfig::parse(&text, "cluster.toml");
         config.map(|it| it.cluster_settings().caches).map_err(|error| error.to_string())
     }
 

@@ -156,15 +156,9 @@ fn conflict_error(
     earlier: &ProcessResources,
     taken: &AddressSetting,
 ) -> ConfigError {
-    source.error(
-        &claim.1.span(),
-        &format!("{}.{}", process.section, claim.0),
-        format!(
-            "{} is already used by {} on line {}",
-            claim.1.get_ref(),
-            earlier.name,
-            source.line(&taken.1.span())
-        ),
-        "give each listener its own address or port",
-    )
+    let key = format!("{}.{}", process.section, claim.0);
+    let line = source.line(&taken.1.span());
+    let problem =
+        format!("{} is already used by {} on line {line}", claim.1.get_ref(), earlier.name);
+    source.error(&claim.1.span(), &key, problem, "give each listener its own address or port")
 }

@@ -27,7 +27,7 @@ pub(super) fn elastic(
         let problem =
             "automatic scaling needs spare servers, but replicas = \"all\" uses every server";
         let remedy = "set `replicas` to a number, or remove the scaling settings";
-        return Err(section.error("high", &section.span_of("high"), problem, remedy));
+        return Err(section.error_at("high", problem, remedy));
     }
     Ok(ElasticSettings {
         is_automatic: is_automatic.unwrap_or(default.is_automatic),
@@ -52,7 +52,7 @@ fn scaling(section: &TomlSection<'_>) -> Result<Option<Scaling>, ConfigError> {
     if low > high / 2 {
         let problem = "too close to `high`, so the cluster would repeatedly scale up and down";
         let remedy = format!("set it to at most {}", high / 2);
-        return Err(section.error("low", &section.span_of("low"), problem, remedy));
+        return Err(section.error_at("low", problem, remedy));
     }
     let (min, max) = (min.map_or(1, |it| it as u16), max.map_or(u16::MAX, |it| it as u16));
     Ok(Some(Scaling { min, max, low, high }))

@@ -75,28 +75,18 @@ pub(super) fn metaservers(
     processes: &mut Vec<ProcessResources>,
 ) -> Result<MetaFailoverConfig, ConfigError> {
     let etcd = etcd(root)?;
-    let store = meta.text("store")?;
-    let store = match store.as_ref().map(|it| *it.get_ref()) {
+    let store = match meta.text("store")?.map(Spanned::into_inner) {
         None | Some("file") => MetaStoreKind::File,
         Some("etcd") => MetaStoreKind::Etcd,
         Some("majority") => MetaStoreKind::Majority,
         Some(other) => {
-            return Err(meta.error(
-                "store",
-                &meta.span_of("store"),
-                format!("unknown store {other:?}"),
-                "use \"majority\" (on several metaservers), \"file\" (on one) or \"etcd\"",
-            ));
+            let remedy = "use \"majority\" (on several metaservers), \"file\" (on one) or \"etcd\"";
+            return Err(meta.error_at("store", format!("unknown store {other:?}"), remedy));
         }
     };
     if store == MetaStoreKind::Etcd && etcd.is_none() {
         let remedy = "add an [etcd] section with `endpoints`";
-        return Err(meta.error(
-            "store",
-            &meta.span_of("store"),
-            "the [etcd] section is missing",
-            remedy,
-        ));
+        return Err(meta.error_at("store", "the [etcd] section is missing", remedy));
     }
     let mut zones = BTreeMap::from_iter(zone(meta)?.map(|zone| (1, zone)));
     let mut standbys: Vec<Standby> = Vec::new();
@@ -104,24 +94,17 @@ pub(super) fn metaservers(
         let section = TomlSection::new(root.source, "standby", STANDBY, table, span)?;
         let standby = standby(&section, processes)?;
         if store == MetaStoreKind::File {
-            return Err(section.error(
-                "id",
-                &section.span_of("id"),
-                "standby metaservers cannot share a state file",
-                "set store = \"majority\" in [meta], or remove this section",
-            ));
+            let problem = "standby metaservers cannot share a state file";
+            let remedy = "set store = \"majority\" in [meta], or remove this section";
+            return Err(section.error_at("id", problem, remedy));
         }
         if standby.is_witness && store != MetaStoreKind::Majority {
-            let (problem, remedy) = ("a witness requires store = \"majority\"", "remove this key");
-            return Err(section.error("witness", &section.span_of("witness"), problem, remedy));
+            let problem = "a witness requires store = \"majority\"";
+            return Err(section.error_at("witness", problem, "remove this key"));
         }
         if standbys.iter().any(|it| it.id == standby.id) {
-            return Err(section.error(
-                "id",
-                &section.span_of("id"),
-                format!("metaserver {} is defined twice", standby.id),
-                "give each metaserver a unique id",
-            ));
+            let problem = format!("metaserver {} is defined twice", standby.id);
+            return Err(section.error_at("id", problem, "give each metaserver a unique id"));
         }
         zones.extend(zone(&section)?.map(|zone| (standby.id, zone)));
         standbys.push(standby);
@@ -148,7 +131,7 @@ fn check_voters(meta: &TomlSection<'_>, standbys: &[Standby]) -> Result<(), Conf
     } else {
         return Ok(());
     };
-    Err(meta.error("store", &meta.span_of("store"), problem, remedy))
+    Err(meta.error_at("store", problem, remedy))
 }
 
 fn standby(
@@ -175,17 +158,8 @@ fn etcd(root: &TomlSection<'_>) -> Result<Option<Etcd>, ConfigError> {
     let prefix = section.text("prefix")?.map_or(PREFIX, Spanned::into_inner);
     let ca = section.file("ca")?;
     let credentials = section.credentials()?;
-    let user = match (section.text("user")?, section.file("password_file")?) {
-        (Some(user), Some(file)) => Some(((*user.get_ref()).to_owned(), file)),
-        (None, None) => None,
-        (present, _) => {
-            let names = ["user", "password_file"];
-            let [present, missing] = if present.is_some() { names } else { [names[1], names[0]] };
-            let problem = format!("requires `{missing}`");
-            let remedy = format!("add `{missing}`");
-            return Err(section.error(present, &section.span_of(present), problem, remedy));
-        }
-    };
+    let user = section.text("user")?.map(|user| user.into_inner().to_owned());
+    let user = section.both(["user", "password_file"], user, section.file("password_file")?)?;
     let prefix = format!("{}/", prefix.trim_end_matches('/'));
     Ok(Some(Etcd { endpoints, prefix, user, ca, credentials }))
 }
@@ -201,11 +175,8 @@ fn endpoint(section: &TomlSection<'_>, text: &Spanned<&str>) -> Result<String, C
         return Err(section.error("endpoints", &text.span(), "invalid etcd URL", remedy));
     }
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    Ok(if has_port {
-        format!("{scheme}://{authority}")
-    } else {
-        format!("{scheme}://{authority}:2379")
-    })
+    let default_port = if has_port { "" } else { ":2379" };
+    Ok(format!("{scheme}://{authority}{default_port}"))
 }
 
 #[cfg(test)]
@@ -213,16 +184,7 @@ mod tests {
     //! Goal: etcd and standby settings are parsed and normalized, and errors are specific.
     //! Method: a minimal file with different sections.
 
-    use crate::ClusterConfig;
-
-    fn parse(meta: &str, rest: &str) -> Result<ClusterConfig, String> {
-        let text = format!(
-            "[cluster]\nname = \"a\"\nreplicas = 1\n[meta]\nlisten = \"10.0.0.1:4\"\n\
-             client_listen = \"10.0.0.1:5\"\n{meta}\n[[server]]\nid = 1\n\
-             workers = [\"10.0.0.9:6\"]\n{rest}"
-        );
-        ClusterConfig::parse(&text, "/etc/tandem/cluster.toml").map_err(|error| error.to_string())
-    }
+    use crate::tests::parse_minimal as parse;
 
     const ETCD: &str =
         "[etcd]\nendpoints = [\"10.0.0.5\", \"HTTPS://b.example:79/\"]\nca = \"e.pem\"\n";

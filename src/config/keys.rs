@@ -15,9 +15,7 @@ pub(super) fn key_rules(root: &TomlSection<'_>) -> Result<KeyRules, ConfigError>
     let mut rules: Vec<(Key, _)> = Vec::new();
     for (table, span) in root.tables("keys")? {
         let section = TomlSection::new(root.source, "keys", KEYS, table, span)?;
-        let wrong = |key, problem, remedy: &str| {
-            Err(section.error(key, &section.span_of(key), problem, remedy))
-        };
+        let wrong = |key, problem, remedy: &str| Err(section.error_at(key, problem, remedy));
         let prefix = section.required("prefix", section.text("prefix")?)?;
         let prefix = Key::copy_from_slice(prefix.get_ref().as_bytes());
         if rules.len() == KEY_RULES_MAX || prefix.len() > PREFIX_BYTES_MAX {
@@ -49,17 +47,11 @@ mod tests {
     use tandem_protocol::message::Command;
 
     use super::*;
-    use crate::ClusterConfig;
+    use crate::tests::parse_minimal;
 
     fn parse(entries: &[&str]) -> Result<KeyRules, String> {
-        let text = format!(
-            "[cluster]\nname = 'a'\nreplicas = 1\n[meta]\nlisten = '10.0.0.1:4'\n\
-             client_listen = '10.0.0.1:5'\n[[server]]\nid = 1\nworkers = ['10.0.0.9:6']\n\
-             [[keys]]\n{}",
-            entries.join("\n[[keys]]\n")
-        );
-        let config = ClusterConfig::parse(&text, "cluster.toml");
-        config.map(|it| it.key_rules().clone()).map_err(|error| error.to_string())
+        let sections = format!("[[keys]]\n{}", entries.join("\n[[keys]]\n"));
+        parse_minimal("", &sections).map(|config| config.key_rules().clone())
     }
 
     #[test]

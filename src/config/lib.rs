@@ -48,7 +48,6 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use memory::WorkerMemory;
 #[doc(hidden)]
-#[doc(hidden)]
 pub use redis_users::RedisUser;
 #[doc(hidden)]
 pub use section::bytes_of;
@@ -521,11 +520,9 @@ impl ClusterConfig {
     #[must_use]
     pub fn with_server(&self, server: ServerConfig) -> ClusterConfig {
         let mut config = self.clone();
-        config
-            .servers
-            .iter_mut()
-            .filter(|it| it.id == server.id)
-            .for_each(|it| it.clone_from(&server));
+        if let Some(listed) = config.servers.iter_mut().find(|it| it.id == server.id) {
+            *listed = server;
+        }
         config
     }
 

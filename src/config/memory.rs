@@ -57,14 +57,13 @@ pub(super) fn memory_budget(
     let wrong = |problem: &str, form: &str| {
         let (least, each) = (size_text(least), size_text(WORKER_BUDGET_MIN));
         let remedy = format!("use {form} of at least {least:?} ({each} for each worker)");
-        cluster.error(KEY, &cluster.span_of(KEY), problem, remedy)
+        cluster.error_at(KEY, problem, remedy)
     };
     let invalid =
         |_| wrong("invalid size", "a whole number with the unit MiB, GiB or TiB, and a size");
     match cluster.capacity(KEY).map_err(invalid)? {
-        Some(_) if engine == Engine::Memory => Err(cluster.error(
+        Some(_) if engine == Engine::Memory => Err(cluster.error_at(
             KEY,
-            &cluster.span_of(KEY),
             "the in-memory engine has no memory budget",
             "remove this line, and limit the data with `memory_capacity` in [[server]]",
         )),

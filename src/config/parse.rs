@@ -135,6 +135,9 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
     let own = |names: Vec<Spanned<&str>>| {
         names.into_iter().map(|name| name.into_inner().to_owned()).collect()
     };
+    let interval = |key, default: Span| {
+        cluster.duration_within(key, NEVER).map(|given| given.map_or(default, Spanned::into_inner))
+    };
     Ok(ClusterConfig {
         path: source.path.to_path_buf(),
         name: (*name.get_ref()).to_owned(),
@@ -152,15 +155,9 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         memory_budget: memory_budget(&cluster, engine, &servers)?,
         watch_history: cluster.size("watch_history", WATCH_HISTORY_MIN, WATCH_HISTORY_MAX)?,
         timing,
-        replace_after: cluster
-            .duration_within("replace_after", NEVER)?
-            .map_or(REPLACE_AFTER, Spanned::into_inner),
-        idle_after: cluster
-            .duration_within("idle_after", NEVER)?
-            .map_or(IDLE_AFTER, Spanned::into_inner),
-        scrub_interval: cluster
-            .duration_within("scrub_interval", NEVER)?
-            .map_or(SCRUB_INTERVAL, Spanned::into_inner),
+        replace_after: interval("replace_after", REPLACE_AFTER)?,
+        idle_after: interval("idle_after", IDLE_AFTER)?,
+        scrub_interval: interval("scrub_interval", SCRUB_INTERVAL)?,
         slow_request: slow_request(&cluster)?,
         script_executors: cluster
             .number("script_executors", 0, SCRIPT_EXECUTORS_MAX)?
@@ -192,7 +189,7 @@ fn slow_request(cluster: &TomlSection<'_>) -> Result<Option<Span>, ConfigError> 
     }
     let threshold = cluster.duration(KEY).map_err(|_| {
         let remedy = "use a duration from \"1ms\" to \"1h\", or \"off\"";
-        cluster.error(KEY, &cluster.span_of(KEY), "invalid threshold", remedy)
+        cluster.error_at(KEY, "invalid threshold", remedy)
     })?;
     Ok(Some(threshold.map_or(SLOW_REQUEST, Spanned::into_inner)))
 }
@@ -241,28 +238,23 @@ fn replica_counts(
         true => None,
         false => cluster.number("replicas", 1, u64::from(u16::MAX))?,
     };
-    let span = replicas.as_ref().map_or_else(|| cluster.span(), Spanned::span);
     let default = if is_everywhere { servers as u64 } else { 2 };
     let replicas = replicas.map_or(default, Spanned::into_inner);
     if replicas > servers as u64 {
-        return Err(cluster.error(
+        return Err(cluster.error_at(
             "replicas",
-            &span,
             format!("{replicas} replicas need {replicas} servers, but the file lists {servers}"),
             format!("set it to at most {servers}, or add a [[server]] section"),
         ));
     }
     let floor = cluster.number("min_write_copies", 1, u64::from(u16::MAX))?;
-    let floor = floor.unwrap_or_else(|| Spanned::new(cluster.span(), 1));
-    if *floor.get_ref() > replicas {
-        return Err(cluster.error(
-            "min_write_copies",
-            &floor.span(),
-            format!("{} exceeds the number of replicas ({replicas})", floor.get_ref()),
-            format!("use a number from 1 to {replicas}, or increase `replicas`"),
-        ));
+    let floor = floor.map_or(1, Spanned::into_inner);
+    if floor > replicas {
+        let problem = format!("{floor} exceeds the number of replicas ({replicas})");
+        let remedy = format!("use a number from 1 to {replicas}, or increase `replicas`");
+        return Err(cluster.error_at("min_write_copies", problem, remedy));
     }
-    Ok((replicas as usize, floor.into_inner() as usize))
+    Ok((replicas as usize, floor as usize))
 }
 
 fn engine(cluster: &TomlSection<'_>) -> Result<Engine, ConfigError> {
@@ -270,9 +262,8 @@ fn engine(cluster: &TomlSection<'_>) -> Result<Engine, ConfigError> {
     match *text.get_ref() {
         "durable" => Ok(Engine::Durable),
         "memory" => Ok(Engine::Memory),
-        other => Err(cluster.error(
+        other => Err(cluster.error_at(
             "engine",
-            &text.span(),
             format!("unknown engine {other:?}"),
             "use \"durable\" (on disk) or \"memory\" (a server loses its data when it exits)",
         )),
@@ -282,48 +273,39 @@ fn engine(cluster: &TomlSection<'_>) -> Result<Engine, ConfigError> {
 /// Parses `space_soft`, `space_high` and `space_hard`, in percent of the capacity.
 fn thresholds(cluster: &TomlSection<'_>) -> Result<SpaceThresholds, ConfigError> {
     let default = SpaceThresholds::default();
-    let read = |key, default: u8| -> Result<Spanned<u8>, ConfigError> {
-        let given = cluster.number(key, 1, 100)?;
-        let given = given.unwrap_or_else(|| Spanned::new(cluster.span(), u64::from(default)));
-        Ok(Spanned::new(given.span(), u8::try_from(*given.get_ref()).unwrap_or(default)))
+    let read = |key, default: u8| -> Result<u8, ConfigError> {
+        Ok(cluster.number(key, 1, 100)?.map_or(default, |percent| percent.into_inner() as u8))
     };
     let soft = read("space_soft", default.soft)?;
     let high = read("space_high", default.high)?;
     let hard = read("space_hard", default.hard)?;
-    for (key, lower, upper) in [("space_high", &soft, &high), ("space_hard", &high, &hard)] {
-        if lower.get_ref() > upper.get_ref() {
-            return Err(cluster.error(
-                key,
-                &upper.span(),
-                format!(
-                    "{} is below the preceding threshold ({})",
-                    upper.get_ref(),
-                    lower.get_ref()
-                ),
-                "the thresholds must satisfy space_soft <= space_high <= space_hard",
-            ));
+    for (key, lower, upper) in [("space_high", soft, high), ("space_hard", high, hard)] {
+        if lower > upper {
+            let problem = format!("{upper} is below the preceding threshold ({lower})");
+            let remedy = "the thresholds must satisfy space_soft <= space_high <= space_hard";
+            return Err(cluster.error_at(key, problem, remedy));
         }
     }
-    Ok(SpaceThresholds { soft: *soft.get_ref(), high: *high.get_ref(), hard: *hard.get_ref() })
+    Ok(SpaceThresholds { soft, high, hard })
 }
 
 /// Parses the durations. A grace period that barely covers the lease is accepted, and shortens the
 /// lease.
 fn timing(cluster: &TomlSection<'_>, warnings: &mut Vec<String>) -> Result<Timing, ConfigError> {
     let default = Timing::default();
-    let read = |key, default: Span| -> Result<Spanned<Span>, ConfigError> {
-        Ok(cluster.duration(key)?.unwrap_or_else(|| Spanned::new(cluster.span(), default)))
+    let read = |key, default: Span| -> Result<Span, ConfigError> {
+        Ok(cluster.duration(key)?.map_or(default, Spanned::into_inner))
     };
     let heartbeat = read("heartbeat", default.heartbeat)?;
     let lease = read("lease", default.lease)?;
     let grace = read("grace", default.grace)?;
-    let asked = Timing::new(*heartbeat.get_ref(), *lease.get_ref(), *grace.get_ref());
+    let asked = Timing::new(heartbeat, lease, grace);
     let mut timing = asked.covered();
     if timing != asked {
         let floor = duration_text(Timing::grace_floor(asked.lease));
         let (short, long) = (duration_text(asked.grace), duration_text(asked.lease));
         let remedy = format!("set it to at least {floor:?}, or shorten `lease`");
-        let wrong = |problem| cluster.error("grace", &grace.span(), problem, remedy);
+        let wrong = |problem| cluster.error_at("grace", problem, remedy);
         if asked.grace <= asked.lease.scaled(GRACE_RATIO_MIN.0, GRACE_RATIO_MIN.1) {
             return Err(wrong(format!("{short} is too short for a lease of {long}")));
         }
@@ -335,20 +317,15 @@ fn timing(cluster: &TomlSection<'_>, warnings: &mut Vec<String>) -> Result<Timin
         warnings.push(wrong(problem).to_string());
     }
     let suspect = read("suspect", timing.suspect)?;
-    if *suspect.get_ref() < timing.heartbeat.scaled(2, 1) {
-        return Err(cluster.error(
-            "suspect",
-            &suspect.span(),
-            format!(
-                "{} is shorter than two heartbeat intervals",
-                duration_text(*suspect.get_ref())
-            ),
-            format!("set it to at least {:?}", duration_text(timing.heartbeat.scaled(2, 1))),
-        ));
+    let suspect_min = timing.heartbeat.scaled(2, 1);
+    if suspect < suspect_min {
+        let problem = format!("{} is shorter than two heartbeat intervals", duration_text(suspect));
+        let remedy = format!("set it to at least {:?}", duration_text(suspect_min));
+        return Err(cluster.error_at("suspect", problem, remedy));
     }
-    timing.suspect = suspect.into_inner();
-    timing.queue = read("queue", default.queue)?.into_inner();
-    timing.stop = read("stop_after", default.stop)?.into_inner();
+    timing.suspect = suspect;
+    timing.queue = read("queue", default.queue)?;
+    timing.stop = read("stop_after", default.stop)?;
     Ok(timing)
 }
 
@@ -367,9 +344,8 @@ fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<(Limits, u32), Confi
     let limits = TomlSection::new(root.source, "limits", LIMITS, table, span)?;
     let key = limits.size("key_bytes_max", 1, Limits::MAX.key_bytes_max)?;
     if let Some(bytes) = key.filter(|&it| it > KEY_BYTES_MAX && engine == Engine::Durable) {
-        return Err(limits.error(
+        return Err(limits.error_at(
             "key_bytes_max",
-            &limits.span_of("key_bytes_max"),
             format!("the durable engine does not support keys of {}", size_text(bytes)),
             format!("set it to at most {KEY_BYTES_MAX}"),
         ));
@@ -388,18 +364,13 @@ fn check_spawned(
     has_standbys: bool,
     servers: &[ServerConfig],
 ) -> Result<(), ConfigError> {
-    match servers.iter().find(|it| it.spawn && has_standbys) {
-        None => Ok(()),
-        Some(server) => Err(root.error(
-            "standby",
-            &root.span_of("standby"),
-            format!(
-                "server {} has spawn = true, which is not supported with standby metaservers",
-                server.id.0
-            ),
-            "set spawn = false and start the servers with a service manager",
-        )),
-    }
+    let Some(server) = servers.iter().find(|it| it.spawn && has_standbys) else { return Ok(()) };
+    let problem = format!(
+        "server {} has spawn = true, which is not supported with standby metaservers",
+        server.id.0
+    );
+    let remedy = "set spawn = false and start the servers with a service manager";
+    Err(root.error_at("standby", problem, remedy))
 }
 
 /// Parses the section of metaserver `id`.
@@ -486,16 +457,9 @@ fn servers(
         let id = section.required("id", section.number("id", 1, u64::from(u16::MAX))?)?;
         let number = ServerId(u16::try_from(*id.get_ref()).unwrap_or(u16::MAX));
         if let Some(first) = locations.insert(number, id.span()) {
-            return Err(section.error(
-                "id",
-                &id.span(),
-                format!(
-                    "server {} is already defined on line {}",
-                    number.0,
-                    root.source.line(&first)
-                ),
-                "give each server a unique id",
-            ));
+            let line = root.source.line(&first);
+            let problem = format!("server {} is already defined on line {line}", number.0);
+            return Err(section.error_at("id", problem, "give each server a unique id"));
         }
         let (config, of_server) = server(&section, number, processes)?;
         zones.extend(zone(&section)?.map(|zone| (number, zone)));
@@ -517,12 +481,8 @@ fn server(
     let workers = section.required("workers", section.addresses("workers")?)?;
     let count = workers.get_ref().len();
     if count == 0 || count > WORKERS_MAX {
-        return Err(section.error(
-            "workers",
-            &workers.span(),
-            format!("{count} addresses are listed"),
-            format!("list 1 to {WORKERS_MAX} addresses, one per worker"),
-        ));
+        let remedy = format!("list 1 to {WORKERS_MAX} addresses, one per worker");
+        return Err(section.error_at("workers", format!("{count} addresses are listed"), remedy));
     }
     let advertise = dialled_workers(section, &workers)?;
     let state: Spanned<PathBuf> = section.directory("state", &format!("state/server-{}", id.0))?;
@@ -562,9 +522,8 @@ fn dialled_workers(
     let count = workers.get_ref().len();
     let given = section.addresses("advertise")?;
     if let Some(given) = given.as_ref().filter(|given| given.get_ref().len() != count) {
-        return Err(section.error(
+        return Err(section.error_at(
             "advertise",
-            &given.span(),
             format!("{} addresses are listed, but `workers` has {count}", given.get_ref().len()),
             "list one address per worker, in the same order",
         ));
@@ -579,10 +538,7 @@ fn dialled_workers(
 
 pub(super) fn certs(root: &TomlSection<'_>) -> Result<PathBuf, ConfigError> {
     let empty = DeTable::new();
-    let (table, span) = match root.table("certs")? {
-        Some(found) => found,
-        None => (&empty, 0..0),
-    };
+    let (table, span) = root.table("certs")?.unwrap_or((&empty, 0..0));
     let section = TomlSection::new(root.source, "certs", CERTS, table, span)?;
     Ok(section.directory("dir", "certs")?.into_inner())
 }
@@ -611,16 +567,10 @@ pub(super) fn check_names(
     let mut seen: HashMap<&str, &Spanned<&str>> = HashMap::new();
     for (key, name) in clients.chain(admins) {
         if let Some(first) = seen.insert(name.get_ref(), name) {
-            return Err(source.error(
-                &name.span(),
-                key,
-                format!(
-                    "{:?} is already defined on line {}",
-                    name.get_ref(),
-                    source.line(&first.span())
-                ),
-                "give each client and admin a unique name",
-            ));
+            let line = source.line(&first.span());
+            let problem = format!("{:?} is already defined on line {line}", name.get_ref());
+            let remedy = "give each client and admin a unique name";
+            return Err(source.error(&name.span(), key, problem, remedy));
         }
     }
     Ok(())

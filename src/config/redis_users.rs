@@ -40,22 +40,18 @@ fn users(source: ConfigSource<'_>) -> Result<Vec<RedisUser>, ConfigError> {
     let mut users: Vec<RedisUser> = Vec::new();
     for (table, span) in root.tables("user")? {
         let section = TomlSection::new(source, "user", USER, table, span)?;
-        let wrong =
-            |key, problem, remedy: &str| section.error(key, &section.span_of(key), problem, remedy);
         let name = section.required("name", section.text("name")?)?.into_inner();
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(wrong("name", "invalid name", "use printable ASCII without spaces"));
+            let remedy = "use printable ASCII without spaces";
+            return Err(section.error_at("name", "invalid name", remedy));
         }
         if name == "default" {
-            return Err(wrong(
-                "name",
-                "reserved name",
-                "give it a password with --resp-password-file",
-            ));
+            let remedy = "give it a password with --resp-password-file";
+            return Err(section.error_at("name", "reserved name", remedy));
         }
         if users.iter().any(|user| user.name == name) || users.len() == USERS_MAX {
             let remedy = format!("list each user once, and at most {USERS_MAX}");
-            return Err(wrong("name", "duplicate name, or too many users", &remedy));
+            return Err(section.error_at("name", "duplicate name, or too many users", remedy));
         }
         let hashes = match section.text("password_sha256") {
             Ok(single) => single.map(|hash| vec![hash]),
@@ -68,10 +64,11 @@ fn users(source: ConfigSource<'_>) -> Result<Vec<RedisUser>, ConfigError> {
         let remedy = "use the 64 digits that `printf %s PASSWORD | sha256sum` prints";
         let password_hashes = hashes
             .collect::<Result<_, _>>()
-            .map_err(|_| wrong("password_sha256", "not a SHA-256 hash", remedy))?;
+            .map_err(|_| section.error_at("password_sha256", "not a SHA-256 hash", remedy))?;
         let client = section.text("client")?.map(|client| client.into_inner().to_owned());
         if client.as_ref().is_some_and(|client| identity::check_name(client).is_err()) {
-            return Err(wrong("client", "invalid client name", "use the name of a [[client]]"));
+            let remedy = "use the name of a [[client]]";
+            return Err(section.error_at("client", "invalid client name", remedy));
         }
         let files = section.credentials()?;
         users.push(RedisUser { name: name.to_owned(), password_hashes, client, files });

@@ -65,12 +65,8 @@ impl<'a> TomlSection<'a> {
         key: &'static str,
     ) -> Result<Vec<(&'a DeTable<'a>, Range<usize>)>, ConfigError> {
         let wrong = |span: &Range<usize>| {
-            self.source.error(
-                span,
-                &self.path(key),
-                "expected an array of tables",
-                format!("start each entry with a [[{key}]] header"),
-            )
+            let remedy = format!("start each entry with a [[{key}]] header");
+            self.error(key, span, "expected an array of tables", remedy)
         };
         let Some(value) = self.value(key) else { return Ok(Vec::new()) };
         let list = value.get_ref().as_array().ok_or_else(|| wrong(&value.span()))?;
@@ -88,15 +84,11 @@ impl<'a> TomlSection<'a> {
         key: &'static str,
     ) -> Result<Option<(&'a DeTable<'a>, Range<usize>)>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
-        match value.get_ref().as_table() {
-            Some(table) => Ok(Some((table, value.span()))),
-            None => Err(self.source.error(
-                &value.span(),
-                &self.path(key),
-                "expected a table",
-                format!("start the section with a [{key}] header"),
-            )),
-        }
+        let Some(table) = value.get_ref().as_table() else {
+            let remedy = format!("start the section with a [{key}] header");
+            return Err(self.error_at(key, "expected a table", remedy));
+        };
+        Ok(Some((table, value.span())))
     }
 
     /// A string.
@@ -131,19 +123,14 @@ impl<'a> TomlSection<'a> {
     /// The name of a cluster, client or admin.
     pub fn identity_name(&self, key: &'static str) -> Result<Spanned<&'a str>, ConfigError> {
         let name = self.required(key, self.text(key)?)?;
-        match identity::check_name(name.get_ref()) {
-            Ok(()) => Ok(name),
-            Err(_) => Err(self.error(
-                key,
-                &name.span(),
-                format!("invalid name {:?}", name.get_ref()),
-                format!(
-                    "use 1 to {} letters, digits, '-', '_' or '.', starting with a letter or \
-                     digit",
-                    identity::NAME_BYTES_MAX
-                ),
-            )),
+        if identity::check_name(name.get_ref()).is_ok() {
+            return Ok(name);
         }
+        let remedy = format!(
+            "use 1 to {} letters, digits, '-', '_' or '.', starting with a letter or digit",
+            identity::NAME_BYTES_MAX
+        );
+        Err(self.error_at(key, format!("invalid name {:?}", name.get_ref()), remedy))
     }
 
     /// An integer from `min` to `max`.
@@ -159,55 +146,25 @@ impl<'a> TomlSection<'a> {
     /// A size in bytes from `min` to `max`: an integer, or a string such as "64KiB".
     pub fn size(&self, key: &'static str, min: u32, max: u32) -> Result<Option<u32>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
-        let bytes = match value.get_ref() {
-            DeValue::Integer(digits) => u64::from_str_radix(digits.as_str(), digits.radix()).ok(),
-            DeValue::String(text) => bytes_of(text),
-            DeValue::Float(_)
-            | DeValue::Boolean(_)
-            | DeValue::Datetime(_)
-            | DeValue::Array(_)
-            | DeValue::Table(_) => None,
-        };
-        let fits = bytes.and_then(|bytes| u32::try_from(bytes).ok());
-        match fits.filter(|&bytes| (min..=max).contains(&bytes)) {
-            Some(bytes) => Ok(Some(bytes)),
-            None => Err(self.error(
-                key,
-                &value.span(),
-                "invalid or out-of-range size",
-                format!(
-                    "use a number of bytes or a string such as \"64KiB\", from {} to {}",
-                    size_text(min),
-                    size_text(max)
-                ),
-            )),
+        let bytes = bytes_in(value.get_ref()).and_then(|bytes| u32::try_from(bytes).ok());
+        if bytes.is_some_and(|bytes| (min..=max).contains(&bytes)) {
+            return Ok(bytes);
         }
+        let range = format!("from {} to {}", size_text(min), size_text(max));
+        let remedy = format!("use a number of bytes or a string such as \"64KiB\", {range}");
+        Err(self.error_at(key, "invalid or out-of-range size", remedy))
     }
 
     /// A capacity in bytes, at least 1 MiB: an integer, or a string such as "20GiB".
     pub fn capacity(&self, key: &'static str) -> Result<Option<u64>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
-        let bytes = match value.get_ref() {
-            DeValue::Integer(digits) => u64::from_str_radix(digits.as_str(), digits.radix()).ok(),
-            DeValue::String(text) => bytes_of(text),
-            DeValue::Float(_)
-            | DeValue::Boolean(_)
-            | DeValue::Datetime(_)
-            | DeValue::Array(_)
-            | DeValue::Table(_) => None,
-        };
-        match bytes.filter(|&bytes| bytes >= CAPACITY_MIN) {
-            Some(bytes) => Ok(Some(bytes)),
-            None => Err(self.error(
-                key,
-                &value.span(),
-                "invalid capacity",
-                format!(
-                    "use a number of bytes or a string such as \"20GiB\", at least {}",
-                    size_text(CAPACITY_MIN)
-                ),
-            )),
+        let bytes = bytes_in(value.get_ref());
+        if bytes.is_some_and(|bytes| bytes >= CAPACITY_MIN) {
+            return Ok(bytes);
         }
+        let min = size_text(CAPACITY_MIN);
+        let remedy = format!("use a number of bytes or a string such as \"20GiB\", at least {min}");
+        Err(self.error_at(key, "invalid capacity", remedy))
     }
 
     /// A duration such as "50ms", of at most one hour.
@@ -223,23 +180,15 @@ impl<'a> TomlSection<'a> {
     ) -> Result<Option<Spanned<Span>>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         let parsed = value.get_ref().as_str().and_then(|text| humantime::parse_duration(text).ok());
-        match parsed {
-            Some(duration) if (DURATION_MIN..=max).contains(&duration) => {
-                Ok(Some(Spanned::new(value.span(), Span::from(duration))))
-            }
-            Some(_) => Err(self.error(
-                key,
-                &value.span(),
-                "out of range",
-                format!("use a duration from \"1ms\" to \"{}h\"", max.as_secs() / 3_600),
-            )),
-            None => Err(self.error(
-                key,
-                &value.span(),
-                "invalid duration",
-                "use a quoted number with a unit, such as \"50ms\" or \"2s\"",
-            )),
+        let Some(duration) = parsed else {
+            let remedy = "use a quoted number with a unit, such as \"50ms\" or \"2s\"";
+            return Err(self.error_at(key, "invalid duration", remedy));
+        };
+        if !(DURATION_MIN..=max).contains(&duration) {
+            let remedy = format!("use a duration from \"1ms\" to \"{}h\"", max.as_secs() / 3_600);
+            return Err(self.error_at(key, "out of range", remedy));
         }
+        Ok(Some(Spanned::new(value.span(), Span::from(duration))))
     }
 
     /// A boolean.
@@ -303,12 +252,8 @@ impl<'a> TomlSection<'a> {
     ) -> Result<Spanned<PathBuf>, ConfigError> {
         let text = self.text(key)?.unwrap_or_else(|| Spanned::new(self.span.clone(), default));
         if text.get_ref().is_empty() {
-            return Err(self.error(
-                key,
-                &text.span(),
-                "empty path",
-                format!("specify a directory such as {default:?}, or omit the key"),
-            ));
+            let remedy = format!("specify a directory such as {default:?}, or omit the key");
+            return Err(self.error_at(key, "empty path", remedy));
         }
         let base = self.source.path.parent().unwrap_or(Path::new(""));
         Ok(Spanned::new(text.span(), base.join(text.get_ref())))
@@ -327,16 +272,23 @@ impl<'a> TomlSection<'a> {
 
     /// The files `certificate` and `key`: both, or neither.
     pub fn credentials(&self) -> Result<Option<CredentialFiles>, ConfigError> {
-        let alone = |present: &'static str, missing: &str| {
-            let problem = format!("requires `{missing}`");
-            self.error(present, &self.span_of(present), problem, format!("add `{missing}`"))
-        };
-        match (self.file("certificate")?, self.file("key")?) {
-            (Some(certificate), Some(key)) => Ok(Some(CredentialFiles { certificate, key })),
-            (None, None) => Ok(None),
-            (Some(_), None) => Err(alone("certificate", "key")),
-            (None, Some(_)) => Err(alone("key", "certificate")),
+        let files =
+            self.both(["certificate", "key"], self.file("certificate")?, self.file("key")?)?;
+        Ok(files.map(|(certificate, key)| CredentialFiles { certificate, key }))
+    }
+
+    /// Pairs the values of two keys that require each other.
+    pub fn both<A, B>(
+        &self,
+        keys: [&str; 2],
+        first: Option<A>,
+        second: Option<B>,
+    ) -> Result<Option<(A, B)>, ConfigError> {
+        if first.is_some() == second.is_some() {
+            return Ok(first.zip(second));
         }
+        let [present, missing] = if first.is_some() { keys } else { [keys[1], keys[0]] };
+        Err(self.error_at(present, format!("requires `{missing}`"), format!("add `{missing}`")))
     }
 
     /// Unwraps the value of a required key.
@@ -361,9 +313,15 @@ impl<'a> TomlSection<'a> {
         self.source.error(span, &self.path(key), problem, remedy)
     }
 
-    /// The span of the value of `key`, or of the section if the key is absent.
-    pub fn span_of(&self, key: &str) -> Range<usize> {
-        self.value(key).map_or_else(|| self.span(), Spanned::span)
+    /// Creates an error at the value of `key`, or at the section if the key is absent.
+    pub fn error_at(
+        &self,
+        key: &str,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> ConfigError {
+        let span = self.value(key).map_or_else(|| self.span(), Spanned::span);
+        self.error(key, &span, problem, remedy)
     }
 
     /// The span of the section's header.
@@ -413,22 +371,23 @@ impl<'a> TomlSection<'a> {
         value: &Spanned<DeValue<'_>>,
     ) -> Result<Spanned<Address>, ConfigError> {
         let Some(address) = value.get_ref().as_str().and_then(Address::parse) else {
-            return Err(self.error(
-                key,
-                &value.span(),
-                "invalid address",
-                "use a quoted \"host:port\", such as \"127.0.0.1:4711\" or \"meta:4711\"",
-            ));
+            let remedy = "use a quoted \"host:port\", such as \"127.0.0.1:4711\" or \"meta:4711\"";
+            return Err(self.error(key, &value.span(), "invalid address", remedy));
         };
         if address.port() == 0 || address.ip().is_some_and(|it| it.ip().is_multicast()) {
-            return Err(self.error(
-                key,
-                &value.span(),
-                format!("cannot connect to {address}"),
-                "use a unicast address and a port from 1 to 65535",
-            ));
+            let problem = format!("cannot connect to {address}");
+            let remedy = "use a unicast address and a port from 1 to 65535";
+            return Err(self.error(key, &value.span(), problem, remedy));
         }
         Ok(Spanned::new(value.span(), address))
+    }
+}
+
+/// The size that an integer, or a string with a unit, stands for.
+fn bytes_in(value: &DeValue<'_>) -> Option<u64> {
+    match value.as_integer() {
+        Some(digits) => u64::from_str_radix(digits.as_str(), digits.radix()).ok(),
+        None => bytes_of(value.as_str()?),
     }
 }
 

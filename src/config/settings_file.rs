@@ -96,9 +96,8 @@ fn servers(root: &TomlSection<'_>) -> Result<BTreeMap<ServerId, Option<String>>,
     for (table, span) in root.tables("server")? {
         let section = TomlSection::new(root.source, "server", &["id", "zone"], table, span)?;
         let id = section.required("id", section.number("id", 1, u16::MAX.into())?)?;
-        let zone = section.text("zone")?.map(|it| it.into_inner().trim().to_owned());
         let server = ServerId(u16::try_from(*id.get_ref()).unwrap_or(u16::MAX));
-        if servers.insert(server, zone.filter(|it| !it.is_empty())).is_some() {
+        if servers.insert(server, parse::zone(&section)?).is_some() {
             let problem = format!("server {} is already defined", server.0);
             return Err(section.error("id", &id.span(), problem, "give each server a unique id"));
         }

@@ -43,6 +43,15 @@ fn parse(text: &str) -> Result<ClusterConfig, ConfigError> {
     ClusterConfig::parse(text, "/etc/tandem/cluster.toml")
 }
 
+/// Parses a file with one server, the lines `meta` in its `[meta]`, and the sections `rest`.
+pub(crate) fn parse_minimal(meta: &str, rest: &str) -> Result<ClusterConfig, String> {
+    let text = format!(
+        "[cluster]\nname = 'a'\nreplicas = 1\n[meta]\nlisten = '10.0.0.1:4'\n\
+         client_listen = '10.0.0.1:5'\n{meta}\n[[server]]\nid = 1\nworkers = ['10.0.0.9:6']\n{rest}"
+    );
+    parse(&text).map_err(|error| error.to_string())
+}
+
 /// The error for `VALID` with the first occurrence of `piece` replaced, without the path.
 fn message(piece: &str, replacement: &str) -> String {
     assert!(VALID.contains(piece), "{piece:?} is not in the valid file");

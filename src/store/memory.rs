@@ -356,17 +356,7 @@ impl MemoryEngine {
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
-        for record in records {
-            if contents.is_outdated(&record.key, read_at) {
-                contents.put(
-                    &record.key,
-                    &record.value,
-                    record.revision,
-                    record.expiration,
-                    record.kind,
-                );
-            }
-        }
+        records.iter().for_each(|record| contents.put_unless_newer(record, read_at));
         for key in deleted {
             if contents.is_outdated(key, read_at) {
                 contents.delete(key);
@@ -476,10 +466,14 @@ impl InMemoryKeySet {
             self.delete(&key);
         }
         for record in records.iter().filter(|record| range.contains(&record.key)) {
-            if self.is_outdated(&record.key, read_at) {
-                let Row { key, value, revision, expiration, kind } = record;
-                self.put(key, value, *revision, *expiration, *kind);
-            }
+            self.put_unless_newer(record, read_at);
+        }
+    }
+
+    /// Stores a copied row, unless the key's record or tombstone is newer than `read_at`.
+    fn put_unless_newer(&mut self, row: &Row, read_at: Revision) {
+        if self.is_outdated(&row.key, read_at) {
+            self.put(&row.key, &row.value, row.revision, row.expiration, row.kind);
         }
     }
 

@@ -134,8 +134,8 @@ mod tests {
     //! and meets a damaged page if and only if a damaged key has its prefix.
     //! Method: every damaged range over a small set of keys, on the in-memory engine.
 
-    use tandem_protocol::row::{Expiration, Row, ValueKind};
-    use tandem_protocol::types::{KeySet, Value};
+    use tandem_protocol::row::Row;
+    use tandem_protocol::types::{KeySet, Record, Value};
     use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect};
 
     use super::*;
@@ -145,16 +145,13 @@ mod tests {
     const KEYS: [&str; 8] = ["", "a", "aa", "ab", "b", "ba", "bb", "c"];
 
     fn engine_with(keys: KeyRange) -> MemoryEngine {
-        let row = |key: &'static str| Row {
-            key: Key::from(key),
-            value: Value::new(),
-            revision: Revision::default(),
-            expiration: Expiration::Never,
-            kind: ValueKind::String,
+        let revision = Revision::default();
+        let row = |key: &'static str| {
+            Row::from(Record { key: key.into(), value: Value::new(), revision })
         };
         let mut engine = MemoryEngine::new(1);
-        engine.store_changes(SET, Revision::default(), &KEYS.map(row), &[]);
-        let range = DamagedRange { keys, newest: Revision::default() };
+        engine.store_changes(SET, revision, &KEYS.map(row), &[]);
+        let range = DamagedRange { keys, newest: revision };
         engine.perform(StoreEffect::MarkDamaged { set: SET, range });
         engine
     }

@@ -158,20 +158,12 @@ mod tests {
     //! Goal: an append discards later entries only if it replaces a different write.
     //! Method: append one entry at op 1 of a log with three entries from epoch 1.
 
-    use tandem_protocol::types::{EntryChange, Written};
-
     use super::*;
 
     fn entry(first_epoch: u64, epoch: u64, op: u64) -> Rc<ReplicationLogEntry> {
-        Rc::new(ReplicationLogEntry {
-            epoch: Epoch(epoch),
-            first_epoch: Epoch(first_epoch),
-            op: Op(op),
-            origin: None,
-            key: Key::from_static(b"key"),
-            change: EntryChange::Delete,
-            written: Written::Deleted,
-        })
+        let key = Key::from_static(b"key");
+        let no_op = ReplicationLogEntry::no_op(Epoch(epoch), Op(op));
+        Rc::new(ReplicationLogEntry { first_epoch: Epoch(first_epoch), key, ..no_op })
     }
 
     fn log_after(appended: Rc<ReplicationLogEntry>) -> Vec<Rc<ReplicationLogEntry>> {

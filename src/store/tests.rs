@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::BytesMut;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{PeerMessage, ToServer};
-use tandem_protocol::row::{Expiration, FormatVersion, LeaseId, RowChange, ValueKind};
+use tandem_protocol::row::{Expiration, FormatVersion, LeaseId, RowChange};
 use tandem_protocol::system::{IndexEntry, ResidentRow};
 use tandem_protocol::types::{
     EntryChange, Epoch, Expiry, Key, Op, RecoveryId, ReplicationLogEntry, RowsChange,
@@ -83,9 +83,7 @@ fn entries() -> Vec<Rc<ReplicationLogEntry>> {
     let put = |key: &'static str, expiration| {
         let key = Key::from(key);
         let index = IndexEntry::of(&key, expiration).map(|it| it.put());
-        [RowChange { key, value: Some("value".into()), expiration, kind: ValueKind::String }]
-            .into_iter()
-            .chain(index)
+        [RowChange { expiration, ..RowChange::put(key, "value".into()) }].into_iter().chain(index)
     };
     let [early, late] = [1, 2].map(|it| Expiration::At(Expiry(it << 60)));
     let lease = Expiration::WithLease(LeaseId { set: SET, nonce: 7 });

@@ -52,10 +52,8 @@ fn run_in_slices(
     let mut execution = Execution::start(Cow::Borrowed(operation), header).expect("it is valid");
     let (mut loaded, mut longest, mut total) = (LoadedPages::default(), 0, 0);
     loop {
-        let (unused_id, limits) = (CollectionId::default(), stored.limits);
         let mut slice = WorkSlice::new(size);
-        let result =
-            execution.resume(ExecutionContext { pages: &loaded, unused_id, limits }, &mut slice);
+        let result = execution.resume(stored.context(&loaded), &mut slice);
         (longest, total) = (longest.max(slice.used), total + slice.used);
         match result {
             Ok(None) => {}

@@ -9,7 +9,6 @@ use super::ListEnd::{Left, Right};
 use super::*;
 use crate::collection::{CollectionLimits, ExecutionContext};
 use crate::execution::execute;
-use crate::header::CollectionId;
 use crate::memory::MemoryCollection;
 use crate::operation::OperationReply;
 
@@ -173,9 +172,9 @@ fn apply(list: &mut MemoryCollection, operation: ListOperation) -> ListReply {
 /// The replay of an operation that runs without limits, as in a client transaction.
 fn replay_of(list: &MemoryCollection, operation: ListOperation) -> Option<Operation> {
     let limits = CollectionLimits { read_entries_max: u64::MAX, ..list.limits };
-    let context = ExecutionContext { pages: list, unused_id: CollectionId::default(), limits };
-    let stored = list.header.as_ref().map(|(kind, header)| (*kind, header));
-    execute(&Operation::List(operation), stored, context).expect("the list is valid").change?.replay
+    let context = ExecutionContext { limits, ..list.context(list) };
+    let executed = execute(&Operation::List(operation), list.stored(), context);
+    executed.expect("the list is valid").change?.replay
 }
 
 fn list_of(len: u64, element: impl Fn(u64) -> String) -> MemoryCollection {

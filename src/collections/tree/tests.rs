@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::collection::{CollectionLimits, ExecutionContext};
+use crate::collection::CollectionLimits;
 use crate::execution::WorkSlice;
-use crate::header::{CollectionHeader, CollectionId, ValueKind};
+use crate::header::{CollectionHeader, ValueKind};
 use crate::memory::MemoryCollection;
 use crate::tree::node::Subtree;
 use crate::tree::pages::PageCache;
@@ -30,11 +30,7 @@ impl TestTree {
         let header = stored.header.as_ref().map(|it| CollectionHeader::decode(&it.1));
         let mut header = header.transpose()?.unwrap_or_default();
         header.roots.resize_with(1, TreeNode::default);
-        let context = ExecutionContext {
-            pages: stored,
-            unused_id: CollectionId::default(),
-            limits: stored.limits,
-        };
+        let context = stored.context(&*stored);
         let mut cache = PageCache::new(header.id, header.next_page);
         let mut pages = WorkingPages::new(context, &mut cache);
         let result = body(&mut Tree::new(&mut header.roots[0], &mut pages))?;

@@ -71,17 +71,11 @@ impl ClientFile {
         };
         let (path, listed) = (parse::certs(root)?, holders(&names("client")?, &names("admin")?));
         let ca_file = root.file("cacert")?.unwrap_or_else(|| path.join("ca.pem"));
-        let alone = |present, missing| {
-            let (problem, remedy) = (format!("requires `{missing}`"), format!("add `{missing}`"));
-            Err(root.error(present, &root.span_of(present), problem, remedy))
-        };
-        let credentials = match (root.file("cert")?, root.file("key")?) {
-            (Some(certificate), Some(key)) => {
+        let credentials = match root.both(["cert", "key"], root.file("cert")?, root.file("key")?)? {
+            Some((certificate, key)) => {
                 CredentialSource::Files(CredentialFiles { certificate, key })
             }
-            (None, None) => CredentialSource::Directory(CertificateDirectory { path, listed }),
-            (Some(_), None) => return alone("cert", "key"),
-            (None, Some(_)) => return alone("key", "cert"),
+            None => CredentialSource::Directory(CertificateDirectory { path, listed }),
         };
         let addresses = Some(addresses(root)?).filter(|it| !it.is_empty());
         let location = addresses.map(ClusterLocation::Endpoints);

@@ -508,11 +508,10 @@ impl LogReplay {
             LogRecord::Commit { set, revision, epoch, keep_tombstone } => {
                 let stored = &mut sets[index(set)];
                 let Some(entry) = stored.entry(revision.op) else {
-                    let detail = format!("op {} of key set {set} is committed", revision.op);
-                    return Err(BaseStoreError::Corrupt(format!(
-                        "{detail} but missing from the log"
-                    ))
-                    .into());
+                    let op = revision.op;
+                    let detail =
+                        format!("op {op} of key set {set} is committed but missing from the log");
+                    return Err(BaseStoreError::Corrupt(detail).into());
                 };
                 let mut entry = (**entry).clone();
                 entry.epoch = epoch;

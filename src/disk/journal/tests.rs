@@ -12,7 +12,7 @@ use tandem_protocol::types::{
     ServerId, ViewVersion,
 };
 use tandem_protocol::view::{ServerEntry, SetState};
-use tempfile::tempdir;
+use tempfile::{TempDir, tempdir};
 
 use super::copy::FILE_COPY;
 use super::*;
@@ -87,6 +87,12 @@ fn recovery(id: u64, step: RecoveryStep) -> MetaRecord {
     })
 }
 
+fn new_journal() -> (TempDir, Journal) {
+    let scratch = tempdir().expect("a temporary directory");
+    let (journal, _) = Journal::open(scratch.path()).expect("opens");
+    (scratch, journal)
+}
+
 fn records(dir: &Path) -> Vec<MetaRecord> {
     Journal::open(dir).expect("an intact journal opens").1
 }
@@ -101,8 +107,7 @@ fn a_new_journal_is_empty_and_opens_again() {
 
 #[test]
 fn reopening_returns_the_latest_value_of_each_row() {
-    let scratch = tempdir().expect("a temporary directory");
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, mut journal) = new_journal();
     let first = [set(258, 1), set(2, 1), server(2, 10), server(1, 11), cluster(4)];
     journal.commit(&first).expect("commits");
     journal
@@ -126,9 +131,8 @@ fn reopening_returns_the_latest_value_of_each_row() {
 
 #[test]
 fn an_uncommitted_batch_changes_nothing() {
-    let (scratch, image) =
-        (tempdir().expect("a temporary directory"), tempdir().expect("a temporary directory"));
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, mut journal) = new_journal();
+    let image = tempdir().expect("a temporary directory");
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
     let database = journal.database.as_ref().expect("it was opened");
     let transaction = database.begin_write().expect("begins");
@@ -143,9 +147,8 @@ fn an_uncommitted_batch_changes_nothing() {
 
 #[test]
 fn a_kill_after_the_commit_loses_nothing() {
-    let (scratch, image) =
-        (tempdir().expect("a temporary directory"), tempdir().expect("a temporary directory"));
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (_scratch, mut journal) = new_journal();
+    let image = tempdir().expect("a temporary directory");
     let mut batch = vec![cluster(1)];
     batch.extend((1..=256).map(|number| set(number, 2)));
     journal.commit(&batch).expect("commits");
@@ -173,8 +176,7 @@ fn a_second_metaserver_is_refused() {
 
 #[test]
 fn corruption_is_reported_with_file_and_remedy() {
-    let scratch = tempdir().expect("a temporary directory");
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, mut journal) = new_journal();
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
     drop(journal);
     fs::remove_file(scratch.path().join(FILE_COPY)).expect("the copy exists");
@@ -206,8 +208,7 @@ fn corruption_is_reported_with_file_and_remedy() {
 /// The files of a journal with two batches, as a killed process leaves them: the journal before and
 /// after the second batch, and the copy.
 fn killed_after(batches: [&[MetaRecord]; 2]) -> [Vec<u8>; 3] {
-    let scratch = tempdir().expect("a temporary directory");
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, mut journal) = new_journal();
     let [earlier, latest] = batches.map(|batch| {
         journal.commit(batch).expect("commits");
         fs::read(journal.path()).expect("reads")
@@ -297,18 +298,13 @@ fn rows_with_a_wrong_format_or_key_are_rejected() {
 fn a_commit_succeeds_after_a_full_disk_has_space_again() {
     let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
     let second: Vec<MetaRecord> = (0..2_000).map(|number| set(number, 2)).collect();
-    let mut reached_end = false;
     for writes in 0.. {
-        let scratch = tempdir().expect("a temporary directory");
-        let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+        let (scratch, mut journal) = new_journal();
         journal.commit(&first).expect("commits");
         WRITES_LEFT.set(Some(writes));
-        let refused = journal.commit(&second);
-        if refused.is_ok() {
-            WRITES_LEFT.set(None);
-            reached_end = true;
-        } else {
-            let error = refused.expect_err("the commit failed");
+        let outcome = journal.commit(&second);
+        WRITES_LEFT.set(None);
+        if let Err(error) = &outcome {
             assert!(matches!(error, MetaStoreError::Full { .. }), "{error:?}");
             assert_eq!(journal.records(), first);
             // Another attempt on a full disk changes nothing.
@@ -320,7 +316,7 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
         assert_eq!(journal.records(), second);
         drop(journal);
         assert_eq!(records(scratch.path()), second);
-        if reached_end {
+        if outcome.is_ok() {
             assert!(writes > 10, "only {writes} writes were refused");
             return;
         }
@@ -329,8 +325,7 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
 
 #[test]
 fn space_is_reserved_for_a_full_disk() {
-    let scratch = tempdir().expect("a temporary directory");
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (_scratch, mut journal) = new_journal();
     assert!(journal.release_reserve().expect("it can be removed"));
     assert!(!journal.release_reserve().expect("it is gone"));
     journal.commit(&[cluster(1)]).expect("commits");
@@ -377,8 +372,7 @@ impl backend::RewritableFile for FailingDisk {
 
 #[test]
 fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
-    let scratch = tempdir().expect("a temporary directory");
-    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, mut journal) = new_journal();
     let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
     journal.commit(&first).expect("commits");
     let durable = fs::read(journal.path()).expect("reads");
@@ -416,8 +410,7 @@ fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
 
 #[test]
 fn a_journal_with_a_table_of_a_later_version_is_refused() {
-    let scratch = tempdir().expect("a temporary directory");
-    let (journal, _) = Journal::open(scratch.path()).expect("opens");
+    let (scratch, journal) = new_journal();
     let database = journal.database.as_ref().expect("it was opened");
     let transaction = database.begin_write().expect("begins");
     let later = TableDefinition::<u8, u8>::new("later");

@@ -83,25 +83,13 @@ fn revision(op: u64) -> Revision {
 }
 
 fn plain(value: Value, op: u64) -> StoredValue {
-    StoredValue {
-        value,
-        revision: revision(op),
-        expiration: Expiration::Never,
-        kind: ValueKind::String,
-    }
+    let revision = revision(op);
+    StoredValue { value, revision, expiration: Expiration::Never, kind: ValueKind::String }
 }
 
 fn entry(op: u64, key: Key, change: EntryChange) -> ReplicationLogEntry {
-    let written = Written::Stored;
-    ReplicationLogEntry {
-        epoch: Epoch(1),
-        first_epoch: Epoch(1),
-        op: Op(op),
-        origin: None,
-        key,
-        change,
-        written,
-    }
+    let no_op = ReplicationLogEntry::no_op(Epoch(1), Op(op));
+    ReplicationLogEntry { key, change, written: Written::Stored, ..no_op }
 }
 
 fn everything(engine: &MemoryEngine) -> Vec<Row> {
@@ -141,11 +129,8 @@ impl Model {
         for record in records {
             let newer = self.0.iter().any(|row| row.0 == record.key);
             if range.contains(&record.key) && !newer {
-                self.set(
-                    &record.key,
-                    Some((record.value.clone(), record.expiration, record.kind)),
-                    record.revision,
-                );
+                let content = (record.value.clone(), record.expiration, record.kind);
+                self.set(&record.key, Some(content), record.revision);
             }
         }
     }
@@ -226,16 +211,11 @@ fn random_operations_equal_the_model() {
                     let (after, through) = (rng.bound(), rng.bound());
                     let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                     let keys: BTreeSet<Key> = (0..rng.below(6)).map(|_| rng.key()).collect();
-                    let records: Vec<Row> = keys
-                        .into_iter()
-                        .map(|key| Row {
-                            key,
-                            value: rng.value(),
-                            revision: at,
-                            expiration: rng.expiration(),
-                            kind: ValueKind::String,
-                        })
-                        .collect();
+                    let row = |key| {
+                        let row = Row::new(key, plain(rng.value(), at.op.0));
+                        Row { expiration: rng.expiration(), ..row }
+                    };
+                    let records: Vec<Row> = keys.into_iter().map(row).collect();
                     engine.store_chunk(SET, range, at, &records);
                     model.store_chunk(range, at, &records);
                 }
@@ -331,13 +311,7 @@ fn a_late_chunk_neither_overwrites_nor_resurrects() {
     engine.apply(SET, revision(7), &put(7, b"written", new.clone()), true);
     let delete = entry(8, Key::from_static(b"deleted"), EntryChange::Delete);
     engine.apply(SET, revision(8), &delete, true);
-    let old = |key: &'static [u8]| Row {
-        key: Key::from_static(key),
-        value: Value::from_static(b"old"),
-        revision: revision(3),
-        expiration: Expiration::Never,
-        kind: ValueKind::String,
-    };
+    let old = |key: &'static [u8]| Row::new(Key::from_static(key), plain("old".into(), 3));
     let chunk = [old(b"deleted"), old(b"untouched"), old(b"written")];
     let all = ChunkRange { after: None, through: None };
     engine.store_chunk(SET, all, revision(6), &chunk);

@@ -179,12 +179,8 @@ impl StreamModel {
                 ids.truncate(read.count as usize);
                 for &id in ids.iter().filter(|it| entries.contains_key(it)) {
                     if read.pending_after.is_some() {
-                        group.set(
-                            id,
-                            &read.consumer,
-                            read.now,
-                            group.pending[&id].delivery_count + 1,
-                        );
+                        let count = group.pending[&id].delivery_count + 1;
+                        group.set(id, &read.consumer, read.now, count);
                         continue;
                     }
                     group.last_id = id;

@@ -29,6 +29,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 use crate::durable::base::{BaseStoreError, CheckpointMeta};
 use crate::durable::files::DiskSpaceUsage;
 use crate::durable::overlay::Overlay;
+use crate::durable::store::error::optional;
 
 const DIRECTORY: &str = "changes";
 const TRAILER_BYTES: u64 = 12;
@@ -347,9 +348,7 @@ fn damaged() -> io::Error {
 
 /// A file that stays is removed by the next start.
 fn remove(path: &Path) {
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != ErrorKind::NotFound
-    {
+    if let Err(error) = optional(fs::remove_file(path)) {
         tracing::warn!("cannot remove {}: {error}", path.display());
     }
 }

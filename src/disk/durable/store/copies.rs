@@ -18,13 +18,11 @@ use tandem_protocol::types::{Incarnation, KeySet, Record};
 use super::FjallStore;
 use super::error::io;
 use super::manifest::Manifest;
-use super::rows::KEY_MAX;
 use super::tables::{self, FjallDatabase, rows_directory};
 use super::verify::SmallFiles;
 use crate::copy_file;
 use crate::durable::base::{BaseStoreError, CheckpointMeta};
 use crate::durable::files;
-use crate::durable::overlay::Overlay;
 
 const FILES_NAME: &str = "files.copy";
 const STATES_NAME: &str = "states.copy";
@@ -93,16 +91,8 @@ impl FjallDatabase {
 }
 
 impl FjallStore {
-    /// Copies the states of a checkpoint that has just become durable.
-    pub(super) fn copy_checkpoint(
-        &self,
-        changes: &Overlay,
-        meta: &CheckpointMeta,
-    ) -> Result<(), BaseStoreError> {
-        self.copy_states(meta, changes.oversized(KEY_MAX).collect())
-    }
-
-    fn copy_states(
+    /// Copies the states of a checkpoint that is durable.
+    pub(super) fn copy_states(
         &self,
         meta: &CheckpointMeta,
         oversized: Vec<(KeySet, Record)>,

@@ -30,3 +30,11 @@ pub fn io(error: std::io::Error) -> BaseStoreError {
         _ => BaseStoreError::Io(error.to_string()),
     }
 }
+
+/// Maps a missing file to `None`.
+pub fn optional<T>(found: std::io::Result<T>) -> std::io::Result<Option<T>> {
+    match found {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::durable::base::BaseStoreError;
-use crate::durable::store::error::io;
+use crate::durable::store::error::{io, optional};
 use crate::durable::store::tables::rows_directory;
 use crate::durable::store::verify::read_small_file;
 
@@ -121,11 +121,7 @@ pub fn runs_on_disk(worker: &Path) -> Option<usize> {
 /// # Errors
 /// An I/O error.
 pub fn repair(keyspaces: &Path) -> Result<(), BaseStoreError> {
-    let directories = match fs::read_dir(keyspaces) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        directories => directories.map_err(io)?,
-    };
-    for directory in directories {
+    for directory in optional(fs::read_dir(keyspaces)).map_err(io)?.into_iter().flatten() {
         repair_tree(&directory.map_err(io)?.path()).map_err(io)?;
     }
     Ok(())
@@ -156,10 +152,7 @@ fn install(directory: &Path, number: u64, manifest: &[u8]) -> io::Result<()> {
 
 /// The number and content of the current manifest, if one exists.
 fn current(directory: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
-    let read = |name: &str| match fs::read(directory.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some),
-    };
+    let read = |name: &str| optional(fs::read(directory.join(name)));
     let Some(number) = read("current")?.and_then(|it| read_u64(&it, 0)) else { return Ok(None) };
     Ok(read(&format!("v{number}"))?.map(|manifest| (number, manifest)))
 }

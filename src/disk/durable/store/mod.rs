@@ -52,7 +52,7 @@ use crate::durable::store::change_files::{ChangeBlock, ChangeFiles};
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
 use crate::durable::store::damage::SalvageState;
 use crate::durable::store::error::{from_fjall, io};
-use crate::durable::store::rows::{get, page, row_key};
+use crate::durable::store::rows::{KEY_MAX, get, page, row_key};
 use crate::durable::store::salvage::losses;
 use crate::durable::store::tables::{FjallDatabase, StoreResourceLimits};
 use crate::durable::store::view::KeyspaceSnapshot;
@@ -104,10 +104,7 @@ impl FjallStore {
         act: impl FnOnce(&FjallDatabase) -> Result<R, BaseStoreError>,
     ) -> Result<R, BaseStoreError> {
         let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
-        match &*tables {
-            Some(tables) => act(tables),
-            None => Err(closed()),
-        }
+        tables.as_ref().map_or_else(|| Err(closed()), act)
     }
 
     /// Reads through the view, which never waits for a sync in `lsm-tree`.
@@ -212,7 +209,10 @@ impl FjallStore {
             })
         });
         match written {
-            Ok(()) => self.refresh().and_then(|()| self.copy_checkpoint(changes, meta)),
+            Ok(()) => {
+                self.refresh()?;
+                self.copy_states(meta, changes.oversized(KEY_MAX).collect())
+            }
             Err(error @ BaseStoreError::Full(_)) => {
                 self.reopen()?;
                 Err(error)

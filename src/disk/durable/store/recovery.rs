@@ -28,7 +28,7 @@ use super::manifest::Manifest;
 use super::tables::rows_directory;
 use super::verify::SmallFiles;
 use crate::durable::base::BaseStoreError;
-use crate::durable::store::error::io as failed;
+use crate::durable::store::error::{io as failed, optional};
 
 const VERSION: &str = "version";
 const KEYSPACES: &str = "keyspaces";
@@ -116,10 +116,8 @@ pub fn remove_incomplete(path: &Path) -> Result<bool, BaseStoreError> {
 
 /// Locks the store while its files are rewritten. Afterwards `fjall` takes the lock itself.
 fn lock(path: &Path) -> Result<Option<File>, BaseStoreError> {
-    let file = match File::options().read(true).write(true).open(path.join(LOCK)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed)?,
-    };
+    let opened = File::options().read(true).write(true).open(path.join(LOCK));
+    let Some(file) = optional(opened).map_err(failed)? else { return Ok(None) };
     for _ in 0..LOCK_TRIES {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
@@ -138,6 +136,7 @@ fn repair(path: &Path) -> Result<usize, BaseStoreError> {
     Ok(restored.len())
 }
 
+/// Skips missing files, which `fjall` reports when it opens the store.
 fn renew(path: &Path) -> io::Result<()> {
     let mut files = vec![path.join(VERSION)];
     let mut directories = Vec::new();
@@ -168,12 +167,4 @@ fn renew(path: &Path) -> io::Result<()> {
     }
     persist::sync_directory(path)?;
     persist::sync_directory(persist::parent(path))
-}
-
-/// Maps a missing file to `None`. `fjall` reports missing files when it opens the store.
-fn optional<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
 }

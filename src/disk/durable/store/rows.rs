@@ -233,24 +233,25 @@ mod tests {
 
     use super::super::tables::StoreResourceLimits;
     use super::*;
-    use crate::durable::base::{BaseStore as _, CheckpointMeta};
+    use crate::durable::base::CheckpointMeta;
     use crate::durable::layers::LayeredStore;
     use crate::durable::store::FjallStore;
 
     const SET: KeySet = KeySet(0);
 
-    fn open(directory: &TempDir) -> Arc<FjallStore> {
+    fn open(directory: &TempDir) -> LayeredStore {
         let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 64 };
-        Arc::new(FjallStore::open(directory.path(), resources).expect("a new directory is usable"))
+        let store = FjallStore::open(directory.path(), resources).expect("a usable directory");
+        LayeredStore::new(1, Arc::new(store))
     }
 
     fn revision(op: u64) -> Revision {
         Revision { loss_epoch: LossEpoch(0), op: Op(op) }
     }
 
-    fn checkpoint(store: &FjallStore, layers: &mut LayeredStore) {
+    fn checkpoint(layers: &mut LayeredStore) {
         let changes = layers.freeze();
-        store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
+        layers.base.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
         layers.frozen = None;
     }
 
@@ -260,9 +261,8 @@ mod tests {
         let keys = [KEY_MAX - 1, KEY_MAX, KEY_MAX + 1, KEY_MAX + 3];
         let keys = keys.map(|bytes| vec![b'k'; bytes]);
         let complete = |layers: &LayeredStore| {
-            let page = layers
-                .range(SET, b"k", None, PageLimits::new(9, u32::MAX))
-                .expect("it is readable");
+            let size = PageLimits::new(9, u32::MAX);
+            let page = layers.range(SET, b"k", None, size).expect("it is readable");
             let found: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
             assert_eq!(found, keys.each_ref().map(|key| &key[..]));
             for (op, key) in (1..).zip(&keys) {
@@ -271,48 +271,41 @@ mod tests {
                 assert_eq!(found, Some((Value::from("v"), revision(op))), "{}", key.len());
             }
         };
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        let mut layers = open(&directory);
         for (op, key) in (1..).zip(&keys) {
             layers.recent.put(SET, key, Some(b"v"), revision(op));
         }
         for _ in 0..2 {
-            checkpoint(&store, &mut layers);
+            checkpoint(&mut layers);
             complete(&layers);
         }
-        drop((layers, store));
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        drop(layers);
+        let mut layers = open(&directory);
         layers.restore_oversized().expect("the read succeeds");
         complete(&layers);
         for (op, key) in (9..).zip(&keys) {
             layers.recent.put(SET, key, None, revision(op));
         }
-        checkpoint(&store, &mut layers);
-        assert_eq!(store.oversized().expect("the read succeeds"), []);
-        assert_eq!(
-            layers.range(SET, b"", None, PageLimits::new(9, 99)).expect("it is readable").records,
-            []
-        );
+        checkpoint(&mut layers);
+        assert_eq!(layers.base.oversized().expect("the read succeeds"), []);
+        let page = layers.range(SET, b"", None, PageLimits::new(9, 99)).expect("it is readable");
+        assert_eq!(page.records, []);
     }
 
     #[test]
     fn a_range_after_an_overlong_key_finds_the_next_records() {
         let directory = tempdir().expect("a temporary directory");
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        let mut layers = open(&directory);
         layers.recent.put(SET, &vec![b'k'; KEY_MAX], Some(b"1"), revision(1));
         layers.recent.put(SET, b"l", Some(b"2"), revision(2));
-        checkpoint(&store, &mut layers);
+        checkpoint(&mut layers);
+        let size = PageLimits::new(9, 99);
         for bytes in [KEY_MAX + 1, 70_000, 1 << 20] {
             let long = vec![b'k'; bytes];
             assert_eq!(layers.get(SET, &long).expect("the read succeeds"), None);
-            let page =
-                layers.range(SET, &long, None, PageLimits::new(9, 99)).expect("the read succeeds");
+            let page = layers.range(SET, &long, None, size).expect("the read succeeds");
             assert_eq!(page.records, []);
-            let page = layers
-                .range(SET, b"", Some(&long), PageLimits::new(9, 99))
-                .expect("it is readable");
+            let page = layers.range(SET, b"", Some(&long), size).expect("it is readable");
             assert_eq!(page.records.iter().map(|it| &it.key[..]).collect::<Vec<_>>(), [b"l"]);
         }
     }
@@ -321,15 +314,14 @@ mod tests {
     fn a_page_ends_after_many_deleted_rows() {
         const DELETED: u32 = 10_000;
         let directory = tempdir().expect("a temporary directory");
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        let mut layers = open(&directory);
         for number in 0..=DELETED {
             layers.recent.put(SET, &number.to_be_bytes(), Some(b"v"), revision(1));
         }
-        checkpoint(&store, &mut layers);
+        checkpoint(&mut layers);
         // Half of the deletes are tombstones in the store, and the other half are in the overlay.
         for halves in [0..DELETED / 2, DELETED / 2..DELETED] {
-            checkpoint(&store, &mut layers);
+            checkpoint(&mut layers);
             for number in halves {
                 layers.recent.put(SET, &number.to_be_bytes(), None, revision(2));
             }
@@ -353,14 +345,13 @@ mod tests {
     #[test]
     fn a_keys_only_page_is_limited_by_the_skipped_values() {
         let directory = tempdir().expect("a temporary directory");
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        let mut layers = open(&directory);
         for (value, keys) in [(1_000, 0..100_u8), (500_000, 100..110)] {
             for key in keys {
                 layers.recent.put(SET, &[key], Some(&vec![key; value]), revision(1));
             }
         }
-        checkpoint(&store, &mut layers);
+        checkpoint(&mut layers);
         let size = PageLimits { keys_only: true, ..PageLimits::new(1_000, 1_000) };
         let page = layers.range(SET, b"", None, size).expect("it is readable");
         assert_eq!(page.records.len(), 102, "one megabyte was scanned");
@@ -371,14 +362,13 @@ mod tests {
     #[test]
     fn large_records_are_read_a_few_at_a_time() {
         let directory = tempdir().expect("a temporary directory");
-        let store = open(&directory);
-        let mut layers = LayeredStore::new(1, store.clone());
+        let mut layers = open(&directory);
         let value = vec![7; STEP.bytes / 2];
         for number in 0..5_u8 {
             layers.recent.put(SET, &[number], Some(&value), revision(u64::from(number)));
         }
-        checkpoint(&store, &mut layers);
-        let page = store.range(SET, Bound::Unbounded, STEP).expect("the read succeeds");
+        checkpoint(&mut layers);
+        let page = layers.base.range(SET, Bound::Unbounded, STEP).expect("the read succeeds");
         assert_eq!((page.records.len(), page.through), (2, Some(Bytes::from_static(&[1]))));
         let page =
             layers.range(SET, b"", None, PageLimits::new(100, u32::MAX)).expect("it is readable");

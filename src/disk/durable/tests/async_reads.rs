@@ -5,9 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tandem_protocol::types::{
-    EntryChange, Epoch, Key, KeySet, LossEpoch, Op, Record, ReplicationLogEntry, Revision, Written,
-};
+use tandem_protocol::types::{EntryChange, Key, KeySet, Op, Record};
 use tandem_replication::effect::{PageLimits, ReadToken, StoreRead, WorkerInput};
 use tandem_store::ChunkRange;
 
@@ -17,6 +15,7 @@ use crate::durable::layers::LayeredStore;
 use crate::durable::tests::fake_disk::{BYTES_PER_READ, PROBE};
 use crate::durable::tests::sim_disk::SimDisk;
 use crate::durable::tests::sim_store::SimStore;
+use crate::durable::tests::{log_entry, revision};
 
 const SET: KeySet = KeySet(0);
 
@@ -34,16 +33,13 @@ impl Engine {
     }
 
     fn put(&mut self, key: &'static str, op: u64) {
-        let revision = Revision { loss_epoch: LossEpoch(0), op: Op(op) };
-        self.layers.recent.put(SET, key.as_bytes(), Some(op.to_string().as_bytes()), revision);
+        self.layers.recent.put(SET, key.as_bytes(), Some(op.to_string().as_bytes()), revision(op));
     }
 
     fn checkpoint(&mut self) {
         let changes = self.layers.freeze();
-        self.layers
-            .base
-            .checkpoint(&changes, &CheckpointMeta::default())
-            .expect("the disk has space");
+        let meta = CheckpointMeta::default();
+        self.layers.base.checkpoint(&changes, &meta).expect("the disk has space");
         self.layers.frozen = None;
         self.reads.invalidate();
     }
@@ -172,18 +168,9 @@ fn a_bounded_number_of_reads_complete_in_any_order() {
 fn long_reads_need_few_disk_reads() {
     const KEYS: u64 = 4_000;
     let mut engine = cold_engine();
-    for op in (1..=KEYS).map(Op) {
-        let entry = ReplicationLogEntry {
-            epoch: Epoch(1),
-            first_epoch: Epoch(1),
-            op,
-            origin: None,
-            key: op.0.to_string().into(),
-            change: EntryChange::Put("v".into()),
-            written: Written::Stored,
-        };
-        let revision = Revision { loss_epoch: LossEpoch(0), op };
-        engine.layers.apply(SET, revision, &entry, false).expect("the store is readable");
+    for op in 1..=KEYS {
+        let entry = log_entry(op, op.to_string().into(), EntryChange::Put("v".into()));
+        engine.layers.apply(SET, revision(op), &entry, false).expect("the store is readable");
     }
     engine.checkpoint();
     let (set, token, span) = (SET, ReadToken(1), (Op(0), Op(KEYS)));
@@ -207,7 +194,7 @@ fn storing_a_chunk_looks_up_none_of_its_keys() {
     engine.put("newer", 9);
     engine.put("older", 1);
     engine.checkpoint();
-    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(5) };
+    let revision = revision(5);
     let keys = ["absent", "newer", "older"];
     let rows = keys.map(|key| Record { key: key.into(), value: "v".into(), revision }.into());
     let (range, before) =

@@ -33,20 +33,12 @@ fn write(fixture: &mut Fixture, ops: impl Iterator<Item = u64>) {
             0 => (EntryChange::Delete, Written::Deleted),
             _ => (EntryChange::Put("value".into()), Written::Stored),
         };
-        let (epoch, key, op) = (Epoch(1), key(op), Op(op));
-        let entry = ReplicationLogEntry {
-            epoch,
-            first_epoch: epoch,
-            op,
-            origin: None,
-            key,
-            change,
-            written,
-        };
-        let (entry, revision) = (Rc::new(entry), Revision { loss_epoch: LossEpoch(0), op });
+        let no_op = ReplicationLogEntry::no_op(Epoch(1), Op(op));
+        let entry = Rc::new(ReplicationLogEntry { key: key(op), change, written, ..no_op });
+        let revision = revision(op);
         fixture.perform(StoreEffect::Append { set: SET, entries: vec![entry.clone()] });
         fixture.perform(StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false });
-        if op.0.is_multiple_of(OPS_PER_CHECKPOINT) {
+        if op.is_multiple_of(OPS_PER_CHECKPOINT) {
             fixture.checkpoint();
         }
     }

@@ -3,15 +3,9 @@
 //! Method: random effects, with counts that complete late, are compared with a scan of the model.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::rc::Rc;
-use std::sync::Arc;
 
 use tandem_protocol::database::{Database, KeyCounts};
-use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::types::{
-    EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
-};
+use tandem_protocol::types::{EntryChange, Key, KeySet, Revision, Value};
 use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect, StoreRead, WorkerInput};
 use tempfile::tempdir;
 
@@ -19,23 +13,13 @@ use super::crash_cycles::{WorkerRun, open};
 use super::fake_disk::{BYTES_PER_READ, PROBE};
 use super::model::{EffectGenerator, KINDS, Model};
 use super::sim_disk::SimDisk;
-use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
+use super::{KEY_SETS, TestRng, log_entry, open_on_disk};
 use crate::durable::base::{CheckpointMeta, StoredCounts};
 use crate::durable::counts::{KeyCounter, SEAL_DISK_BYTES_MAX};
-use crate::durable::files::FsLogDirectory;
-use crate::durable::store::FjallStore;
 use crate::durable::store::rows::KEY_MAX;
 use crate::durable::{DurableEngine, RecoveredEngine};
 
 const SET: KeySet = KeySet(0);
-
-fn open_on_disk(directory: &Path) -> RecoveredEngine {
-    let store = FjallStore::open(&directory.join("store"), RESOURCES).expect("a usable directory");
-    let log = FsLogDirectory::open(&directory.join("log")).expect("a usable directory");
-    let limits = ServerLimits::default();
-    let found = DurableEngine::open(Box::new(log), Arc::new(store), KEY_SETS, &limits, FILE_BYTES);
-    found.expect("the data is intact")
-}
 
 /// Runs the waiting counts.
 fn finish(engine: &mut DurableEngine) -> Vec<WorkerInput> {
@@ -53,13 +37,12 @@ fn forget_counts(engine: &mut DurableEngine) {
 fn compare_with_model(seed: u64, open: impl Fn() -> RecoveredEngine) {
     let (mut rng, mut model) = (TestRng(seed), Model::new(KEY_SETS));
     for _ in 0..4 {
-        let RecoveredEngine { mut engine, log, .. } = open();
+        let mut run = WorkerRun::of(open());
         if rng.below(3) == 0 {
-            forget_counts(&mut engine);
+            forget_counts(&mut run.engine);
         }
         model.restart();
         let mut generator = EffectGenerator::of(&model, KINDS);
-        let mut run = WorkerRun::of(engine, log);
         let (mut expected, mut answers) = (BTreeMap::new(), Vec::new());
         let period = 1 + rng.below(40);
         for token in (0..300).map(ReadToken) {
@@ -80,9 +63,7 @@ fn compare_with_model(seed: u64, open: impl Fn() -> RecoveredEngine) {
             assert_eq!(Some(*counts), expected.remove(&token), "seed {seed}, {token:?}");
         }
         assert!(expected.is_empty(), "seed {seed}: unanswered counts");
-        let batch = run.engine.take_batch();
-        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
-        run.log.sync().expect("the disk is healthy");
+        run.shut_down();
     }
 }
 
@@ -102,16 +83,9 @@ fn counts_of_the_real_store_agree_with_the_model() {
 
 /// Applies a put or a delete without logging it, so that only a checkpoint preserves it.
 fn write(engine: &mut DurableEngine, key: impl Into<Key>, is_put: bool) {
-    let entry = ReplicationLogEntry {
-        epoch: Epoch(1),
-        first_epoch: Epoch(1),
-        op: Op(1),
-        origin: None,
-        key: key.into(),
-        change: if is_put { EntryChange::Put(Value::from("v")) } else { EntryChange::Delete },
-        written: Written::Stored,
-    };
-    let (revision, entry) = (Revision::default(), Rc::new(entry));
+    let change = if is_put { EntryChange::Put(Value::from("v")) } else { EntryChange::Delete };
+    let entry = log_entry(1, key.into(), change);
+    let revision = Revision::default();
     let effect = StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false };
     engine.perform(effect).expect("the store is readable");
 }

@@ -53,7 +53,7 @@ enum PendingWork {
 }
 
 impl WorkerRun {
-    pub fn of(engine: DurableEngine, log: WriteAheadLog) -> WorkerRun {
+    pub fn of(RecoveredEngine { engine, log, .. }: RecoveredEngine) -> WorkerRun {
         let (effects, written, pending) = (Vec::new(), Vec::new(), VecDeque::new());
         WorkerRun { engine, log, effects, written, synced: 0, checkpoint: None, pending }
     }
@@ -61,6 +61,13 @@ impl WorkerRun {
     pub fn write_batch(&mut self, batch: GroupCommitBatch) -> Result<(), DiskFailure> {
         self.pending.push_back(PendingWork::Batch(batch, self.effects.len()));
         self.write_pending()
+    }
+
+    /// Writes and syncs the remaining effects, on a healthy disk.
+    pub fn shut_down(mut self) {
+        let batch = self.engine.take_batch();
+        assert!(self.write_batch(batch).is_ok(), "the disk is healthy");
+        self.log.sync().expect("the disk is healthy");
     }
 
     /// Performs the queued operations, as far as the disk has space.
@@ -224,7 +231,7 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
     let mut older = vec![known.clone()];
     for cycle in 0..4 {
         disk.fill(false);
-        let found = restart(&disk, kind, &mut fault_rng)?;
+        let mut found = restart(&disk, kind, &mut fault_rng)?;
         let mut candidates = vec![known.clone()];
         let mut done = 0;
         for &point in &points {
@@ -249,11 +256,10 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
         }
         let mut all = known.clone();
         let mut generator = EffectGenerator::of(&all, kinds);
-        let RecoveredEngine { mut engine, mut log, .. } = found;
         let incarnation = Incarnation(cycle + 1);
-        engine.set_incarnation(incarnation);
-        log.on_incarnation_synced(incarnation).map_err(|error| error.to_string())?;
-        let mut run = WorkerRun::of(engine, log);
+        found.engine.set_incarnation(incarnation);
+        found.log.on_incarnation_synced(incarnation).map_err(|error| error.to_string())?;
+        let mut run = WorkerRun::of(found);
         if kind == FaultMode::AllFaults && fault_rng.below(2) == 0 {
             disk.fail_sync_after(fault_rng.below(10));
         }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use tandem_protocol::damage::KeyRange;
 use tandem_protocol::message::DedupSnapshot;
-use tandem_protocol::row::{Expiration, Row, ValueKind};
-use tandem_protocol::types::{CopyRunId, Key, Value};
+use tandem_protocol::row::Row;
+use tandem_protocol::types::{CopyRunId, Key, Record, Value};
 use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::ReplicaSnapshots;
 use tandem_store::reference::ReferenceStore;
@@ -32,10 +32,6 @@ pub struct Fixture {
 
 fn key(number: u32) -> Key {
     Key::from(format!("k{number:04}"))
-}
-
-fn revision(op: Op) -> Revision {
-    Revision { loss_epoch: LossEpoch(0), op }
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -65,19 +61,16 @@ impl Fixture {
         let model = ReferenceStore::new(1, &ServerLimits::default(), 0);
         let mut fixture = Fixture::open(tempdir().expect("a directory"), model).expect("it is new");
         for op in [Op(1), LAST_OP] {
-            let row = |number| Row {
-                key: key(number),
-                value: Value::from(format!("{number}:{op};").repeat(12)),
-                revision: revision(op),
-                expiration: Expiration::Never,
-                kind: ValueKind::String,
+            let row = |number| {
+                let value = Value::from(format!("{number}:{op};").repeat(12));
+                Row::from(Record { key: key(number), value, revision: revision(op.0) })
             };
             let chosen = |rest| (0..KEYS).filter(move |number| number % 3 == rest);
             let (records, deleted) = match op {
                 LAST_OP => (chosen(0).map(row).collect(), chosen(1).map(key).collect()),
                 _ => ((0..KEYS).map(row).collect(), Vec::new()),
             };
-            let (set, run, read_at) = (SET, CopyRunId(0), revision(op));
+            let (set, run, read_at) = (SET, CopyRunId(0), revision(op.0));
             fixture.perform(StoreEffect::Rebase { set, at: op, dedup: DedupSnapshot::default() });
             fixture.perform(StoreEffect::StoreChanges {
                 set,
@@ -138,15 +131,15 @@ impl Fixture {
         let (mut scanned, mut after) = (BTreeMap::new(), None);
         loop {
             let size = PageLimits::new(100, u32::MAX);
-            after =
-                match self.read(StoreRead::Range { set, token, prefix: Key::new(), after, size }) {
-                    WorkerInput::RangeDone { records, through, .. } => {
-                        scanned.extend(records.into_iter().map(|row| (row.key, row.value)));
-                        through
-                    }
-                    WorkerInput::ReadDamaged(failed) => failed.page.expect("a page").through,
-                    other => panic!("unexpected {other:?}"),
-                };
+            let read = StoreRead::Range { set, token, prefix: Key::new(), after, size };
+            after = match self.read(read) {
+                WorkerInput::RangeDone { records, through, .. } => {
+                    scanned.extend(records.into_iter().map(|row| (row.key, row.value)));
+                    through
+                }
+                WorkerInput::ReadDamaged(failed) => failed.page.expect("a page").through,
+                other => panic!("unexpected {other:?}"),
+            };
             if after.is_none() {
                 break;
             }
@@ -174,18 +167,15 @@ impl Fixture {
     fn repair(&mut self) {
         let rows = self.model.records().range(SET, b"", None, PageLimits::ALL).records;
         for range in self.engine.layers().damage(SET).clone().iter() {
-            let (keys, as_of) = (range.keys.clone(), revision(LAST_OP));
+            let (keys, as_of) = (range.keys.clone(), revision(LAST_OP.0));
             self.perform(StoreEffect::Repair { set: SET, keys, as_of, rows: rows.clone() });
         }
     }
 
     fn assert_intact(&mut self) {
         assert_eq!(self.unreadable_keys(), Vec::<Key>::new());
-        let count = self.read(StoreRead::Count { set: SET, token: ReadToken(u64::MAX) });
-        assert_eq!(
-            count,
-            self.model.records().read(StoreRead::Count { set: SET, token: ReadToken(u64::MAX) })
-        );
+        let count = || StoreRead::Count { set: SET, token: ReadToken(u64::MAX) };
+        assert_eq!(self.read(count()), self.model.records().read(count()));
     }
 }
 
@@ -300,7 +290,7 @@ fn a_lost_table_or_tail_falls_back_to_the_previous_checkpoint() {
         let mut fixture = Fixture::open(directory, model.clone()).expect("the store opens");
         assert_ne!(fixture.unreadable_keys(), Vec::<Key>::new());
         let damage = fixture.engine.layers().damage(SET).iter().next().expect("a range").clone();
-        assert_eq!((damage.keys == KeyRange::ALL, damage.newest), (kept == 0, revision(LAST_OP)));
+        assert_eq!((damage.keys == KeyRange::ALL, damage.newest), (kept == 0, revision(LAST_OP.0)));
         fixture.repair();
         fixture.checkpoint();
         fixture.assert_intact();

@@ -134,18 +134,10 @@ fn records_of_format_2() -> Vec<(&'static str, LogRecord)> {
     let (set, read_at, key, value) =
         (SET, REVISION, || Bytes::from("key"), || Bytes::from("value"));
     let row = |expiration| Row {
-        key: key(),
-        value: value(),
-        revision: REVISION,
         expiration,
-        kind: ValueKind::String,
+        ..Row::from(Record { key: key(), value: value(), revision: REVISION })
     };
-    let put = |expiration| RowChange {
-        key: key(),
-        value: Some(value()),
-        expiration,
-        kind: ValueKind::String,
-    };
+    let put = |expiration| RowChange { expiration, ..RowChange::put(key(), value()) };
     let rows = || EXPIRATIONS.map(row).to_vec();
     let change = RowsChange {
         rows: EXPIRATIONS.map(put).into_iter().chain([RowChange::delete(key())]).collect(),
@@ -274,26 +266,20 @@ fn a_stored_row_with_an_unknown_flag_is_refused() {
 
 #[test]
 fn rows_of_earlier_versions_are_read() {
-    let (recovered_replica, tombstones) = row();
-    let read = decode_row(&encode_row(&recovered_replica, &tombstones, &DamagedRanges::default()))
-        .expect("it was just encoded");
-    assert_eq!(read, (recovered_replica.clone(), tombstones.clone(), DamagedRanges::default()));
+    let (replica, tombstones) = row();
+    let intact = DamagedRanges::default;
+    let read = decode_row(&encode_row(&replica, &tombstones, &intact()));
+    assert_eq!(read, Ok((replica.clone(), tombstones.clone(), intact())));
     // An older row records its last write only in its deduplication records, if at all.
-    let history = EpochHistory::starting_at(recovered_replica.committed, &recovered_replica.dedup);
-    let older = RecoveredReplica { history, ..recovered_replica.clone() };
-    let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);
-    let read = decode_row(&postcard::to_stdvec(&row).expect("encoding into memory cannot fail"));
-    assert_eq!(
-        read.expect("a row without a history"),
-        (older.clone(), tombstones.clone(), DamagedRanges::default())
-    );
-    let row = postcard::to_stdvec(&(&recovered_replica, &tombstones))
-        .expect("encoding into memory cannot fail");
-    let read = decode_row(&row).expect("a row without expiries");
-    assert_eq!(
-        read,
-        (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones, DamagedRanges::default())
-    );
+    let history = EpochHistory::starting_at(replica.committed, &replica.dedup);
+    let older = RecoveredReplica { history, ..replica.clone() };
+    let row = postcard::to_stdvec(&(&replica, &tombstones, &replica.expiries));
+    let read = decode_row(&row.expect("encoding into memory cannot fail"));
+    assert_eq!(read, Ok((older.clone(), tombstones.clone(), intact())), "a row without a history");
+    let oldest = RecoveredReplica { expiries: Vec::new(), ..older };
+    let row = postcard::to_stdvec(&(&replica, &tombstones));
+    let read = decode_row(&row.expect("encoding into memory cannot fail"));
+    assert_eq!(read, Ok((oldest, tombstones, intact())), "a row without expiries");
 }
 
 #[test]

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fjall::{Database, KeyspaceCreateOptions};
-use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use tandem_protocol::types::KeySet;
 use tempfile::tempdir;
 
 use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta};
 use super::super::overlay::Overlay;
 use super::super::store::FjallStore;
-use super::RESOURCES;
+use super::{RESOURCES, revision};
 
 /// All paths below `directory`, in the order in which `fjall` creates them: two trees, and then the
 /// second tree's entry in the first.
@@ -26,11 +26,8 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     }
     found.remove(0);
     found.sort_by_key(|path| {
-        let name = path
-            .strip_prefix(directory)
-            .expect("the path is inside the directory")
-            .display()
-            .to_string();
+        let name = path.strip_prefix(directory).expect("the path is inside the directory");
+        let name = name.display().to_string();
         let first = ["lock", "keyspaces", "0.jnl", "version"].iter().position(|it| *it == name);
         let part = name.get(12..).unwrap_or_default();
         let tree = ["", "tables", "v0", "current"].iter().position(|it| *it == part);
@@ -60,9 +57,8 @@ fn name_latest(part: &Path) {
 
 fn check_use(path: &Path, at: &str) {
     let store = FjallStore::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
-    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     let mut changes = Overlay::new(1);
-    changes.put(KeySet(0), b"key", Some(b"value"), revision);
+    changes.put(KeySet(0), b"key", Some(b"value"), revision(1));
     store
         .checkpoint(&changes, &CheckpointMeta::default())
         .unwrap_or_else(|error| panic!("{at}: {error}"));

@@ -6,24 +6,22 @@
 use std::ops::Bound;
 
 use tandem_protocol::limits::KEY_BYTES_MAX;
-use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision};
+use tandem_protocol::types::{Incarnation, KeySet, Op};
 use tempfile::{TempDir, tempdir};
 
 use super::super::base::{BaseStore as _, CheckpointMeta, MajorCompaction, ScanLimit};
 use super::super::store::FjallStore;
 use super::model::Model;
-use super::{FILE_BYTES, KEY_SETS, Overlay, RESOURCES};
+use super::{FILE_BYTES, KEY_SETS, Overlay, RESOURCES, new_store, revision};
 use crate::durable::store::compaction::RUNS_MAX;
 use crate::durable::store::tables::FjallDatabase;
 use crate::durable::tests::sim_disk::SimDisk;
 
 #[test]
 fn the_longest_keys_are_kept() {
-    let directory = tempdir().expect("a temporary directory");
+    let (directory, store) = new_store();
     let longest = |last| [vec![0xff; KEY_BYTES_MAX as usize - 1], vec![last]].concat();
     let keys: Vec<_> = (0..4).map(longest).collect();
-    let revision = |op| Revision { loss_epoch: LossEpoch(0), op: Op(op) };
-    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for (key, op) in keys.iter().zip(1..) {
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), key, Some(b"value"), revision(op));
@@ -42,7 +40,7 @@ fn the_longest_keys_are_kept() {
 
 /// Changes one key that every checkpoint overwrites, and one key that is unique to `number`.
 fn changes(number: u64) -> Overlay {
-    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number) };
+    let revision = revision(number);
     let mut changes = Overlay::new(1);
     changes.put(KeySet(0), b"every", Some(&number.to_be_bytes()), revision);
     changes.put(KeySet(0), &number.to_be_bytes(), Some(b"value"), revision);
@@ -103,8 +101,7 @@ fn a_manifest_with_an_overflowed_run_count_is_repaired() {
 #[test]
 fn a_checkpoint_compacts_if_no_other_thread_does() {
     const COUNT: u64 = 3 * RUNS_MAX as u64;
-    let directory = tempdir().expect("a temporary directory");
-    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let (_directory, store) = new_store();
     for number in 1..=COUNT {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         assert!(store.runs() <= RUNS_MAX, "{} runs after {number}", store.runs());
@@ -138,11 +135,9 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
 
 #[test]
 fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
-    let directory = tempdir().expect("a temporary directory");
-    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let (_directory, store) = new_store();
     let mut large = changes(1);
-    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
-    large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);
+    large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision(1));
     store.checkpoint(&large, &CheckpointMeta::default()).expect("a checkpoint");
     store.reclaim(MajorCompaction::default()).expect("the disk has space");
     for number in 2..=100 {

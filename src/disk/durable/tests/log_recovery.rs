@@ -4,7 +4,7 @@
 
 use super::super::files::LogDirectory;
 use super::super::log::{LogError, ReplayError, WriteAheadLog};
-use super::{FILE_BYTES, TestRng};
+use super::{FILE_BYTES, TestRng, open_log};
 use crate::durable::log::frames::{HEADER_BYTES, encode, header_with_flags};
 use crate::durable::tests::crash_cycles;
 use crate::durable::tests::sim_disk::SimDisk;
@@ -25,20 +25,8 @@ fn put_old_file(disk: &SimDisk, number: u64, end_before: u64, payloads: &[&[u8]]
     end
 }
 
-fn sync(disk: &SimDisk, number: u64) {
-    disk.open(&format!("{number:016x}.log"))
-        .and_then(|mut it| it.sync())
-        .expect("the sync succeeds");
-}
-
 fn read(disk: &SimDisk) -> Result<Vec<Vec<u8>>, LogError> {
-    let mut found = Vec::new();
-    let directory = Box::new(disk.clone());
-    WriteAheadLog::open(directory, 1, FILE_BYTES, |payload| {
-        found.push(payload.to_vec());
-        Ok(())
-    })?;
-    Ok(found)
+    open_log(disk).map(|(_, payloads)| payloads)
 }
 
 const PAYLOADS: [&[u8]; 3] = [b"one", b"two", b"three"];
@@ -63,8 +51,8 @@ fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
     for seed in 0..50 {
         let disk = SimDisk::default();
         put_old_file(&disk, 1, 0, &PAYLOADS[..1]);
-        sync(&disk, 1);
         let mut file = disk.open("0000000000000001.log").expect("the file exists");
+        file.sync().expect("the sync succeeds");
         let first = HEADER_BYTES as u64 + encode(1, 40, PAYLOADS[0]).len() as u64;
         let large = vec![7; 1_500];
         file.write_at(first, &encode(1, first, &large)).expect("the write succeeds");
@@ -88,9 +76,7 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
     };
     for flags in [1, 3] {
         let disk = SimDisk::default();
-        let directory = || Box::new(disk.clone());
-        let mut log =
-            WriteAheadLog::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
+        let (mut log, _) = open_log(&disk).expect("a new log opens");
         log.append(b"known").expect("the disk has space");
         log.append(if flags == 1 { b"later" } else { b"known" }).expect("the disk has space");
         log.sync().expect("the sync succeeds");
@@ -102,7 +88,7 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
             names.into_iter().map(|name| (disk.read(&name).expect("reads"), name)).collect()
         };
         let before: Vec<_> = content();
-        let error = WriteAheadLog::open(directory(), 1, FILE_BYTES, unknown)
+        let error = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, unknown)
             .expect_err("unknown content is rejected");
         assert!(matches!(error, LogError::Unknown { .. }), "{error}");
         assert!(error.to_string().contains("run that version"), "{error}");
@@ -131,12 +117,8 @@ fn a_log_reopens_repeatedly_on_a_full_disk() {
     read(&disk).expect("a new log opens");
     disk.fill(true);
     for start in 0..200_u8 {
-        let mut found = Vec::new();
-        let log = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
-            found.push(payload.to_vec());
-            Ok(())
-        });
-        let mut log = log.unwrap_or_else(|error| panic!("start {start}: {error}"));
+        let (mut log, found) =
+            open_log(&disk).unwrap_or_else(|error| panic!("start {start}: {error}"));
         assert_eq!(found, expected, "start {start}");
         let payload = vec![start; if start < 30 { 300 } else { 3_000 }];
         match log.append(&payload) {

@@ -1,19 +1,15 @@
 //! Goal: the memory that a resync takes does not depend on the size of its key set (rule 60).
 //! Method: store chunks while a checkpoint waits, and observe the capacity and the tombstones.
 
-use tandem_protocol::types::{CopyRunId, Key, KeySet, Op, Record, Revision, Value};
+use tandem_protocol::types::{CopyRunId, Key, KeySet, Record, Value};
 use tandem_replication::effect::{ResyncCapacity, StoreEffect};
 
-use super::KEY_SETS;
 use super::crash_cycles::open;
 use super::model::Model;
 use super::sim_disk::SimDisk;
+use super::{KEY_SETS, revision};
 
 const SET: KeySet = KeySet(0);
-
-fn revision(op: u64) -> Revision {
-    Revision { op: Op(op), ..Revision::default() }
-}
 
 /// A first chunk with `keys` one-byte keys and empty values, which was read at op 5.
 fn chunk(keys: u8) -> StoreEffect {

@@ -27,10 +27,14 @@ mod table_layout;
 
 use std::cell::Cell;
 use std::ops::Bound;
+use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use tandem_protocol::types::{
+    EntryChange, Epoch, Key, KeySet, LossEpoch, Op, ReplicationLogEntry, Revision, Written,
+};
 use tempfile::{TempDir, tempdir};
 
 use self::crash_cycles::{FaultMode, WorkerRun, open, run_crash_cycles};
@@ -75,19 +79,55 @@ fn cycle_count(default: u64) -> u64 {
     cycle_count.and_then(|it| it.parse().ok()).unwrap_or(default)
 }
 
+fn revision(op: u64) -> Revision {
+    Revision { loss_epoch: LossEpoch(0), op: Op(op) }
+}
+
+fn log_entry(op: u64, key: Key, change: EntryChange) -> Rc<ReplicationLogEntry> {
+    let no_op = ReplicationLogEntry::no_op(Epoch(1), Op(op));
+    Rc::new(ReplicationLogEntry { key, change, written: Written::Stored, ..no_op })
+}
+
+/// Opens an engine with the real store and log.
+fn open_on_disk(directory: &Path) -> RecoveredEngine {
+    let store = FjallStore::open(&directory.join("store"), RESOURCES).expect("a usable directory");
+    let log = FsLogDirectory::open(&directory.join("log")).expect("a usable directory");
+    let limits = ServerLimits::default();
+    let found = DurableEngine::open(Box::new(log), Arc::new(store), KEY_SETS, &limits, FILE_BYTES);
+    found.expect("the data is intact")
+}
+
+/// Opens a log, and returns the payloads that it replays.
+fn open_log(disk: &SimDisk) -> Result<(WriteAheadLog, Vec<Vec<u8>>), LogError> {
+    let mut found = Vec::new();
+    let log = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
+        found.push(payload.to_vec());
+        Ok(())
+    })?;
+    Ok((log, found))
+}
+
+fn new_store() -> (TempDir, FjallStore) {
+    let directory = tempdir().expect("a temporary directory");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    (directory, store)
+}
+
+fn assert_recovers(seed: u64, mode: FaultMode, kinds: u64) {
+    run_crash_cycles(seed, mode, kinds).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+}
+
 #[test]
 fn synced_data_survives_power_cuts() {
     for seed in 0..cycle_count(400) / 4 {
-        run_crash_cycles(seed, FaultMode::PowerFailures, KINDS)
-            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert_recovers(seed, FaultMode::PowerFailures, KINDS);
     }
 }
 
 #[test]
 fn an_intermittently_full_disk_loses_nothing() {
     for seed in 0..cycle_count(400) / 4 {
-        run_crash_cycles(seed, FaultMode::FullDisk, KINDS)
-            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert_recovers(seed, FaultMode::FullDisk, KINDS);
     }
 }
 
@@ -100,8 +140,7 @@ fn recovered_state_survives_every_kind_of_failure() {
         for first in 0..threads {
             scope.spawn(move || {
                 for seed in (first..cycle_count(2_000) / 4).step_by(threads as usize) {
-                    let outcome = run_crash_cycles(seed, FaultMode::AllFaults, KINDS);
-                    outcome.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                    assert_recovers(seed, FaultMode::AllFaults, KINDS);
                 }
             });
         }
@@ -112,8 +151,7 @@ fn recovered_state_survives_every_kind_of_failure() {
 #[test]
 fn damage_to_the_log_is_repaired_or_reported() {
     for seed in 0..cycle_count(1_000) / 4 {
-        run_crash_cycles(seed, FaultMode::Damage, KINDS)
-            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert_recovers(seed, FaultMode::Damage, KINDS);
     }
 }
 
@@ -136,11 +174,9 @@ fn planted_bugs_are_found() {
 /// chunks of that copy cannot arrive.
 #[test]
 fn regression_seeds() {
-    run_crash_cycles(574, FaultMode::PowerFailures, KINDS_WITHOUT_CHANGES)
-        .unwrap_or_else(|error| panic!("seed 574: {error}"));
-    for (seed, kind) in [(1380, FaultMode::PowerFailures), (2204, FaultMode::FullDisk)] {
-        run_crash_cycles(seed, kind, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    }
+    assert_recovers(574, FaultMode::PowerFailures, KINDS_WITHOUT_CHANGES);
+    assert_recovers(1380, FaultMode::PowerFailures, KINDS);
+    assert_recovers(2204, FaultMode::FullDisk, KINDS);
 }
 
 #[test]
@@ -157,17 +193,13 @@ fn corrupt_data_is_never_served() {
     for seed in 0..cycle_count(200) / 2 {
         let mut rng = TestRng(seed);
         let disk = SimDisk::default();
-        let RecoveredEngine { engine, log, .. } = open(&disk).expect("an empty disk opens");
         let mut all = Model::new(KEY_SETS);
         let mut generator = EffectGenerator::of(&all, KINDS);
-        let mut run = WorkerRun::of(engine, log);
+        let mut run = WorkerRun::of(open(&disk).expect("an empty disk opens"));
         for _ in 0..80 {
             assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is healthy");
         }
-        let batch = run.engine.take_batch();
-        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
-        run.log.sync().expect("the disk is healthy");
-        drop(run);
+        run.shut_down();
         let location = disk.flip(&mut rng);
         match open(&disk) {
             Err(_) => found += 1,
@@ -187,28 +219,17 @@ fn corrupt_data_is_never_served() {
 #[test]
 fn store_and_model_agree() {
     let directory = tempdir().expect("a temporary directory");
-    let location = directory.path();
     let mut rng = TestRng(7);
     let mut all = Model::new(KEY_SETS);
     for _ in 0..6 {
-        let store =
-            FjallStore::open(&location.join("store"), RESOURCES).expect("a store opens again");
-        let directory =
-            FsLogDirectory::open(&location.join("log")).expect("the directory is created");
-        let limits = ServerLimits::default();
-        let (directory, store) = (Box::new(directory), Arc::new(store));
-        let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
-        let found = found.expect("the data is intact");
+        let found = open_on_disk(directory.path());
         assert!(all.matches_recovered(&found), "a restart recovers the synced data");
-        let RecoveredEngine { engine, log, .. } = found;
-        let mut run = WorkerRun::of(engine, log);
+        let mut run = WorkerRun::of(found);
         let mut generator = EffectGenerator::of(&all, KINDS);
         for _ in 0..200 {
             assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is healthy");
         }
-        let batch = run.engine.take_batch();
-        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
-        run.log.sync().expect("the disk is healthy");
+        run.shut_down();
     }
 }
 
@@ -217,14 +238,7 @@ fn store_and_model_agree() {
 #[test]
 fn a_full_disk_rejects_batches_atomically_and_loses_none() {
     let disk = SimDisk::default();
-    let open = || {
-        let mut found = Vec::new();
-        let log = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
-            found.push(payload.to_vec());
-            Ok(())
-        });
-        (log.expect("the data is intact"), found)
-    };
+    let open = || open_log(&disk).expect("the data is intact");
     let (mut log, _) = open();
     disk.fill(true);
     let mut taken = Vec::new();
@@ -251,15 +265,13 @@ fn a_full_disk_rejects_batches_atomically_and_loses_none() {
 
 /// A store with 200 records of 4 KiB in each of two key sets, in a temporary directory.
 fn filled_store() -> (TempDir, FjallStore) {
-    let directory = tempdir().expect("a temporary directory");
-    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let (directory, store) = new_store();
     let mut changes = Overlay::new(2);
     let mut rng = TestRng(1);
     for number in 0..400_u64 {
         let value: Vec<u8> = (0..512).flat_map(|_| rng.below(u64::MAX).to_le_bytes()).collect();
-        let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number + 1) };
         let key = number.to_be_bytes();
-        changes.put(KeySet((number % 2) as u16), &key, Some(&value), revision);
+        changes.put(KeySet((number % 2) as u16), &key, Some(&value), revision(number + 1));
     }
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     (directory, store)
@@ -271,9 +283,8 @@ fn reclaim_frees_the_space_of_deleted_records() {
     let before = store.bytes();
     let mut changes = Overlay::new(2);
     changes.clear(KeySet(0));
-    let at = Revision { loss_epoch: LossEpoch(0), op: Op(500) };
     for number in (1..200_u64).step_by(2) {
-        changes.put(KeySet(1), &number.to_be_bytes(), None, at);
+        changes.put(KeySet(1), &number.to_be_bytes(), None, revision(500));
     }
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     assert!(store.bytes() >= before, "deletes are rows too");
@@ -299,16 +310,14 @@ fn compactions_leave_no_files_behind() {
 #[test]
 fn tables_of_a_cleared_key_set_are_removed_at_once() {
     const LARGE: usize = 1 << 20;
-    let directory = tempdir().expect("a temporary directory");
-    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let (directory, store) = new_store();
     let mut changes = Overlay::new(3);
     let mut rng = TestRng(2);
-    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     for (set, count) in [(0, 4_u64), (1, 150), (2, 4)] {
         for number in 0..count {
             let text = (0..LARGE / 8).flat_map(|_| rng.below(u64::MAX).to_le_bytes());
             let value: Vec<u8> = text.collect();
-            changes.put(KeySet(set), &number.to_be_bytes(), Some(&value), revision);
+            changes.put(KeySet(set), &number.to_be_bytes(), Some(&value), revision(1));
         }
     }
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");

@@ -138,14 +138,14 @@ impl EffectGenerator {
                 StoreEffect::Cut { set, through: Op(progress.committed + keep as u64) }
             }
             12 => {
-                *progress = Progress { copying: true, ..progress.clone() };
+                progress.copying = true;
                 progress.window.clear();
                 progress.committed += rng.below(3);
                 let dedup = DedupSnapshot { horizon: Op(rng.below(3)), records: Vec::new() };
                 StoreEffect::Clear { set, at: Op(progress.committed), dedup }
             }
             16 if progress.window.is_empty() => {
-                *progress = Progress { copying: true, ..progress.clone() };
+                progress.copying = true;
                 progress.committed += rng.below(3);
                 let dedup = DedupSnapshot { horizon: Op(rng.below(3)), records: Vec::new() };
                 StoreEffect::Rebase { set, at: Op(progress.committed), dedup }
@@ -189,12 +189,10 @@ fn rows_change(rng: &mut TestRng) -> EntryChange {
     let keys: BTreeSet<Bytes> = (0..rng.below(4)).map(|_| key(rng)).collect();
     let row = |key| match rng.below(4) {
         0 => RowChange::delete(key),
-        _ => RowChange {
-            key,
-            value: Some(value(rng)),
-            expiration: expiration(rng),
-            kind: ValueKind::String,
-        },
+        _ => {
+            let put = RowChange::put(key, value(rng));
+            RowChange { expiration: expiration(rng), ..put }
+        }
     };
     let rows = keys.into_iter().map(row).collect();
     EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }))
@@ -237,9 +235,7 @@ impl Progress {
                 (false, false) => EntryChange::Put(value(rng)),
             };
             let several = number.is_multiple_of(7).then(|| {
-                let mut keys: Vec<Bytes> = (0..3).map(|_| key(rng)).collect();
-                keys.sort_unstable();
-                keys.dedup();
+                let keys: BTreeSet<Bytes> = (0..3).map(|_| key(rng)).collect();
                 let part = |key| {
                     let value = (rng.below(3) > 0).then(|| value(rng));
                     TransactionChange { key, value, expiry: None }
@@ -281,18 +277,11 @@ impl Progress {
     fn records(&self, rng: &mut TestRng) -> (Vec<Row>, Revision) {
         let read_at = self.committed.saturating_sub(rng.below(4));
         let read_at = Revision { loss_epoch: LossEpoch(0), op: Op(read_at) };
-        let mut keys: Vec<Bytes> = (0..rng.below(5)).map(|_| key(rng)).collect();
-        keys.sort_unstable();
-        keys.dedup();
+        let keys: BTreeSet<Bytes> = (0..rng.below(5)).map(|_| key(rng)).collect();
         let records = keys.into_iter().map(|key| {
             let revision = Revision { op: Op(rng.below(read_at.op.0 + 1)), ..read_at };
-            Row {
-                key,
-                value: value(rng),
-                revision,
-                expiration: expiration(rng),
-                kind: ValueKind::String,
-            }
+            let value = value(rng);
+            Row { key, value, revision, expiration: expiration(rng), kind: ValueKind::String }
         });
         (records.collect(), read_at)
     }

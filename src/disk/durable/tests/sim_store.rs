@@ -60,13 +60,9 @@ impl SimStore {
 fn record(key: &[u8], stored: &(Vec<u8>, u64, Expiration)) -> Row {
     let (value, op, expiration) = stored;
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(*op) };
-    Row {
-        key: Bytes::copy_from_slice(key),
-        value: Value::copy_from_slice(value),
-        revision,
-        expiration: *expiration,
-        kind: ValueKind::String,
-    }
+    let key = Bytes::copy_from_slice(key);
+    let value = Value::copy_from_slice(value);
+    Row { key, value, revision, expiration: *expiration, kind: ValueKind::String }
 }
 
 impl BaseStore for SimStore {
@@ -111,10 +107,8 @@ impl BaseStore for SimStore {
                 let key = (set.0, key.to_vec());
                 match &changed.value {
                     Some(value) => {
-                        records.insert(
-                            key,
-                            (value.to_vec(), changed.revision.op.0, changed.expiration),
-                        );
+                        let stored = (value.to_vec(), changed.revision.op.0, changed.expiration);
+                        records.insert(key, stored);
                     }
                     None => drop(records.remove(&key)),
                 }

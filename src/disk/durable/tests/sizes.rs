@@ -2,26 +2,16 @@
 //! checkpoints and restarts, also if they happen during a recount.
 //! Method: the real store, compared with the exact counters of the memory engine.
 
-use std::path::Path;
-use std::rc::Rc;
-use std::sync::Arc;
-
-use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::row::Expiration;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::system::IndexEntry;
-use tandem_protocol::types::{
-    EntryChange, Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision, RowsChange, Value,
-    Written,
-};
+use tandem_protocol::types::{EntryChange, Expiry, Key, KeySet, RowsChange, Value};
 use tandem_replication::effect::StoreEffect;
 use tempfile::tempdir;
 
-use super::super::files::FsLogDirectory;
-use super::super::store::FjallStore;
-use super::super::{CHECKPOINT_FILES, DurableEngine, RecoveredEngine};
+use super::super::{CHECKPOINT_FILES, DurableEngine};
 use super::model::{EffectGenerator, KINDS, Model};
-use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
+use super::{FILE_BYTES, KEY_SETS, TestRng, log_entry, open_on_disk, revision};
 use crate::durable::tests::crash_cycles::{WorkerRun, open};
 use crate::durable::tests::sim_disk::SimDisk;
 
@@ -39,10 +29,9 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
     for seed in 0..30 {
         let (disk, mut rng, mut model) = (SimDisk::default(), TestRng(seed), Model::new(KEY_SETS));
         for _ in 0..4 {
-            let RecoveredEngine { engine, log, .. } = open(&disk).expect("the disk is healthy");
+            let mut life = WorkerRun::of(open(&disk).expect("the disk is healthy"));
             model.restart();
-            let (mut life, mut generator) =
-                (WorkerRun::of(engine, log), EffectGenerator::of(&model, KINDS));
+            let mut generator = EffectGenerator::of(&model, KINDS);
             let mut in_flight = None;
             for _ in 0..200 {
                 assert!(life.step(&mut rng, &mut generator, &mut model).is_ok());
@@ -65,42 +54,19 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
             }
             for set in (0..KEY_SETS).map(KeySet) {
                 recount(&mut life.engine, set);
-                assert_eq!(
-                    life.engine.layers.size(set),
-                    Some(model.store.records().set_stats(set))
-                );
+                let expected = model.store.records().set_stats(set);
+                assert_eq!(life.engine.layers.size(set), Some(expected));
             }
-            let batch = life.engine.take_batch();
-            assert!(life.write_batch(batch).is_ok());
-            life.log.sync().expect("the disk is healthy");
+            life.shut_down();
         }
     }
     assert!(unknown > 1_000, "only {unknown} steps happened during a recount");
 }
 
-fn open_real(path: &Path) -> DurableEngine {
-    let store = Arc::new(FjallStore::open(&path.join("store"), RESOURCES).expect("a store"));
-    let directory =
-        Box::new(FsLogDirectory::open(&path.join("log")).expect("a temporary directory"));
-    let found =
-        DurableEngine::open(directory, store, KEY_SETS, &ServerLimits::default(), FILE_BYTES);
-    found.expect("the state is intact").engine
-}
-
 fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &EntryChange) {
     for key in keys {
-        let (key, change) = (Key::copy_from_slice(&key.to_be_bytes()), change.clone());
-        let (epoch, born, op, written) = (Epoch(1), Epoch(1), Op(1), Written::Stored);
-        let entry = Rc::new(ReplicationLogEntry {
-            epoch,
-            first_epoch: born,
-            op,
-            origin: None,
-            key,
-            change,
-            written,
-        });
-        let revision = Revision { op, ..Revision::default() };
+        let entry = log_entry(1, Key::copy_from_slice(&key.to_be_bytes()), change.clone());
+        let revision = revision(1);
         let effect = StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false };
         engine.perform(effect).expect("the store is readable");
     }
@@ -115,7 +81,7 @@ fn checkpoint(engine: &mut DurableEngine) {
 #[test]
 fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     let directory = tempdir().expect("a temporary directory");
-    let mut engine = open_real(directory.path());
+    let mut engine = open_on_disk(directory.path()).engine;
     let put = EntryChange::Put(Value::from_static(b"12"));
     apply(&mut engine, 0..12_000, &put);
     checkpoint(&mut engine);
@@ -123,7 +89,7 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     assert!(estimate.keys.abs_diff(12_000) < 600 && estimate.bytes.abs_diff(120_000) < 6_000);
     drop(engine);
 
-    let mut engine = open_real(directory.path());
+    let mut engine = open_on_disk(directory.path()).engine;
     assert_eq!(engine.layers.size(SET), None);
     recount(&mut engine, SET);
     assert_eq!(engine.layers.size(SET), Some(estimate));
@@ -142,7 +108,7 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
 #[test]
 fn many_small_rows_make_a_checkpoint_due_before_their_bytes_do() {
     let directory = tempdir().expect("a temporary directory");
-    let mut engine = open_real(directory.path());
+    let mut engine = open_on_disk(directory.path()).engine;
     let mut rows = 0;
     while !engine.wants_checkpoint() {
         rows += 1;

@@ -21,9 +21,7 @@ const LEGACY: u64 = FEATURES & !FEATURE_COMMANDS;
 
 /// Returns the sample and its mutations.
 fn mutations(sample: Message) -> impl Iterator<Item = Message> {
-    let mut buffer = BytesMut::new();
-    sample.encode(&mut buffer, 0).expect("samples are within the limits");
-    let frame = FrameDecoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+    let frame = sample.frame(0);
     let mutate = move |seed| {
         let body = damaged(&mut Rng(seed), &frame.body);
         Message::decode(&FrameBuf { body, ..frame.clone() }).ok()
@@ -171,11 +169,8 @@ fn the_old_encoding_is_that_of_the_second_release() {
 fn a_transaction_with_too_many_keys_does_not_decode() {
     for (count, decodes) in [(TRANSACTION_KEYS_MAX, true), (TRANSACTION_KEYS_MAX + 1, false)] {
         let updates = vec![KeyUpdate::check("k".into(), Only::Always); count];
-        let (request, mut buffer) =
-            (Request::new(Command::Transaction { updates }), BytesMut::new());
-        encode_command(&mut buffer, &Limits::default(), 1, &request).expect("within the limits");
-        let frame =
-            FrameDecoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+        let request = Request::new(Command::Transaction { updates });
+        let frame = Message::Command(request.clone()).frame(1);
         assert_eq!(decode_command(&frame).is_ok(), decodes);
         let old = downgrade_request(&request).expect("it is supported");
         assert_eq!(upgrade_request(old).err(), (!decodes).then_some(Refusal::Malformed));

@@ -10,7 +10,7 @@ use super::samples::{Message, SET};
 use super::*;
 use crate::limits::LARGE_BYTES;
 use crate::message::{KeyMetadata, LeaseRequest, Outcome, PeerMessage, StepResult};
-use crate::row::{Expiration, Row, RowChange, ValueKind};
+use crate::row::{Expiration, Row, RowChange};
 use crate::time::{Span, Time};
 use crate::types::{
     CopyRunId, EntryChange, Epoch, Expiry, Op, Record, ReplicationLogEntry, RowsChange,
@@ -67,12 +67,7 @@ fn large_values_are_not_copied() {
     let (set, run, read_at) = (SET, CopyRunId(1), Op(1));
     let expiration = Expiration::At(Expiry(1));
     let rows = records.iter().map(|it| Row { expiration, ..it.clone().into() }).collect();
-    let put = RowChange {
-        key: small.clone(),
-        value: Some(value.clone()),
-        expiration,
-        kind: ValueKind::String,
-    };
+    let put = RowChange { expiration, ..RowChange::put(small.clone(), value.clone()) };
     for message in [
         PeerMessage::LegacyCopyChunk { set, run, after: None, through: None, read_at, records },
         PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records: rows },

@@ -5,10 +5,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::compat::{answer_for, is_for_peer};
+use super::compat::{answer_for, is_for_peer, upgrade_peer};
 use super::*;
 use crate::message::{
-    ClusterAnswer, ClusterRefusal, Command, FEATURES, FEATURES_OF_0_2_0, Hello, Reply, Request,
+    ClusterAnswer, ClusterRefusal, Command, FEATURES, FEATURES_OF_0_2_0, Hello, PeerMessage, Reply,
+    Request,
 };
 use crate::types::{Incarnation, Member, Position, Revision, ServerId};
 use samples::Message;
@@ -72,11 +73,9 @@ fn samples_survive_any_cut_of_the_stream() {
 #[test]
 fn keys_and_values_of_any_bytes_survive_and_share_the_frame() {
     let mut rng = Rng(7);
-    let (limits, mut buffer) = (Limits::default(), BytesMut::new());
     for id in 0..500 {
         let request = put(rng.bytes(1_024), rng.bytes(5_000));
-        encode_command(&mut buffer, &limits, id, &request).expect("within the limits");
-        let frame = FrameDecoder::new(limits).next(&mut buffer).expect("good").expect("complete");
+        let frame = Message::Command(request.clone()).frame(id);
         let decoded = decode_command(&frame).expect("a request");
         assert_eq!((frame.request, &decoded), (id, &request));
         if let Command::Put { key, value } = decoded.command {
@@ -170,11 +169,9 @@ fn damaged_bytes_never_panic() {
 
 #[test]
 fn an_empty_value_is_not_an_absent_one() {
-    let (limits, mut buffer) = (Limits::default(), BytesMut::new());
     let (position, revision) = (Position::default(), Revision::default());
     let answer = Reply::Found { position, revision, value: Bytes::new() };
-    encode_reply(&mut buffer, &limits, 1, &answer).expect("within the limits");
-    let frame = FrameDecoder::new(limits).next(&mut buffer).expect("good").expect("complete");
+    let frame = Message::Reply(answer.clone()).frame(1);
     assert_eq!(decode_reply(&frame), Ok(answer));
 }
 
@@ -215,8 +212,6 @@ fn peers_agree_on_the_newest_common_minor_version() {
 
 #[test]
 fn a_server_of_the_previous_release_gets_only_messages_that_it_knows() {
-    use crate::message::PeerMessage;
-
     let number = |message: &PeerMessage| postcard::to_stdvec(message).expect("it encodes")[0];
     let messages = samples::all().into_iter().filter_map(|(_, message)| match message {
         Message::Peer(message) => Some(message),
@@ -235,9 +230,6 @@ fn a_server_of_the_previous_release_gets_only_messages_that_it_knows() {
 
 #[test]
 fn chunks_in_the_oldest_encoding_are_converted() {
-    use crate::message::PeerMessage;
-    use crate::wire::compat::upgrade_peer;
-
     let mut chunks = 0;
     for (name, message) in samples::all() {
         if let Message::Peer(

@@ -17,15 +17,12 @@ const EACH_MIN: usize = 50;
 /// Writes have a decoder of their own, which shares the frame's memory.
 #[test]
 fn writes_decode_as_the_library_decodes_them() {
-    let decoder = FrameDecoder::new(Limits::default());
     let (mut good, mut bad) = (0, 0);
     for (_, message) in samples::all() {
         if !matches!(message, Message::Peer(PeerMessage::Prepare { .. })) {
             continue;
         }
-        let mut buffer = BytesMut::new();
-        message.encode(&mut buffer, 0).expect("samples are within the limits");
-        let sample = decoder.next(&mut buffer).expect("a good frame").expect("a complete frame");
+        let sample = message.frame(0);
         for seed in 1..=20_000 {
             let mut rng = Rng(seed);
             let body = damaged(&mut rng, &sample.body);
@@ -42,14 +39,7 @@ fn writes_decode_as_the_library_decodes_them() {
 #[test]
 fn every_decoded_message_survives_a_round_trip() {
     let decoder = FrameDecoder::new(Limits::default());
-    let samples: Vec<FrameBuf> = samples::all()
-        .into_iter()
-        .map(|(_, message)| {
-            let mut buffer = BytesMut::new();
-            message.encode(&mut buffer, 9).expect("samples are within the limits");
-            decoder.next(&mut buffer).expect("a good frame").expect("a complete frame")
-        })
-        .collect();
+    let samples: Vec<FrameBuf> = samples::all().iter().map(|(_, sample)| sample.frame(9)).collect();
     let mut survivors: BTreeMap<Kind, usize> = BTreeMap::new();
     for seed in 1..=400 {
         let mut rng = Rng(seed);

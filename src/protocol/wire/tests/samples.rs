@@ -76,6 +76,14 @@ impl Message {
         }
     }
 
+    /// The frame that a peer receives for this message.
+    pub(super) fn frame(&self, id: u64) -> FrameBuf {
+        let mut buffer = BytesMut::new();
+        self.encode(&mut buffer, id).expect("within the limits");
+        let frame = FrameDecoder::new(Limits::default()).next(&mut buffer);
+        frame.expect("a good frame").expect("a complete frame")
+    }
+
     pub(super) fn decode(frame: &FrameBuf) -> Result<Message, WireError> {
         Ok(match frame.kind {
             Kind::Hello => Message::Hello(decode_hello(frame)?),
@@ -158,6 +166,17 @@ fn server_entry() -> ServerEntry {
         std::net::SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 7_002)),
     ];
     ServerEntry { id: ServerId(1), incarnation: Incarnation(41), workers }
+}
+
+fn registration() -> Registration {
+    Registration {
+        server: ServerId(1),
+        workers: server_entry().workers,
+        cluster: Some(cluster()),
+        highest_epoch: EPOCH,
+        inherits: Some(Incarnation(40)),
+        process: 4_242,
+    }
 }
 
 fn set_entry(set: u16, state: SetState) -> SetEntry {
@@ -401,21 +420,13 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
         ReplicaHeartbeat { set, epoch, activity, committed, prepared }
     };
     let activities = [Open, Paused, Reconciling, Resigned, Secondary, Learner { complete: true }];
-    let registration = Registration {
-        server: ServerId(1),
-        workers: server_entry().workers,
-        cluster: Some(cluster()),
-        highest_epoch: epoch,
-        inherits: Some(Incarnation(40)),
-        process: 4_242,
-    };
     let probe =
         ProbeReport { set, epoch, lease_may_be_held: true, last_epoch: epoch, last_op: Op(1_000) };
     let id = ReconfigurationId { member: member(1), number: 2 };
     let change = |kind| ToMeta::Change { id, set, epoch, kind };
     let add = ReconfigurationKind::Add { learner: member(3), recovery: RecoveryId(6) };
     vec![
-        ("to_meta.register", ToMeta::Register(registration)),
+        ("to_meta.register", ToMeta::Register(registration())),
         (
             "to_meta.heartbeat",
             ToMeta::Heartbeat { sequence: 5, sets: activities.into_iter().map(report).collect() },

@@ -24,7 +24,7 @@ use tandem_os::persist;
 use self::losses::LostRows;
 pub use self::table_file::has_intact_contents;
 use self::table_file::{TableFile, TablePart};
-use super::error::{io, storage};
+use super::error::{io, optional, storage};
 use super::manifest::{Manifest, ManifestTable};
 use super::tables::{METADATA_START, rows_directory};
 use crate::durable::base::BaseStoreError;
@@ -61,10 +61,7 @@ pub fn table_path(store: &Path, id: TableId) -> PathBuf {
 /// # Errors
 /// An I/O error.
 pub fn remove_unfinished(store: &Path) -> Result<(), BaseStoreError> {
-    match fs::remove_file(store.join(NEW_NAME)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    optional(fs::remove_file(store.join(NEW_NAME))).map(drop).map_err(io)
 }
 
 impl SalvagedTable {

@@ -3,14 +3,6 @@
 use super::*;
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
-    let registration = Registration {
-        server: ServerId(1),
-        workers: server_entry().workers,
-        cluster: Some(cluster()),
-        highest_epoch: EPOCH,
-        inherits: Some(Incarnation(40)),
-        process: 4_242,
-    };
     // The key, a TTL of 30,000 ms, an age of 300 ms, and the type of the change.
     let told =
         Record { key: Bytes::from_static(b"key\x30\x75\0\0\0\0\0\0\x2c\x01\0\0\x02"), ..record() };
@@ -25,13 +17,14 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         StoredKeySetReport { set: KeySet(SET.0 + 1), configuration: known, end: None },
     ];
     let sizes = SizeLimits { key_bytes_max: 1 << 10, value_bytes_max: 1 << 20 };
-    let again = registration.clone();
     let after_loss = ToMeta::RegisterAfterLoss {
-        registration: registration.clone(),
+        registration: registration(),
         disk,
         sets: sets.clone(),
         lost: vec![SET],
     };
+    let with_disk = ToMeta::RegisterWithDisk { registration: registration(), disk, logs };
+    let with_sets = ToMeta::RegisterWithSets { registration: registration(), disk, sets };
     let refused = |refusal| Message::ClusterAnswer(ClusterAnswer::Refused(refusal));
     let delayed = |delay| Message::ToServer(ToServer::Delayed(delay));
     vec![
@@ -81,11 +74,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 sets: vec![(SET, EPOCH, Op(1_000))],
             }),
         ),
-        ("to_meta.enroll", Message::ToMeta(ToMeta::RegisterWithDisk { registration, disk, logs })),
-        (
-            "to_meta.enroll_with",
-            Message::ToMeta(ToMeta::RegisterWithSets { registration: again, disk, sets }),
-        ),
+        ("to_meta.enroll", Message::ToMeta(with_disk)),
+        ("to_meta.enroll_with", Message::ToMeta(with_sets)),
         ("to_meta.register_after_loss", Message::ToMeta(after_loss)),
         (
             "to_meta.takes",
