@@ -28,7 +28,11 @@ skip() {
 }
 
 # cargo_for_tests ARGUMENT...: runs cargo for tools/test, and for the tools that share its build.
-cargo_for_tests() { RUSTC_WORKSPACE_WRAPPER="$PWD/.cargo/rustc-for-tests" cargo "$@"; }
+# Incremental state makes an optimized build slower, so it needs CARGO_INCREMENTAL=1.
+cargo_for_tests() {
+    CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}" RUSTC_WORKSPACE_WRAPPER="$PWD/.cargo/rustc-for-tests" \
+        cargo "$@"
+}
 
 # build ARGUMENT...: an optimized `cargo build` into proof/, for tools that need speed.
 build() { cargo build --locked --profile proof --quiet "$@"; }

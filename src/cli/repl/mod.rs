@@ -150,7 +150,7 @@ fn evaluate(connections: &ClientsByIdentity<'_>, defaults: &GlobalOptions, words
             );
         }
         _ if !syntax.is_in_repl => {
-            print_stderr("tandem: `lock` and `elect` are not available in the interactive shell");
+            print_stderr("tandem: this command is not available in the interactive shell");
             Exit::Usage
         }
         ValidatedTask::Client(task) => connections.run(task.as_ref(), &globals),

@@ -164,10 +164,9 @@ impl RespConnection {
     /// `WAIT`: the smallest number of secondaries of any key set. Secondaries have every
     /// acknowledged write.
     async fn wait_replicas(&self, args: &[Bytes]) -> Result<RespReply, RespReply> {
-        for arg in args {
-            if number(arg)? < 0 {
-                return Err(RespReply::error("ERR timeout is negative"));
-            }
+        number(&args[0])?;
+        if number(&args[1])? < 0 {
+            return Err(RespReply::error("ERR timeout is negative"));
         }
         let view = self.server.cluster.client.view(self.server.cluster.options.timeout).await;
         let view = view.map_err(RespReply::no_effect)?;

@@ -81,7 +81,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<Report> {
     if options.latency {
         return latency::run(bench, options.scale.key_sets, options.rounds);
     }
-    let mut testbed = bench.start(&in_memory(options.scale.key_sets, true))?;
+    let testbed = bench.start(&in_memory(options.scale.key_sets, true))?;
     let shared = Arc::new(WatchProgress::default());
     let watching = watch(&testbed, &shared)?;
     let writing = write(testbed.connect()?, u64::from(options.rate), &shared);
