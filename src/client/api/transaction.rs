@@ -86,8 +86,8 @@ impl Session {
     ///
     /// # Errors
     /// The error of `body`, or an [`Error`] of the commit. No attempt starts after the session's
-    /// timeout; the kind is then [`TimedOut`](crate::ErrorKind::TimedOut). A commit with an unknown outcome is not
-    /// retried.
+    /// timeout; the kind is then [`TimedOut`](crate::ErrorKind::TimedOut). A commit with an
+    /// unknown outcome is not retried.
     pub async fn transact<T, E: From<Error>>(
         &self,
         // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure

@@ -74,7 +74,7 @@ impl LockContender {
     pub fn attempt(&mut self) -> BoxFuture<'_, Result<Option<Lock>>> {
         Box::pin(async move {
             self.attempted_at = clock::now();
-            // A watch is kept only if this attempt finds the key, whose deletion then ends the wait.
+            // A watch is kept only if this attempt finds the key, whose deletion ends the wait.
             let mut waiter = None;
             match std::mem::replace(&mut self.place, QueuePlace::Outside) {
                 QueuePlace::Outside => {}

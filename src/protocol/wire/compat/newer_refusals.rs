@@ -1,8 +1,8 @@
 //! The refusals that are newer than the released `Refusal`, for the errors of the client library.
 //!
 //! The released type cannot gain variants, and programs rely on the kind of such an error. Each
-//! therefore has a marker: a permanent refusal with a limit that no cluster has. A marker carries no
-//! limit and is never sent.
+//! therefore has a marker: a permanent refusal with a limit that no cluster has. A marker carries
+//! no limit and is never sent.
 
 use std::fmt;
 
@@ -48,7 +48,8 @@ impl fmt::Display for NewerRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             NewerRefusal::FormatNotFinalized => {
-                "the cluster is at format 1; an administrator can run `tandem admin finalize-format`"
+                "the cluster is at format 1; an administrator can run \
+                 `tandem admin finalize-format`"
             }
             NewerRefusal::ReservedKey => r"keys that start with \0tandem{ are reserved",
             NewerRefusal::TooManyLeases => "the key set has too many leases and lock waiters",
