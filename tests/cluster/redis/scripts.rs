@@ -71,13 +71,16 @@ fn replaced_library_functions_agree_with_lua() {
 #[test]
 fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
     const TIME: &str = "ran for too long (over 400 ms";
-    const SIZE: &str = "67108864 bytes (--resp-transaction-size)";
+    const SIZE: &str = "8388608 bytes (--resp-transaction-size)";
     const MEMORY: &str = "64 MiB of memory";
     let cluster = small_cluster(1);
     let options =
         ["--timeout", "60s", "--resp-script-time", "400ms", "--resp-script-memory", "64MiB"];
     let short_time = Sidecar::start_named(&cluster, "short-time", &options);
     let mut timed = short_time.connect();
+    let options = ["--timeout", "60s", "--resp-transaction-size", "8MiB"];
+    let small_size = Sidecar::start_named(&cluster, "small-size", &options);
+    let mut sized = small_size.connect();
     let sidecar = Sidecar::start(&cluster, OPTIONS);
     let (mut redis, mut other) = (sidecar.connect(), sidecar.connect());
     let comparisons = format!(
@@ -106,7 +109,12 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
             SIZE,
         ),
     ] {
-        let redis = if cause == TIME { &mut timed } else { &mut redis };
+        println!("{script:.80}");
+        let redis = match cause {
+            TIME => &mut timed,
+            SIZE => &mut sized,
+            _ => &mut redis,
+        };
         let reply = eval(redis, &format!("redis.call('set', KEYS[1], 'written') {script}"));
         assert!(reply.starts_with("-ERR the ") && reply.contains(cause), "{script}: {reply}");
         assert_eq!(eval(&mut other, "return redis.call('get', KEYS[1])"), "$-1¶", "{script}");
