@@ -48,8 +48,27 @@ impl RepeatedCall {
             | Command::Update(_)
             | Command::Transaction { .. } => true,
             Command::Batch(_) | Command::Lease(_) => self.operation.is_write(),
-            // This includes `Delete`, because the simulator cannot tell equal deletes apart.
-            _ => false,
+            // The simulator cannot tell equal deletes apart.
+            Command::Delete { .. }
+            | Command::Get { .. }
+            | Command::Scan { .. }
+            | Command::GetWithTtl { .. }
+            | Command::Stat { .. }
+            | Command::Watch { .. }
+            | Command::Changes { .. }
+            | Command::GetForUpdate { .. }
+            | Command::AwaitChange { .. }
+            | Command::Resolve(_)
+            | Command::FindLease { .. }
+            | Command::LeaseKeys { .. }
+            | Command::Count { .. }
+            | Command::ScanRows { .. }
+            | Command::WatchRows { .. }
+            | Command::HoldCommits { .. }
+            | Command::KeepAlive { .. }
+            | Command::ReleaseOutcomes(_)
+            | Command::QueryTransaction { .. }
+            | Command::DeleteLeaseKeys { .. } => false,
         }
     }
 }
