@@ -180,7 +180,7 @@ impl<'a> HeldKeys<'a> {
                 return Ok(Outcome::Finished(results?.into_iter().map(Ok).collect()));
             }
             // A changed watched key ends the transaction, but any other conflict is retried. A
-            // commit of the guards alone tells them apart.
+            // commit of only the guards distinguishes the two cases.
             let check_guards = Box::pin(guarded(session.engine().begin_transaction()).commit());
             let checked = self.release_on_stall(check_guards).await;
             if checked.map_err(|error| error_reply(&error))? == Commit::Conflict {
