@@ -54,6 +54,9 @@ mod timers;
 /// The timer interval of a watch that waits for its reply.
 const WATCH_CHECK_INTERVAL: Span = Span::from_millis(60_000);
 
+/// Bounds the unanswered attempts of completed writes, as a multiple of `outstanding_max`.
+const ORPHANED_ATTEMPTS_PER_OPERATION: usize = 4;
+
 /// Identifies an operation. The submitter chooses the ID, and never reuses it within a session.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct CallId(pub u64);
@@ -330,7 +333,10 @@ impl SessionMachine {
         host: &mut impl SessionHost,
     ) {
         let outstanding_max = self.settings.outstanding_max;
-        if self.calls.len() + self.orphaned_attempts.len() >= outstanding_max {
+        // Orphaned attempts have their own bound, because the caller cannot count them: each write
+        // that was retried at a new primary may have left one at the stalled primary.
+        let orphans_max = outstanding_max.saturating_mul(ORPHANED_ATTEMPTS_PER_OPERATION);
+        if self.calls.len() >= outstanding_max || self.orphaned_attempts.len() >= orphans_max {
             let outcome = SessionCallOutcome::NotDone(NotDoneReason::TooMany { outstanding_max });
             host.complete(id, &call.request.command, outcome);
             return;

@@ -268,6 +268,22 @@ fn outstanding_operations_are_bounded() {
 }
 
 #[test]
+fn unanswered_attempts_of_completed_writes_have_their_own_bound() {
+    let mut harness = Harness::connected();
+    let mut abandoned = Vec::new();
+    for _ in 0..4 * ORPHANED_ATTEMPTS_PER_OPERATION {
+        abandoned.push(harness.send(put()));
+        assert!(matches!(harness.tick_until_complete(), SessionCallOutcome::Unknown(_)));
+    }
+    assert_not_done(&harness.submit(put()), NotDoneReason::TooMany { outstanding_max: 4 });
+    // Below that bound, they take nothing from the limit on operations.
+    harness.answer(&abandoned[0], stored(1, 6));
+    for _ in 0..4 {
+        harness.send(put());
+    }
+}
+
+#[test]
 fn a_call_past_its_deadline_is_never_sent() {
     let mut harness = Harness::connected();
     let (call, deadline) = (CallId(99), harness.now);
