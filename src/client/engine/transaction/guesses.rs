@@ -28,6 +28,7 @@ impl CachedKey {
 impl BufferedTransaction {
     /// Treats a key that was not read as absent, until `take_guesses`.
     pub fn guess_absent(&mut self, key: Key) {
+        self.guessed_bytes += ITEM_OVERHEAD_BYTES + key.len();
         self.read_ahead.insert(key.clone(), KeyRead::new(None, ReadSource::Guess));
         self.guesses.push(key);
     }
@@ -90,6 +91,12 @@ impl BufferedTransaction {
         &self.guesses
     }
 
+    /// The memory of the keys that are guessed to be absent.
+    #[must_use]
+    pub fn guessed_bytes(&self) -> usize {
+        self.guessed_bytes
+    }
+
     /// The number of keys that were read or guessed.
     #[must_use]
     pub fn known_keys(&self) -> usize {
@@ -99,6 +106,7 @@ impl BufferedTransaction {
     /// Ends the guesses, which `read_in_advance` must then read for `check_guesses`.
     pub fn take_guesses(&mut self) -> Vec<Key> {
         self.guesses.iter().for_each(|key| drop(self.read_ahead.remove(key)));
+        self.guessed_bytes = 0;
         std::mem::take(&mut self.guesses)
     }
 

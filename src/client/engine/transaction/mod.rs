@@ -61,6 +61,8 @@ pub struct BufferedTransaction {
     expected: HashMap<Key, PageHint>,
     /// Keys whose reads are guesses.
     guesses: Vec<Key>,
+    /// What reading the keys that are guessed to be absent will add to `read_bytes`.
+    guessed_bytes: usize,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(crate) lost_lock: Option<Key>,
     /// A key that is known to have changed since it was read.
@@ -124,6 +126,7 @@ impl Engine<'_> {
             read_ahead_bytes_max: READ_AHEAD_BYTES_MAX,
             expected: HashMap::new(),
             guesses: Vec::new(),
+            guessed_bytes: 0,
             lost_lock: None,
             stale: None,
             messages: Vec::new(),

@@ -30,9 +30,6 @@ const GUESSING_RUNS: u32 = 3;
 const GUESSES_PER_KNOWN_KEY: usize = 256;
 const GUESSES_MIN: usize = 4_096;
 
-/// The memory of a guess, apart from its key.
-const GUESS_OVERHEAD_BYTES: usize = 128;
-
 /// They are also checked after this many steps without a new guess, which may be an endless loop.
 const STEPS_PER_CHECK: usize = 4_096;
 
@@ -130,8 +127,6 @@ pub struct BufferedKeys {
     guessing: Guessing,
     /// The number of guesses at the last signal.
     guesses_at_signal: usize,
-    /// The size of the keys that are guessed to be absent. The transaction counts only its reads.
-    guessed_bytes: usize,
     steps_since_guess: usize,
     /// The argument of the latest `reserve`.
     reserved_bytes: usize,
@@ -154,7 +149,6 @@ impl BufferedKeys {
             restarts: 0,
             guessing: Guessing::AfterReads(0),
             guesses_at_signal: 0,
-            guessed_bytes: 0,
             steps_since_guess: 0,
             reserved_bytes: 0,
         }
@@ -185,7 +179,6 @@ impl BufferedKeys {
             return Err(Abort::WrongGuess);
         }
         let keys = self.transaction()?.take_guesses();
-        self.guessed_bytes = 0;
         if keys.is_empty() {
             return Ok(());
         }
@@ -232,7 +225,6 @@ impl BufferedKeys {
         }
         for key in keys {
             if !transaction.has_read(&key) {
-                self.guessed_bytes += GUESS_OVERHEAD_BYTES + key.len();
                 transaction.guess_absent(key);
                 self.steps_since_guess = 0;
             }
@@ -240,7 +232,7 @@ impl BufferedKeys {
         let guesses = transaction.guesses().len();
         let known = transaction.known_keys().saturating_sub(guesses);
         // Guesses take memory like reads. Reading them now enforces the limit on the reads.
-        let bytes = transaction.read_bytes() + self.guessed_bytes;
+        let bytes = transaction.read_bytes() + transaction.guessed_bytes();
         if guesses > GUESSES_MIN.max(GUESSES_PER_KNOWN_KEY * known)
             || bytes > self.limits.transaction_bytes_max
         {
