@@ -3,6 +3,7 @@
 //! Scripts on the same keys must run one after the other. If each had its own commit, a hot queue
 //! would process one script per replicated write. The connection that gets the keys' locks
 //! therefore runs the scripts that wait for those keys too, in one transaction.
+//! Reservations alone cannot do that: see "Scripts on a hot key" in `docs/performance.md`.
 //!
 //! A connection must not depend on another connection's key sets. So every member of a group has
 //! used its record key set, and a group that stalls before its commit is disbanded.
