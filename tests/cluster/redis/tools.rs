@@ -20,6 +20,14 @@ use crate::cluster::harness::{small_cluster, wait};
 use crate::cluster::monitoring::until_probe;
 
 #[test]
+fn wait_accepts_any_number_of_replicas_but_no_negative_timeout() {
+    let (_cluster, sidecar) = start_sidecar(1, &["--timeout", "30s"]);
+    let replies = sidecar.connect().pipeline(&["WAIT 0 0", "WAIT -1 0", "WAIT 0 -1"]);
+    assert_eq!(replies[..2], [OwnedFrame::Integer(0), OwnedFrame::Integer(0)]);
+    assert_error(&replies[2], "ERR timeout is negative");
+}
+
+#[test]
 fn tools_see_keys_clients_and_statistics() {
     let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let (mut admin, mut worker) = (sidecar.connect(), sidecar.connect());
