@@ -208,7 +208,8 @@ impl<'a> Capture<'a> {
             let path = path_of(job.directory, set);
             let file = BackupFileWriter::create(&path, set)
                 .map_err(|error| BackupError::unwritable(&path, &error))?;
-            let (scan, held) = (ScanState::Idle, VecDeque::new());
+            let scan = ScanState::Idle;
+            let held = VecDeque::new();
             sets.push(KeySetCapture {
                 set,
                 file,
@@ -307,7 +308,8 @@ impl<'a> Capture<'a> {
         if matches!(capture.scan, ScanState::Reading { .. }) {
             return Ok(());
         }
-        let (is_scanning, is_behind) = (!self.has_cut, capture.is_behind());
+        let is_scanning = !self.has_cut;
+        let is_behind = capture.is_behind();
         if is_scanning {
             let changes = std::mem::take(&mut capture.held);
             capture.write(changes.into(), &mut self.resident)?;

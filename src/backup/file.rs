@@ -99,7 +99,8 @@ impl BackupFileWriter {
     fn create_with(path: &Path, set: KeySet, format: u32) -> io::Result<BackupFileWriter> {
         let header = [MAGIC, &format.to_le_bytes()[..], &set.0.to_le_bytes(), &[0; 2]].concat();
         File::create_new(path)?.write_all_at(&header, 0)?;
-        let (path, flushed) = (path.to_owned(), HEADER_BYTES as u64);
+        let path = path.to_owned();
+        let flushed = HEADER_BYTES as u64;
         Ok(BackupFileWriter { path, set, blocks: 0, flushed, buffer: Vec::new() })
     }
 

@@ -48,7 +48,8 @@ impl HoldDriver {
             () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
             else => {}
         }
-        let (now, mut progress) = (clock::now(), HoldProgress::default());
+        let now = clock::now();
+        let mut progress = HoldProgress::default();
         for (tag, result) in results {
             let set = KeySet(tag as u16);
             match result.and_then(|reply| reply.position().ok_or_else(unexpected_reply)) {

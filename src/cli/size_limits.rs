@@ -74,9 +74,10 @@ fn every_limit_fits_the_others() {
     for limits in all() {
         let wire = wire_limits(&limits);
         let (key, value) = (limits.key_bytes_max as usize, limits.value_bytes_max as usize);
-        let (write, cas) = (limits.write_bytes_max(), key + 2 * value + OVERHEAD);
-        let (batch, entry) =
-            (limits.sizes().batch_bytes_max() as usize, limits.sizes().entry_bytes_max());
+        let write = limits.write_bytes_max();
+        let cas = key + 2 * value + OVERHEAD;
+        let batch = limits.sizes().batch_bytes_max() as usize;
+        let entry = limits.sizes().entry_bytes_max();
         let body = |kind| wire.body_bytes_max(kind);
         let at_least = |name: &str, found: usize, needed: usize| {
             assert!(found >= needed, "{name}: {found} of {needed} bytes, with {limits:?}");
@@ -154,7 +155,8 @@ fn the_largest_messages_are_sent() {
     let set = KeySet(0);
     let mut buffer = BytesMut::new();
 
-    let (expect, new) = (Expect::Value(value.clone()), Some(value.clone()));
+    let expect = Expect::Value(value.clone());
+    let new = Some(value.clone());
     let request = Request::new(Command::Cas { key: key.clone(), expect, value: new });
     wire::encode_command(&mut buffer, &wire, 1, &request).expect("a cas");
     buffer.clear();
@@ -170,7 +172,9 @@ fn the_largest_messages_are_sent() {
     let revision = Revision::default();
     let record = Record { key: key.clone(), value, revision };
     let records = vec![record.clone()];
-    let (run, through, read_at) = (CopyRunId(1), Some(key), Op(0));
+    let run = CopyRunId(1);
+    let through = Some(key);
+    let read_at = Op(0);
     let after = through.clone();
     let message = PeerMessage::LegacyCopyChunk { set, run, after, through, read_at, records };
     wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");

@@ -66,7 +66,8 @@ impl MemoryCollection {
     /// and how many pages it reads. Changes nothing.
     #[must_use]
     pub fn cost(&self, operation: &Operation) -> (usize, usize) {
-        let (mut pages, mut rounds) = (RequestedPages { all: self, requested: BTreeSet::new() }, 1);
+        let mut pages = RequestedPages { all: self, requested: BTreeSet::new() };
+        let mut rounds = 1;
         while let Err(Stop::MissingPages(_, missing)) =
             execute(operation, self.stored(), self.context(&pages))
         {
@@ -80,7 +81,8 @@ impl MemoryCollection {
     #[must_use]
     pub fn has_exactly_its_pages(&self) -> bool {
         let summary = self.header.as_ref().and_then(|(_, header)| CollectionSummary::of(header));
-        let (mut rest, mut pending) = (self.clone(), summary.map_or(Vec::new(), |it| it.subtrees));
+        let mut rest = self.clone();
+        let mut pending = summary.map_or(Vec::new(), |it| it.subtrees);
         while let Some(subtree) = pending.pop() {
             let Some(page) = rest.pages.remove(&subtree.page) else { return false };
             if subtree.height > 0 {

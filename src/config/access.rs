@@ -32,7 +32,8 @@ pub(super) fn access(
     warnings: &mut Vec<String>,
 ) -> Result<Access, ConfigError> {
     let Some((table, span)) = root.table("access")? else { return Ok(Access::default()) };
-    let (mut grants, mut bytes) = (BTreeMap::new(), 0);
+    let mut grants = BTreeMap::new();
+    let mut bytes = 0;
     for (name, value) in table {
         let client = name.get_ref().as_ref();
         let wrong = |problem: &str, remedy: String| {
@@ -75,7 +76,8 @@ fn grant(section: &TomlSection<'_>) -> Result<Grant, ConfigError> {
         let texts = section.texts(key)?.map(Spanned::into_inner).unwrap_or_default();
         Ok(texts.into_iter().map(|it| Key::copy_from_slice(it.get_ref().as_bytes())).collect())
     };
-    let (mut read, mut write) = (prefixes("read")?, prefixes("write")?);
+    let mut read = prefixes("read")?;
+    let mut write = prefixes("write")?;
     if let Some(databases) = databases(section)? {
         if read.is_empty() && write.is_empty() {
             write.push(Key::new());

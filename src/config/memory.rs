@@ -55,7 +55,8 @@ pub(super) fn memory_budget(
     let workers = servers.iter().map(|it| it.workers.len()).max().unwrap_or(1);
     let least = WORKER_BUDGET_MIN * workers as u64;
     let wrong = |problem: &str, form: &str| {
-        let (least, each) = (size_text(least), size_text(WORKER_BUDGET_MIN));
+        let least = size_text(least);
+        let each = size_text(WORKER_BUDGET_MIN);
         let remedy = format!("use {form} of at least {least:?} ({each} for each worker)");
         cluster.error_at(KEY, problem, remedy)
     };

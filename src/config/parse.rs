@@ -129,7 +129,8 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
     let (replicas, min_write_copies) = replica_counts(&cluster, servers.len(), is_everywhere)?;
 
     let (metrics, metrics_credentials) = metrics(&root)?;
-    let (clients, admins) = (names(&root, "client")?, names(&root, "admin")?);
+    let clients = names(&root, "client")?;
+    let admins = names(&root, "admin")?;
     check_names(source, &clients, &admins)?;
     let access = access(&root, &clients, &mut warnings)?;
     let own = |names: Vec<Spanned<&str>>| {
@@ -303,7 +304,8 @@ fn timing(cluster: &TomlSection<'_>, warnings: &mut Vec<String>) -> Result<Timin
     let mut timing = asked.covered();
     if timing != asked {
         let floor = duration_text(Timing::grace_floor(asked.lease));
-        let (short, long) = (duration_text(asked.grace), duration_text(asked.lease));
+        let short = duration_text(asked.grace);
+        let long = duration_text(asked.lease);
         let remedy = format!("set it to at least {floor:?}, or shorten `lease`");
         let wrong = |problem| cluster.error_at("grace", problem, remedy);
         if asked.grace <= asked.lease.scaled(GRACE_RATIO_MIN.0, GRACE_RATIO_MIN.1) {

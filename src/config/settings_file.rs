@@ -38,12 +38,14 @@ impl SettingsDocument {
         let parsed = parse::document(source)?;
         if parsed.get_ref().contains_key("meta") {
             let config = parse::cluster(source)?;
-            let (cluster, warnings) = (config.name().to_owned(), config.warnings().to_vec());
+            let cluster = config.name().to_owned();
+            let warnings = config.warnings().to_vec();
             return Ok(SettingsDocument { cluster, settings: config.cluster_settings(), warnings });
         }
         let root = TomlSection::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
         let name = parse::section(&root, "cluster", &["name"])?.identity_name("name")?;
-        let (clients, admins) = (parse::names(&root, "client")?, parse::names(&root, "admin")?);
+        let clients = parse::names(&root, "client")?;
+        let admins = parse::names(&root, "admin")?;
         parse::check_names(source, &clients, &admins)?;
         let holders =
             [("client", &clients), ("admin", &admins)].into_iter().flat_map(|(role, names)| {
@@ -114,7 +116,8 @@ fn grant_section(client: &str, grant: &Grant) -> String {
         let prefixes: Vec<String> = prefixes.iter().map(quoted_key).collect();
         lines.push(format!("{name} = [{}]", prefixes.join(", ")));
     }
-    let (requests, bytes) = (grant.requests.map(u64::from), grant.bytes.map(u64::from));
+    let requests = grant.requests.map(u64::from);
+    let bytes = grant.bytes.map(u64::from);
     for (name, limit) in [("requests", requests), ("bytes", bytes), ("stored", grant.stored)] {
         lines.extend(limit.map(|limit| format!("{name} = {limit}")));
     }
@@ -125,7 +128,8 @@ fn cache_section(prefix: &Key, rule: &CacheRule) -> String {
     let name = |key: &Key| quoted(&String::from_utf8_lossy(Database::split(key).1));
     let size = rule.bytes_max.map(|bytes| format!("size = {bytes}\n")).unwrap_or_default();
     let except = Vec::from_iter(rule.except.iter().map(name)).join(", ");
-    let (database, prefix) = (Database::split(prefix).0, name(prefix));
+    let database = Database::split(prefix).0;
+    let prefix = name(prefix);
     format!("[[cache]]\ndatabase = {database}\nprefix = {prefix}\n{size}except = [{except}]\n")
 }
 

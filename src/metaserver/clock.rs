@@ -49,7 +49,8 @@ impl TtlClockRelay {
     /// Starts a new clock at `time`. Its origin is `source`, which is about to be registered.
     pub(crate) fn start(&mut self, now: Time, time: Expiry, source: Member) {
         assert!(!self.has_clock());
-        let (mut clock, origin) = (TtlClock::default(), source.incarnation);
+        let mut clock = TtlClock::default();
+        let origin = source.incarnation;
         clock.follow(now, time, origin);
         self.followed = Some(ReferenceTtlClock { clock, origin, source });
     }

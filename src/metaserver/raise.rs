@@ -119,7 +119,8 @@ impl RevisionRaise {
             let offered = Some(LossReservation { server: None, loss_epoch });
             cx.ledger.put_loss(LossRow { offered, ..loss });
         }
-        let (sealed, resend) = (BTreeSet::new(), ResendThrottle::default());
+        let sealed = BTreeSet::new();
+        let resend = ResendThrottle::default();
         self.attempts.insert(set, RaiseAttempt { seal, committed: None, sealed, resend });
     }
 

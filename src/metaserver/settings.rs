@@ -293,7 +293,8 @@ impl SettingsSync {
     /// Takes the first settings from the file. Unless the cluster is new, they are provisional.
     fn import(&mut self, cx: &mut MetaContext, settings: ClusterSettings) {
         self.is_confirmed = cx.ledger.started_empty();
-        let (cluster, version) = (cx.ledger.cluster().cluster, u64::from(self.is_confirmed));
+        let cluster = cx.ledger.cluster().cluster;
+        let version = u64::from(self.is_confirmed);
         let first = VersionedSettings { cluster, version, settings, ..Default::default() };
         self.store(cx.ledger, first);
         self.publish(cx);
@@ -381,7 +382,8 @@ impl SettingsSync {
         if before.format != current.format {
             added.push(format!("format = {}", current.format));
         }
-        let (version, changes) = (current.version, SettingsDiff { removed, added });
+        let version = current.version;
+        let changes = SettingsDiff { removed, added };
         cx.outbox.log(MetaEvent::SettingsChanged { version, cause, changes });
         self.publish(cx);
         self.mark_changed(cx.ledger);

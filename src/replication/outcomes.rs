@@ -112,7 +112,8 @@ impl OutcomeTable {
         uncommitted_bytes: usize,
         limits: &ServerLimits,
     ) -> bool {
-        let (bytes, bytes_max) = (self.bytes + uncommitted_bytes, limits.outcomes_bytes_max);
+        let bytes = self.bytes + uncommitted_bytes;
+        let bytes_max = limits.outcomes_bytes_max;
         let share = bytes_max.div_ceil(SESSION_SHARE);
         if bytes < share || planted(Mutant::OutcomeEvicted) {
             return true;
@@ -128,7 +129,8 @@ impl OutcomeTable {
     /// The first outcomes with `after < op <= through` that fit in `bytes_max`, but at least one.
     #[must_use]
     pub fn page(&self, after: Op, through: Op, bytes_max: usize) -> Vec<RecordedOutcome> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         let later = self.by_op.range((Bound::Excluded(after), Bound::Unbounded));
         for (_, slot) in later.take_while(|&(&op, _)| op <= through) {
             bytes += slot.bytes;
@@ -171,7 +173,8 @@ impl OutcomeTable {
     }
 
     fn insert(&mut self, recorded: RecordedOutcome, stored_at: Time) {
-        let (write, op) = ((recorded.session, recorded.number), recorded.position.op);
+        let write = (recorded.session, recorded.number);
+        let op = recorded.position.op;
         if self.by_op.contains_key(&op) || self.by_write.contains_key(&write) {
             return;
         }

@@ -49,7 +49,8 @@ pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Resu
 
 /// Checks that the key matches, which `ureq` would only do when it connects.
 fn client_certificate(certificate: &Path, key: &Path) -> Result<ClientCert, String> {
-    let (chain, private) = (certificates(certificate)?, private_key(key)?);
+    let chain = certificates(certificate)?;
+    let private = private_key(key)?;
     let chain_der = chain.iter().map(|it| CertificateDer::from(it.der().to_vec())).collect();
     let key_der = PrivateKeyDer::try_from(private.der().to_vec())
         .map_err(|error| format!("cannot use {}: {error}", key.display()))?;

@@ -60,7 +60,9 @@ impl PendingLogSummary {
 
 impl LogSummaryLine {
     fn log(&self) {
-        let (message, count, sets) = (&self.message, self.sets.len(), ranges(&self.sets));
+        let message = &self.message;
+        let count = self.sets.len();
+        let sets = ranges(&self.sets);
         match self.level {
             Level::ERROR => tracing::error!(count, %sets, "{message}"),
             Level::WARN => tracing::warn!(count, %sets, "{message}"),

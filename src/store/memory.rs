@@ -239,7 +239,8 @@ impl MemoryEngine {
     #[must_use]
     pub fn get(&self, set: KeySet, key: &[u8]) -> Option<StoredValue> {
         let stored = self.contents(set).find(key)?;
-        let (revision, expiration) = (stored.revision(), stored.expiration());
+        let revision = stored.revision();
+        let expiration = stored.expiration();
         Some(StoredValue { value: stored.value(), revision, expiration, kind: stored.kind() })
     }
 

@@ -322,7 +322,8 @@ impl Archiver<'_, '_> {
 
     /// Why a segment must not be continued.
     fn obstacle(&self, survey: &SegmentScan<'_>) -> Option<String> {
-        let (name, ours) = (survey.segment.name(), &self.cluster);
+        let name = survey.segment.name();
+        let ours = &self.cluster;
         if survey.is_damaged() {
             return survey.problem().map(|problem| format!("the archive is damaged: {problem}"));
         }
@@ -348,7 +349,8 @@ impl Archiver<'_, '_> {
     }
 
     fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), BackupError> {
-        let (now, position) = (ClockReadings::read(), position.to_string());
+        let now = ClockReadings::read();
+        let position = position.to_string();
         let cuts = self.cuts.as_mut().map(|it| it.take_cuts(complete));
         let written = self.current.iter_mut().chain(&mut self.next).try_for_each(|writer| {
             cuts.iter().try_for_each(|cuts| writer.append_cuts(cuts, now))?;
@@ -410,7 +412,8 @@ impl Archiver<'_, '_> {
         if self.jobs.is_empty() && self.backup_due.take_if(|due| *due <= clock::now()).is_some() {
             self.jobs.extend([ArchiverJob::Retention, ArchiverJob::Backup]);
         }
-        let (context, directory) = (self.context, self.directory);
+        let context = self.context;
+        let directory = self.directory;
         match self.jobs.pop_front() {
             None => {}
             Some(ArchiverJob::CheckBase(segment)) => {
@@ -500,7 +503,8 @@ impl<'scope> Archiver<'scope, '_> {
     }
 
     fn spawn(&mut self, job: impl FnOnce(&AtomicBool) -> ArchiverJobResult + Send + 'scope) {
-        let (cancel, done) = (Arc::new(AtomicBool::new(false)), self.done.clone());
+        let cancel = Arc::new(AtomicBool::new(false));
+        let done = self.done.clone();
         self.running = Some(cancel.clone());
         self.threads.spawn(move || {
             // The receiver is gone only when the command ends.

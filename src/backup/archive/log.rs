@@ -240,10 +240,12 @@ impl ArchiveLogReader {
         if self.offset == self.length {
             return Ok(None);
         }
-        let (mut length, mut sum) = ([0; 4], [0; 8]);
+        let mut length = [0; 4];
+        let mut sum = [0; 8];
         self.input.read_exact(&mut length)?;
         self.input.read_exact(&mut sum)?;
-        let (length, sum) = (u32::from_le_bytes(length), u64::from_le_bytes(sum));
+        let length = u32::from_le_bytes(length);
+        let sum = u64::from_le_bytes(sum);
         let end = self.offset + FRAME_BYTES as u64 + u64::from(length);
         if end > self.length {
             return Err(ArchiveLogError::Short);
@@ -279,7 +281,8 @@ impl ArchiveLogReader {
     }
 
     pub fn describe(&self, fault: &ArchiveLogError) -> String {
-        let (path, offset) = (self.path.display(), self.offset);
+        let path = self.path.display();
+        let offset = self.offset;
         match fault {
             ArchiveLogError::Short => {
                 format!("{path} is corrupt at byte {offset} (invalid record length)")

@@ -97,7 +97,8 @@ impl SegmentMetadata {
         let ChecksummedSegmentMetadata { segment, xxh3 } =
             serde_json::from_slice(&fs::read(path)?)?;
         if !(FORMAT..=FORMAT_WITH_CUTS).contains(&segment.format) {
-            let (found, expected) = (segment.format, format!("{FORMAT} to {FORMAT_WITH_CUTS}"));
+            let found = segment.format;
+            let expected = format!("{FORMAT} to {FORMAT_WITH_CUTS}");
             return Err(io::Error::other(format!("it has format {found}, expected {expected}")));
         }
         if segment.checksum()? != xxh3 {

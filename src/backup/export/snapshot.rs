@@ -72,9 +72,12 @@ type KeySink<'a> = &'a mut dyn FnMut(SnapshotKey<'_>) -> Result<(), ExportError>
 impl Snapshot {
     /// Takes a backup into a temporary directory.
     pub fn of_cluster(context: &BackupContext) -> Result<Snapshot, BackupError> {
-        let (frontend, directory) = (context.frontend, temporary_directory()?);
-        let (signals, is_over) = (frontend.catch_signals()?, AtomicBool::new(false));
-        let (started, started_ms) = (clock::now(), now_ms());
+        let frontend = context.frontend;
+        let directory = temporary_directory()?;
+        let signals = frontend.catch_signals()?;
+        let is_over = AtomicBool::new(false);
+        let started = clock::now();
+        let started_ms = now_ms();
         let manifest = std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_over.load(Relaxed) && signals().is_ok() {
@@ -146,7 +149,8 @@ impl Snapshot {
 
     /// Passes each key whose stored name starts with `prefix` to `sink`, and returns their number.
     pub(super) fn for_each(&self, prefix: &[u8], sink: KeySink<'_>) -> Result<u64, ExportError> {
-        let (progress, mut count) = (self.frontend.start(Stage::Export, None), 0);
+        let progress = self.frontend.start(Stage::Export, None);
+        let mut count = 0;
         for file in &self.point.manifest.sets {
             self.read_key_set(file, prefix, &mut |key| {
                 (self.signals)()?;
@@ -164,7 +168,8 @@ impl Snapshot {
         prefix: &[u8],
         sink: KeySink<'_>,
     ) -> Result<(), ExportError> {
-        let (mut source, mut pages) = (self.point.source(file)?, PageSpool::default());
+        let mut source = self.point.source(file)?;
+        let mut pages = PageSpool::default();
         // The blocks without their pages.
         let mut next_block = || -> Result<BackupBlock, BackupError> {
             (self.signals)()?;
@@ -186,7 +191,8 @@ impl Snapshot {
             }
             Ok(BackupBlock::Rows(rows))
         };
-        let (set, count) = (KeySet(file.set), file.bytes.div_ceil(PARTITION_BYTES));
+        let set = KeySet(file.set);
+        let count = file.bytes.div_ceil(PARTITION_BYTES);
         if count <= 1 {
             let rows = last_rows(&mut next_block)?;
             return self.emit(rows, &pages, sink);

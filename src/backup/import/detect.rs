@@ -101,7 +101,8 @@ impl ImportFormatReader for VerbatimLineReader<'_> {
         let tab = line.iter().position(|&byte| byte == b'\t');
         let tab = tab.ok_or_else(|| at(number, "has no tab: expected a key, a tab and a value"))?;
         let line = Bytes::from(line);
-        let (key, value) = (line.slice(..tab), line.slice(tab + 1..));
+        let key = line.slice(..tab);
+        let value = line.slice(tab + 1..);
         out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }));
         Ok(true)
     }

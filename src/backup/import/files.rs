@@ -57,7 +57,8 @@ pub fn items(root: &Path, length_max: usize) -> ImportItems<'_> {
             Ok(entry) => entry,
             Err(error) => return missing(reason(&error)),
         };
-        let (path, kind) = (entry.path(), entry.file_type());
+        let path = entry.path();
+        let kind = entry.file_type();
         if kind.is_dir() {
             return None;
         }

@@ -116,7 +116,8 @@ pub fn replicated_entries(
 ) -> Result<impl Iterator<Item = Result<ReplicatedItem, String>> + use<>, BackupError> {
     // At time zero, a TTL equals its deadline.
     let (items, progress) = check(import, context, files, || 0)?;
-    let (frontend, mut count) = (context.frontend, 0_u64);
+    let frontend = context.frontend;
+    let mut count = 0_u64;
     Ok(items.filter_map(move |item| {
         let (key, content, ttl) = match item {
             Ok(ImportItem::Record(it)) => (it.key, RdbContent::String(it.value), it.ttl),

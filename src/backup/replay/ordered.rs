@@ -39,7 +39,8 @@ impl OrderedSelection {
         };
         // The records of changes that the cuts so far do not cover, with the last change of each.
         let mut uncovered: Vec<(u64, SetRevision)> = Vec::new();
-        let (mut has_cuts, mut is_past) = (false, false);
+        let mut has_cuts = false;
+        let mut is_past = false;
         while reader.offset() < end && !(is_past && selection.next_at.is_some()) {
             let offset = reader.offset();
             match reader.read_at(offset)? {

@@ -57,7 +57,8 @@ fn renew(session: &Session, added: &Receiver<KeptLease>) {
         let now = clock::now();
         let renewals = leases.iter_mut().filter(|it| it.due <= now).map(|lease| {
             lease.due = now + lease.interval;
-            let (key, nonce) = (lease.name_key.clone(), lease.nonce);
+            let key = lease.name_key.clone();
+            let nonce = lease.nonce;
             Command::Lease(Box::new(LeaseCommand { key, nonce, action: LeaseAction::Renew }))
         });
         // A failed renewal is repeated when the next one is due. If a lease ends, the writers

@@ -154,7 +154,8 @@ impl KeyRestore {
 
     /// The next request, or the outcome.
     pub(super) fn next(&self) -> ControlFlow<RestoreOutcome, KeyRequest> {
-        let (key, value) = (self.key.clone(), self.value.clone());
+        let key = self.key.clone();
+        let value = self.value.clone();
         let command = match (self.step.clone(), self.expiration.clone()) {
             (RestoreStep::Inspect, _) => Command::Stat { key },
             (RestoreStep::FindLease(_, lease), _) => Command::FindLease { lease },

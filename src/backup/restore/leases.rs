@@ -74,7 +74,8 @@ impl RestoredLeases {
         let partitioner = block_on(session.engine().spread())?;
         let mut values = read_name_keys(selection)?;
         let leases = selection.point.leases.iter().map(|(&saved, record)| {
-            let (name_key, value) = (record.key.clone(), values.remove(&saved));
+            let name_key = record.key.clone();
+            let value = values.remove(&saved);
             let id = LeaseId { set: partitioner.key_set(&name_key), ..saved };
             (saved, RestoredLease { name_key, value, ttl_ms: record.ttl_ms, id, exists: false })
         });
@@ -92,7 +93,8 @@ impl RestoredLeases {
         if *key == lease.name_key {
             return None;
         }
-        let (name_key, attaches) = (lease.name_key.clone(), self.partitioner.key_set(key));
+        let name_key = lease.name_key.clone();
+        let attaches = self.partitioner.key_set(key);
         Some(match lease.exists {
             true => TargetExpiration::WithLease { lease: lease.id, name_key, attaches },
             false => TargetExpiration::After(lease.ttl_ms),
@@ -165,7 +167,8 @@ impl LeaseGranter<'_> {
             let Some(value) = lease.value.clone() else { continue };
             let action = match outcome {
                 RestoreOutcome::Created => {
-                    let (kind, ttl_ms) = (LeaseKind::Named, lease.ttl_ms);
+                    let kind = LeaseKind::Named;
+                    let ttl_ms = lease.ttl_ms;
                     Some(LeaseAction::Acquire { kind, value, ttl_ms, waits: false })
                 }
                 RestoreOutcome::Unchanged => Some(LeaseAction::Renew),
@@ -200,7 +203,9 @@ impl LeaseGranter<'_> {
             if self.shared.proceed().is_err() {
                 return Ok(());
             }
-            let (key, nonce, action) = (lease.name_key.clone(), lease.id.nonce, action.clone());
+            let key = lease.name_key.clone();
+            let nonce = lease.id.nonce;
+            let action = action.clone();
             commands.push(Command::Lease(Box::new(LeaseCommand { key, nonce, action })));
         }
         let sent_at = clock::now();

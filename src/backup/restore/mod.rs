@@ -143,7 +143,8 @@ impl<'a> Restore<'a> {
     }
 
     fn selection(&self) -> RestoreSelection<'_> {
-        let (prefixes, omitted) = (&self.options.prefixes, self.omitted.as_ref());
+        let prefixes = &self.options.prefixes;
+        let omitted = self.omitted.as_ref();
         RestoreSelection { point: &self.point, prefixes, omitted }
     }
 }

@@ -248,9 +248,12 @@ impl<'a> RestoreWriter<'a> {
         let bytes =
             key.len() + CollectionView { kind, header: header.clone(), pages: &pages }.bytes();
         self.wait_for_window(bytes)?;
-        let (session, shared, own_key) = (self.session, self.shared, key.clone());
+        let session = self.session;
+        let shared = self.shared;
+        let own_key = key.clone();
         let outcome = Box::pin(async move {
-            let (key, collection) = (&own_key, &CollectionView { kind, header, pages: &pages });
+            let key = &own_key;
+            let collection = &CollectionView { kind, header, pages: &pages };
             CollectionRestore { session, shared, key, collection, ttl_ms }.run().await
         });
         self.bytes += bytes;
@@ -336,7 +339,8 @@ impl<'a> RestoreWriter<'a> {
     fn poll(&mut self, timeout: Span) {
         let has_ended = self.poll_collections();
         let mut context = task::Context::from_waker(&self.waker);
-        let (mut results, mut attached) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut attached = Vec::new();
         let _ = self.pipeline.poll_done(&mut context, &mut results);
         self.attaches.retain_mut(|(tag, attach)| {
             let Poll::Ready(result) = attach.as_mut().poll(&mut context) else { return true };

@@ -140,7 +140,8 @@ async fn read_pages(
     let count = (READ_BYTES / element_bytes).clamp(1, READ_PAGES_MAX) as usize;
     let mut wanted: Vec<Vec<Subtree>> =
         summary.subtrees.chunks(count).map(<[Subtree]>::to_vec).collect();
-    let (mut spool, mut in_flight) = (PageSpool::default(), VecDeque::new());
+    let mut spool = PageSpool::default();
+    let mut in_flight = VecDeque::new();
     loop {
         while in_flight.len() < READS_IN_FLIGHT_MAX
             && let Some(subtrees) = wanted.pop()

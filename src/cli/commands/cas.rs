@@ -73,7 +73,8 @@ impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax { takes_values: true, ..CommandSyntax::KEY };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let (ttl, to) = (self.ttl.ttl, self.acks.write_to());
+        let ttl = self.ttl.ttl;
+        let to = self.acks.write_to();
         if self.new.delete && ttl.is_some() {
             return Err("--ttl cannot be used with --delete".to_owned());
         }
@@ -84,8 +85,8 @@ impl CliCommand for Args {
             CasConditionArgs { revision: Some(revision), .. } => Expect::Revision(revision),
             CasConditionArgs { .. } => Expect::Absent,
         };
-        let (key, value) =
-            (values::key(self.key)?, self.new.value.map(ValueSource::parse).transpose()?);
+        let key = values::key(self.key)?;
+        let value = self.new.value.map(ValueSource::parse).transpose()?;
         Ok(ValidatedTask::client(CasTask { key, expect, value, ttl, to }))
     }
 }
@@ -110,7 +111,8 @@ pub(super) struct CasTask {
 
 impl ClientTask for CasTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (key, expect) = (self.key.clone(), self.expect.clone());
+        let key = self.key.clone();
+        let expect = self.expect.clone();
         let value = self.value.as_ref().map(ValueSource::read).transpose()?;
         let session = context.session().with_writes(self.to);
         let answer = match (value, self.ttl) {

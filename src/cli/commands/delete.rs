@@ -58,7 +58,8 @@ impl CliCommand for Args {
     };
 
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let (dry_run, to) = (self.dry_run, self.acks.write_to());
+        let dry_run = self.dry_run;
+        let to = self.acks.write_to();
         let prefix = self.prefix.map(|it| values::bytes("--prefix", it)).transpose()?;
         Ok(match (values::keys(self.keys)?.as_slice(), prefix) {
             ([key], None) if !dry_run => ValidatedTask::client(DeleteTask { key: key.clone(), to }),
@@ -104,10 +105,12 @@ impl ClientTask for DeleteManyTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (mut keys, prefix) = (self.keys.clone(), self.prefix.clone());
+        let mut keys = self.keys.clone();
+        let prefix = self.prefix.clone();
         let session = context.session().with_writes(self.to);
         let mut scan = prefix.map(|prefix| session.scan_keys(prefix, ScanOptions::default()));
-        let (mut deleted, mut exit) = (0_u64, Exit::Success);
+        let mut deleted = 0_u64;
+        let mut exit = Exit::Success;
         loop {
             while let Some(more) = &mut scan
                 && keys.len() < BATCH_KEYS_MAX

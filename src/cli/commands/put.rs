@@ -91,7 +91,8 @@ pub(super) struct PutTask {
 
 impl ClientTask for PutTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (key, value) = (self.key.clone(), self.value.read()?);
+        let key = self.key.clone();
+        let value = self.value.read()?;
         let session = context.session().with_writes(self.to);
         let written = match self.ttl {
             Some(ttl) => block_on(session.put_for(key, value, ttl))?,
@@ -115,7 +116,9 @@ pub(super) struct PutWithLeaseTask {
 
 impl ClientTask for PutWithLeaseTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (key, value, name) = (self.key.clone(), self.value.read()?, &self.lease);
+        let key = self.key.clone();
+        let value = self.value.read()?;
+        let name = &self.lease;
         let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };
         let only = if self.if_absent { Only::Absent } else { Only::Always };
         let message = match block_on(lease.put_if(key, only, value))? {

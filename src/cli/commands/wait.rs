@@ -62,7 +62,8 @@ impl ClientTask for Args {
         if self.certificates {
             return wait_for_certificates(context, deadline);
         }
-        let (mut last, mut has_responded) = (None, false);
+        let mut last = None;
+        let mut has_responded = false;
         let mut exit = Exit::Unavailable;
         loop {
             let left = deadline.since(clock::now());

@@ -98,12 +98,14 @@ impl ClientTask for WatchTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (session, from) = (context.session(), self.from.clone());
+        let session = context.session();
+        let from = self.from.clone();
         let mut watch = match &self.scope {
             WatchedKeyOrPrefix::Key(key) => session.watch_key(key.clone(), from),
             WatchedKeyOrPrefix::Prefix(prefix) => session.watch(prefix.clone(), from),
         };
-        let (limit, mut unprinted) = (self.limit.unwrap_or(u64::MAX), None);
+        let limit = self.limit.unwrap_or(u64::MAX);
+        let mut unprinted = None;
         let runtime = signals::runtime()?;
         let printing = print(context, &mut watch, limit, &mut unprinted);
         let result = runtime.block_on(signals::until_interrupted(printing));

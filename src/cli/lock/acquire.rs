@@ -48,7 +48,8 @@ pub async fn acquire(
     value: &Bytes,
     signals: &mut ShutdownSignals,
 ) -> Result<Lock, CommandError> {
-    let (session, waits) = (context.session(), request.wait != Some(Duration::ZERO));
+    let session = context.session();
+    let waits = request.wait != Some(Duration::ZERO);
     let contender =
         LockContender::new(&session, request.name.clone(), value.clone(), request.ttl, waits);
     let report_at = Some(clock::now() + QUIET_WAIT);
@@ -73,7 +74,8 @@ impl LockWaiter<'_> {
         let interrupted = || CommandError { exit: Exit::Unavailable, message: String::new() };
         let request = self.request;
         let give_up = request.wait.map_or(Time(u64::MAX), |wait| clock::now() + Span::from(wait));
-        let (mut is_waiting, mut is_retry) = (false, false);
+        let mut is_waiting = false;
+        let mut is_retry = false;
         loop {
             let outcome = {
                 let mut attempt = pin!(self.attempt());

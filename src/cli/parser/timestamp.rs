@@ -218,7 +218,8 @@ impl TimestampParts {
     /// None if the parts are out of range or contradict each other.
     fn unix_ms(&self) -> Option<i128> {
         let month = Month::try_from(u8::try_from(self.month?).ok()?).ok()?;
-        let (year, day) = (self.year?.try_into().ok()?, self.day?.try_into().ok()?);
+        let year = self.year?.try_into().ok()?;
+        let day = self.day?.try_into().ok()?;
         let date = Date::from_calendar_date(year, month, day).ok()?;
         let hour = match (self.hour, self.half_day) {
             (None, None) => 0,

@@ -295,7 +295,8 @@ impl RunSidecarTask {
             threads: args.resp_threads,
             timeout,
         };
-        let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
+        let listen = self.listen.clone();
+        let cluster = credentials.identity.cluster.clone();
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
         let default_identity = users::identity(config, &credentials, timeout);
         let host = process_config::location(&globals.overrides).host.unwrap_or_default();
@@ -327,7 +328,8 @@ impl RunSidecarTask {
             let socket = ListeningSocket::open(&listen)
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
-            let (identity, threads) = (credentials.identity.holder(), sidecar.options.threads);
+            let identity = credentials.identity.holder();
+            let threads = sidecar.options.threads;
             let at = socket.address_text();
             tracing::info!(identity, threads, at, "listening for Redis clients");
             let serve_metrics = |address| {

@@ -56,7 +56,8 @@ impl ThreadGroup {
         &mut self,
         work: impl FnOnce(ThreadStopSignal) -> anyhow::Result<()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let (stop, signal) = (self.stop.clone(), self.stop_signal());
+        let stop = self.stop.clone();
+        let signal = self.stop_signal();
         let builder = std::thread::Builder::new().name(format!("resp-{}", self.threads.len()));
         let thread = builder.stack_size(STACK_BYTES).spawn(move || {
             let _stop = stop;

@@ -34,7 +34,8 @@ pub fn identity(
     timeout: Duration,
 ) -> UserIdentity {
     let builder = client_builder(config, credentials, timeout);
-    let (ca_file, files) = (config.ca_file.clone(), credentials.files.clone());
+    let ca_file = config.ca_file.clone();
+    let files = credentials.files.clone();
     UserIdentity {
         description: format!("{credentials:?}"),
         snapshots: snapshots::source(builder.clone(), timeout),
@@ -108,7 +109,8 @@ impl UsersFile {
         let mut logged = String::new();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
-            let (file, before) = (self.clone(), known.clone());
+            let file = self.clone();
+            let before = known.clone();
             let loaded = spawn_blocking(move || file.load(Some(&before))).await;
             match loaded.unwrap_or_else(|error| Err(error.into())) {
                 Ok((_, None)) => logged.clear(),

@@ -38,7 +38,8 @@ pub fn repaired(totals: RepairTotals) -> String {
     if totals == RepairTotals::default() {
         return "nothing".to_owned();
     }
-    let (files, ranges) = (counted(totals.files, "file"), counted(totals.ranges, "key range"));
+    let files = counted(totals.files, "file");
+    let ranges = counted(totals.ranges, "key range");
     match totals.diverged {
         0 => format!("{files} and {ranges}"),
         diverged => format!("{files} and {ranges} ({diverged} differed from the primary)"),
@@ -53,7 +54,8 @@ pub fn damage_table(overview: &Overview) -> String {
     replicas.sort_by_key(|(_, replica)| (!replica.fails_requests(), replica.set));
     let mut text = String::new();
     for (server, replica) in replicas.iter().take(LISTED_REPLICAS_MAX) {
-        let (set, ranges) = (replica.set.0, counted(replica.range_count, "key range"));
+        let set = replica.set.0;
+        let ranges = counted(replica.range_count, "key range");
         text += &if replica.fails_requests() {
             format!("key set {set}: {ranges} DAMAGED on every replica, where requests fail\n")
         } else {

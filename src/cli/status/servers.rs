@@ -103,7 +103,9 @@ pub fn time_with_age(at: OffsetDateTime) -> String {
 /// Formats a duration in its two largest units, such as `3d4h` or `59s`.
 fn age(span: Span) -> String {
     let seconds = span.as_millis() / 1_000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match seconds {
         ..60 => format!("{seconds}s"),
         60..3_600 => format!("{minutes}m{}s", seconds % 60),

@@ -164,7 +164,8 @@ fn exit_line(text: &mut String, it: &ProcessExit) {
 
 /// A warning about the space for the metaserver's state, if there is one.
 pub fn metaserver_space_line(own: &MetaserverSpace, is_in_etcd: bool) -> String {
-    let (share, directory) = (own.space.per_mille() / 10, &own.directory);
+    let share = own.space.per_mille() / 10;
+    let directory = &own.directory;
     match own.space.level {
         _ if own.waits && is_in_etcd => {
             format!("\nmetaserver: etcd is FULL, and no key set can fail over; {ETCD_REMEDY}\n")
@@ -184,7 +185,8 @@ pub fn metaserver_space_line(own: &MetaserverSpace, is_in_etcd: bool) -> String 
 
 /// The disk or memory usage of a server.
 pub fn space(it: &SpaceUsage) -> String {
-    let (of, share) = (resource(it.of), it.per_mille() / 10);
+    let of = resource(it.of);
+    let share = it.per_mille() / 10;
     let amount = format!("{share}% of {} {of}", bytes(it.capacity));
     match it.level {
         SpaceLevel::Ok => amount,

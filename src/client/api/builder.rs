@@ -74,7 +74,8 @@ impl Client {
 
 impl ClientBuilder {
     pub(crate) fn new(options: ClientOptions, resolver: EndpointResolver) -> ClientBuilder {
-        let (is_brief, learns_limits) = (false, false);
+        let is_brief = false;
+        let learns_limits = false;
         let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES };
         ClientBuilder { options, quic, paged_bytes_max: 0 }
     }
@@ -92,7 +93,8 @@ impl ClientBuilder {
     /// The last step of [`Client::from_config`], for a caller that selects the credentials itself.
     #[doc(hidden)]
     pub fn resolved(config: &ResolvedClientConfig, own: &ClientCredentials) -> ClientBuilder {
-        let (authority, files) = (config.ca_file.clone(), own.files.clone());
+        let authority = config.ca_file.clone();
+        let files = own.files.clone();
         match &config.location {
             ClusterLocation::Listed(cluster) => {
                 ClientBuilder::listed(ClientOptions::of_cluster(cluster, authority, files), cluster)
@@ -202,7 +204,8 @@ impl ClientBuilder {
         }
         let credentials = LiveCredentials::load(authority, certificate, key)
             .map_err(|error| ConnectError::NotStarted { reason: error.to_string() })?;
-        let (limits, quic) = (*limits, self.quic.clone());
+        let limits = *limits;
+        let quic = self.quic.clone();
         Ok(move |events| Ok(QuicTransport::new(credentials, limits, quic, random as u64, events)))
     }
 }

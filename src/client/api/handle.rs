@@ -104,7 +104,8 @@ impl Client {
     pub(crate) fn handle_to(&self, slot: SessionSlot) -> Session {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
-        let (timeout, terms) = (self.shared.timeout, ConsistencyOptions::default());
+        let timeout = self.shared.timeout;
+        let terms = ConsistencyOptions::default();
         Session { open, timeout, commit_timeout: None, recipients: None, terms }
     }
 
@@ -113,7 +114,8 @@ impl Client {
     #[inline]
     #[must_use]
     pub fn limits(&self) -> Limits {
-        let (rows, paged) = (self.row_limits(), &self.shared.mailbox.paged_bytes_max);
+        let rows = self.row_limits();
+        let paged = &self.shared.mailbox.paged_bytes_max;
         Limits { value_bytes_max: rows.value_bytes_max.max(paged.load(Ordering::Relaxed)), ..rows }
     }
 
@@ -401,7 +403,8 @@ impl Session {
         key: impl Into<Key>,
         write: Position,
     ) -> std::result::Result<WriteStatus, AskError> {
-        let (key, client) = (key.into(), &self.open.client);
+        let key = key.into();
+        let client = &self.open.client;
         let unanswered = |reason: String| AskError::Unanswered { reason };
         let deadline = by(self.timeout);
         loop {
@@ -429,7 +432,8 @@ impl Session {
     ) -> impl Future<Output = Option<SessionCallOutcome>> + use<> {
         let (reply, outcome) = oneshot::channel();
         let by = by(self.timeout);
-        let (slot, terms) = (self.open.slot, self.terms);
+        let slot = self.open.slot;
+        let terms = self.terms;
         self.open.client.shared.mailbox.post(mailbox::EventLoopMessage::Submit {
             slot,
             command,
@@ -471,7 +475,9 @@ impl Session {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<Write> {
-        let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let key = key.into();
+        let value = value.into();
+        let ttl_ms = milliseconds(ttl);
         let command = Command::PutWithTtl { key, value, ttl_ms };
         let subject = ErrorContext::of(&command);
         subject.write(self.engine().submit_any_size(command).await?)
@@ -516,7 +522,9 @@ impl Session {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<CasAnswer> {
-        let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let key = key.into();
+        let value = value.into();
+        let ttl_ms = milliseconds(ttl);
         let command = Command::CasWithTtl { key, expect, value, ttl_ms };
         let subject = ErrorContext::of(&command);
         subject.cas(self.engine().submit_any_size(command).await?)
@@ -536,7 +544,9 @@ impl Session {
 
     /// Submits a pipeline's operations.
     pub(crate) fn begin_all(&self, batch: PipelineBatch) {
-        let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
+        let slot = self.open.slot;
+        let terms = self.terms;
+        let by = by(self.timeout);
         self.open.client.shared.mailbox.post(mailbox::EventLoopMessage::Begin {
             slot,
             batch,

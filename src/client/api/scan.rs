@@ -177,7 +177,8 @@ impl Scan {
         }
         if self.cursors.is_empty() {
             let count = self.session.key_sets().await?;
-            let (after, more) = (self.options.after.clone(), true);
+            let after = self.options.after.clone();
+            let more = true;
             let cursor = || KeySetScanCursor {
                 records: VecDeque::new(),
                 next: None,

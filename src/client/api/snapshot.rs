@@ -73,7 +73,9 @@ impl Snapshot {
     }
 
     async fn read(&self, read: SnapshotRequest) -> Result<Reply> {
-        let (set, items_max, bytes_max) = (self.set, ITEMS_MAX, BYTES_MAX);
+        let set = self.set;
+        let items_max = ITEMS_MAX;
+        let bytes_max = BYTES_MAX;
         let scan = |after, items_max| Command::Scan {
             set,
             prefix: Key::new(),

@@ -374,7 +374,8 @@ impl Watch {
         {
             self.queries.submit(command, id.0);
         }
-        let (restarts, mut first_error) = (self.watcher.restarts(), None);
+        let restarts = self.watcher.restarts();
+        let mut first_error = None;
         for (received_at, (tag, result)) in self.queries.next_timed_batch().await {
             let answer = match result {
                 Ok(answer) => answer,

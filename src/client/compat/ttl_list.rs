@@ -38,7 +38,8 @@ async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option
         }
     };
     let Some(mut replayed) = watch(None).await?.position() else { return Ok(None) };
-    let (mut after, mut has_more) = (None, true);
+    let mut after = None;
+    let mut has_more = true;
     while has_more {
         let scan = Command::ScanRows { set, after, items_max: PAGE_MAX, bytes_max: PAGE_MAX };
         let Reply::Rows { rows, more, .. } = session.engine().execute(scan).await? else {

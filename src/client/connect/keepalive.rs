@@ -39,9 +39,12 @@ impl KeepaliveCounters {
         connection: &QuicConnection,
         on_silence: impl Fn() -> bool,
     ) {
-        let (mut misses, mut packets, mut bytes) = (0, 0, 0);
+        let mut misses = 0;
+        let mut packets = 0;
+        let mut bytes = 0;
         loop {
-            let (sent, answered) = (self.sent.get(), self.answered.get());
+            let sent = self.sent.get();
+            let answered = self.answered.get();
             tokio::time::sleep(OVERLOAD.ping.interval.into()).await;
             if self.answered.get() >= self.sent.get() {
                 misses = 0;

@@ -96,7 +96,8 @@ impl QuicTransport {
             ..defaults
         };
         let sockets = Rc::new(LocalEndpoints::new(credentials, options));
-        let (links, unanswered) = (OpenLinks::default(), OldestUnansweredByLink::default());
+        let links = OpenLinks::default();
+        let unanswered = OldestUnansweredByLink::default();
         QuicTransport {
             options: Rc::new(quic),
             sockets,
@@ -124,11 +125,15 @@ impl Transport for QuicTransport {
         let options = self.options.clone();
         let addresses = options.resolver.find(endpoint);
         let sockets = self.sockets.clone();
-        let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
-        let (dialler, unanswered) = (self.dialler.clone(), self.unanswered.clone());
+        let events = self.events.clone();
+        let links = self.links.clone();
+        let endpoint = endpoint.clone();
+        let dialler = self.dialler.clone();
+        let unanswered = self.unanswered.clone();
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
-            let (identity, address) = (&endpoint.identity, endpoint.address);
+            let identity = &endpoint.identity;
+            let address = endpoint.address;
             // One name may resolve to several metaservers.
             let has_standby = Cell::new(names.len() > 1);
             let on_resolved = |count: usize| {
@@ -186,7 +191,8 @@ impl Transport for QuicTransport {
                         }
                     }
                     let ack = connection.ack();
-                    let (from, bases) = (ack.from, ack.bases.clone());
+                    let from = ack.from;
+                    let bases = ack.bases.clone();
                     let keepalive = Rc::new(KeepaliveCounters::default());
                     let open =
                         OpenLink { connection: connection.clone(), keepalive: keepalive.clone() };
@@ -371,7 +377,8 @@ struct ResponseHandler {
 
 impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let (link, id) = (self.link, frame.request);
+        let link = self.link;
+        let id = frame.request;
         if id == PING_ID {
             return Ok(());
         }

@@ -186,10 +186,12 @@ impl<T: Transport> EventLoop<T> {
         events: &Events,
         now: fn() -> Time,
     ) {
-        let (mut posted, mut reported) = (Vec::new(), Vec::new());
+        let mut posted = Vec::new();
+        let mut reported = Vec::new();
         let mut commands = VecDeque::new();
         // Most turns do not change the deadline, and resetting a timer may cost a system call.
-        let (mut timer, mut timer_due) = (pin!(sleep(Duration::ZERO)), None);
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut timer_due = None;
         loop {
             if self.two_phase_commits > 0 {
                 mailbox.count_two_phase_commits(std::mem::take(&mut self.two_phase_commits));
@@ -423,7 +425,8 @@ impl<T: Transport> EventLoop<T> {
         reply: oneshot::Sender<TransactionOutcome>,
         configure: impl FnOnce(Coordinator) -> Coordinator,
     ) {
-        let (partitioner, sizes) = (self.view.spread(), self.sizes);
+        let partitioner = self.view.spread();
+        let sizes = self.sizes;
         // If the session is closed, dropping the sender reports that.
         let Some(SessionEntry { machine, transactions, .. }) = self.entry(slot) else { return };
         if machine.outstanding() >= transactions.session_calls_max() {

@@ -69,7 +69,8 @@ impl ClientFile {
         let names = |kind| -> Result<Vec<String>, ConfigError> {
             Ok(parse::names(root, kind)?.into_iter().map(|it| it.into_inner().into()).collect())
         };
-        let (path, listed) = (parse::certs(root)?, holders(&names("client")?, &names("admin")?));
+        let path = parse::certs(root)?;
+        let listed = holders(&names("client")?, &names("admin")?);
         let ca_file = root.file("cacert")?.unwrap_or_else(|| path.join("ca.pem"));
         let credentials = match root.both(["cert", "key"], root.file("cert")?, root.file("key")?)? {
             Some((certificate, key)) => {

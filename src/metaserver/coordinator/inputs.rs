@@ -131,7 +131,8 @@ impl MetaServer {
         message: ToMeta,
     ) -> bool {
         let ControlLink { member, worker } = peer;
-        let (cx, agenda) = (&mut context!(self, now), self.scheduler.agenda_mut());
+        let cx = &mut context!(self, now);
+        let agenda = self.scheduler.agenda_mut();
         match message {
             // Failure detection.
             ToMeta::Heartbeat { sequence, sets } => {

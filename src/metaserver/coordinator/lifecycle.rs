@@ -92,7 +92,8 @@ impl MetaServer {
         pending: PendingRegistration,
     ) -> bool {
         // The disk may prove that the ledger is outdated, and then helps to rebuild it.
-        let (cluster, registration) = (self.ledger.cluster(), &pending.registration);
+        let cluster = self.ledger.cluster();
+        let registration = &pending.registration;
         let is_ours = cluster.initialized && registration.cluster == Some(cluster.cluster);
         if is_ours
             && pending.has_configurations()
@@ -132,7 +133,8 @@ impl MetaServer {
         if self.spawner.is_from_exited_process(registration) {
             return false;
         }
-        let (server, is_outdated) = (registration.server, self.catch_up.is_some());
+        let server = registration.server;
+        let is_outdated = self.catch_up.is_some();
         let refusal = self.registry.refusal(&self.ledger, link, registration, is_outdated);
         let Some(refusal) =
             refusal.or_else(|| registry::check_workers(self.state(now), registration))
@@ -216,7 +218,8 @@ impl MetaServer {
             self.on_server_list_changed();
         }
         let previous = self.ledger.server(server).cloned();
-        let (ledger, outbox) = (&mut self.ledger, &mut self.outbox);
+        let ledger = &mut self.ledger;
+        let outbox = &mut self.outbox;
         let member = self.registry.issue_incarnation(now, ledger, outbox, registration, has_data);
         self.detector.on_registered(now, server);
         self.placement.usage_mut().on_registered(server);
@@ -238,7 +241,8 @@ impl MetaServer {
         has_data: bool,
         lost: &BTreeSet<KeySet>,
     ) {
-        let (cx, predecessor) = (&mut context!(self, now), previous.entry.member());
+        let cx = &mut context!(self, now);
+        let predecessor = previous.entry.member();
         self.repair.on_restarted(cx.state(), predecessor);
         if has_data || planted(Mutant::EmptyHeir) {
             self.repair.replace_predecessor(cx, predecessor, successor, lost);

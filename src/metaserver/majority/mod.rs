@@ -274,11 +274,13 @@ impl MajorityStore {
     }
 
     fn replace_disk_id_if_shared(&mut self, now: Time, effects: &mut Vec<MajorityEffect>) {
-        let (new_id, latest) = (VoterDiskId(self.options.random), self.register.latest());
+        let new_id = VoterDiskId(self.options.random);
+        let latest = self.register.latest();
         if latest.id == new_id || self.register.own_term().is_some() {
             return;
         }
-        let (own, peers) = (self.report(now), Vec::from_iter(self.peers.reachable(now)));
+        let own = self.report(now);
+        let peers = Vec::from_iter(self.peers.reachable(now));
         let is_due = match latest.voters() {
             Some(voters) => needs_new_disk_id(&own, voters, &peers),
             // Metaserver 1 creates the first snapshot, so the others give way.
@@ -305,7 +307,8 @@ impl MajorityStore {
     /// Starts a term only if a quorum hears no active metaserver, as in Raft's pre-vote. A
     /// metaserver that returns from a partition therefore deposes nobody.
     fn start_term_if_due(&mut self, now: Time) {
-        let (own, latest) = (self.report(now), self.register.latest());
+        let own = self.report(now);
+        let latest = self.register.latest();
         let is_searching = |report: &&VoterReport| report.role == ElectionRole::Searching;
         let searching =
             Vec::from_iter(self.peers.reachable(now).chain([&own]).filter(is_searching));

@@ -322,7 +322,8 @@ impl Register {
 
     /// The quorum is that of the latest snapshot's voters, whether or not it has committed.
     fn has_quorum(&self, own: &OwnTerm) -> bool {
-        let (latest, synced) = (self.latest.stamp(), self.synced());
+        let latest = self.latest.stamp();
+        let synced = self.synced();
         let agrees = |id, disk| {
             let is_voter = |voter| is_same_voter(voter, (id, disk));
             let stamp = match is_voter((self.id, synced.id)) {

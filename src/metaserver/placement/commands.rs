@@ -17,8 +17,8 @@ use crate::state::Ledger;
 /// Sets the replication factor.
 pub(crate) fn set_replicas(cx: &mut MetaContext, replicas: u16) -> ClusterAnswer {
     let eligible = cx.registry.listed().filter(|&id| cx.state().is_eligible(id));
-    let (servers, floor) =
-        (saturating_u16(eligible.count()), replication::write_floor(cx.options, cx.ledger));
+    let servers = saturating_u16(eligible.count());
+    let floor = replication::write_floor(cx.options, cx.ledger);
     if cx.options.everywhere {
         return ClusterAnswer::Refused(ClusterRefusal::Everywhere);
     }

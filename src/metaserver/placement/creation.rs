@@ -31,7 +31,9 @@ impl Placement {
             let target = self.zones.initial_target(position, &servers, copies.into());
             let mut members = target.iter().filter_map(|&server| cx.state().available(server));
             let Some(primary) = members.next() else { return false };
-            let (loss_epoch, epoch, secondaries) = (LossEpoch(0), Epoch(1), members.collect());
+            let loss_epoch = LossEpoch(0);
+            let epoch = Epoch(1);
+            let secondaries = members.collect();
             cx.ledger.put_set(SetRow {
                 set,
                 configuration: Some(Configuration { loss_epoch, epoch, primary, secondaries }),

@@ -20,7 +20,8 @@ impl Placement {
     ) -> ClusterAnswer {
         let ClusterStateRef { now, options, detector, .. } = state;
         let mut placement = self.clone();
-        let (ledger, registry) = (&mut state.ledger.clone(), &mut state.registry.clone());
+        let ledger = &mut state.ledger.clone();
+        let registry = &mut state.registry.clone();
         if let MoveCommand::Membership(server, membership) = command {
             if let Err(refusal) = registry.set_membership(options, ledger, server, membership) {
                 return ClusterAnswer::Refused(refusal);

@@ -31,8 +31,10 @@ impl Placement {
 
     /// The next key set that `from` should give up, and its receiver.
     fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<(KeySet, ServerId)> {
-        let (state, ledger) = (pass.state(), &*pass.cx.ledger);
-        let (member, space) = (state.available(from)?, self.usage.space(from)?);
+        let state = pass.state();
+        let ledger = &*pass.cx.ledger;
+        let member = state.available(from)?;
+        let space = self.usage.space(from)?;
         let is_held =
             |row: &&SetRow| row.configuration.as_ref().is_some_and(|it| it.contains(member));
         let held: Vec<_> = ledger.sets().filter(is_held).map(|row| row.set).collect();

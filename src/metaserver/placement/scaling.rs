@@ -82,8 +82,10 @@ impl Placement {
     }
 
     fn next_scaling_step(&mut self, pass: &PlacementPass) -> Option<ElasticAction> {
-        let (state, now) = (pass.state(), pass.cx.now);
-        let (scaling, min) = (self.elastic.scaling?, self.active_servers_min(state.ledger)?);
+        let state = pass.state();
+        let now = pass.cx.now;
+        let scaling = self.elastic.scaling?;
+        let min = self.active_servers_min(state.ledger)?;
         let max = usize::from(scaling.max).max(min);
         let active: Vec<_> =
             state.registry.listed().filter(|&id| !self.is_vacating(state, id)).collect();

@@ -92,7 +92,8 @@ impl ClusterSpaceUsage {
     /// Records a server's report on its space. Returns whether its level has changed.
     pub(crate) fn on_space(&mut self, now: Time, server: ServerId, space: SpaceUsage) -> bool {
         let previous = self.space(server);
-        let (releases, arrivals) = (Vec::new(), Vec::new());
+        let releases = Vec::new();
+        let arrivals = Vec::new();
         let new = ServerSpaceUsage { space, last_full: None, releases, arrivals };
         let usage = self.servers.entry(server).or_insert(new);
         usage.space = space;

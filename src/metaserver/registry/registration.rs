@@ -73,7 +73,9 @@ impl Registry {
         let previous = ledger.server(server).filter(|_| has_data);
         let inherits = previous.map_or_else(Vec::new, |it| equivalent_incarnations(it, inherits));
         outbox.view_delta().servers.push(entry.clone());
-        let (dead, fenced, leaving) = (false, false, false);
+        let dead = false;
+        let fenced = false;
+        let leaving = false;
         ledger.put_server(ServerRow { entry, dead, fenced, leaving, process, inherits });
         self.first_registration.get_or_insert(now);
         member
@@ -100,7 +102,8 @@ pub(crate) fn check_workers(
     state: ClusterStateRef,
     registration: &Registration,
 ) -> Option<RegistrationRefusal> {
-    let (ledger, count) = (state.ledger, registration.workers.len());
+    let ledger = state.ledger;
+    let count = registration.workers.len();
     // With one replica, or after an older metaserver, the counts may already differ. A server that
     // may have the only replica of a key set must be able to return.
     let is_returning = ledger.server(registration.server).is_some_and(|row| {

@@ -108,7 +108,8 @@ fn add_finished_recovery(ledger: &mut Ledger, member: Member) -> RecoveryId {
 /// Drops the outcomes of superseded incarnations, and of those that have recovered, whose next
 /// timeout is another failure.
 pub(crate) fn expire_outcomes(cx: &mut MetaContext) {
-    let (state, ledger) = (cx.state(), &*cx.ledger);
+    let state = cx.state();
+    let ledger = &*cx.ledger;
     let is_expired = |&member: &Member| {
         if ledger.server(member.server).is_some_and(|row| row.entry.member() == member) {
             state.is_responsive(member) && ledger.open_recoveries().all(|it| it.failed != member)

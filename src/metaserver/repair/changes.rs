@@ -69,7 +69,8 @@ impl Repair {
         state: ClusterStateRef,
         request: ConfigChangeRequest,
     ) -> Result<MembersAfterChange, ReconfigurationRefusal> {
-        let (ConfigChangeRequest { id, set, epoch, kind }, ledger) = (request, state.ledger);
+        let ConfigChangeRequest { id, set, epoch, kind } = request;
+        let ledger = state.ledger;
         let configuration = ledger.configuration(set).filter(|it| it.epoch == epoch);
         let configuration = configuration.ok_or(ReconfigurationRefusal::WrongEpoch)?;
         let mut refused = ledger.set(set).into_iter().flat_map(|row| &row.refused);
@@ -81,7 +82,8 @@ impl Repair {
         if configuration.primary != id.member {
             return Err(ReconfigurationRefusal::WrongRole);
         }
-        let (mut primary, mut secondaries) = (id.member, configuration.secondaries.clone());
+        let mut primary = id.member;
+        let mut secondaries = configuration.secondaries.clone();
         match kind {
             ReconfigurationKind::Add { learner, recovery } => {
                 if !ledger.is_live(learner) && !planted(Mutant::DeadLearnerAdded) {

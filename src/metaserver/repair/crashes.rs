@@ -30,7 +30,8 @@ struct RecentCrashes {
 impl Repair {
     /// A new process has superseded `predecessor`. A planned restart ends the backoff.
     pub(crate) fn on_restarted(&mut self, state: ClusterStateRef, predecessor: Member) {
-        let (CrashHistory(servers), backoff) = (&mut self.crashes, state.options.crash_backoff);
+        let CrashHistory(servers) = &mut self.crashes;
+        let backoff = state.options.crash_backoff;
         let memory = backoff.scaled(2 << DOUBLINGS_MAX, 1);
         let earlier = servers.remove(&predecessor.server);
         let earlier = earlier.filter(|it| state.now.since(it.restarted) < memory);

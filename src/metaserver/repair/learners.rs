@@ -60,7 +60,8 @@ impl Repair {
         batch: &mut MessageBatch,
     ) -> ReplicaCopyQueue {
         let mut queue = ReplicaCopyQueue::default();
-        let (now, timing) = (cx.now, &cx.options.timing);
+        let now = cx.now;
+        let timing = &cx.options.timing;
         for set in agenda.sets() {
             self.cancel_abandoned_copies(cx.state(), placement, set, batch);
             let learner = self.choose_learner(cx.state(), placement, set);

@@ -92,7 +92,8 @@ impl Repair {
     /// The key sets that are lost, or whose lost writes no administrator has acknowledged.
     pub(crate) fn losses(&self, state: ClusterStateRef) -> Vec<SetLoss> {
         let loss = |row: &SetRow| {
-            let (set, lost) = (row.set, row.state == SetState::Lost);
+            let set = row.set;
+            let lost = row.state == SetState::Lost;
             let LossRow { committed, lost_ops: gone, .. } = state.ledger.loss(set);
             let replica = |id| Some((id, self.stale_replica(state, set, id)?.1));
             let copies = state.ledger.server_ids().filter(|_| lost).filter_map(replica).collect();

@@ -184,7 +184,8 @@ impl Repair {
     ) -> Configuration {
         let row = cx.ledger.set_mut(set).expect("only created sets change");
         let old = row.configuration.as_ref().expect("a created set has a configuration");
-        let (loss_epoch, epoch) = (old.loss_epoch, old.epoch.next());
+        let loss_epoch = old.loss_epoch;
+        let epoch = old.epoch.next();
         let new = Configuration { loss_epoch, epoch, primary, secondaries };
         let servers: BTreeSet<_> = new.members().map(|it| it.server).collect();
         assert!(servers.len() == new.copies(), "a server is a member of a key set once");
@@ -213,7 +214,8 @@ impl Repair {
             return;
         };
         current.loss_epoch = loss_epoch;
-        let (primary, secondaries) = (current.primary, current.secondaries.clone());
+        let primary = current.primary;
+        let secondaries = current.secondaries.clone();
         self.install(cx, set, primary, secondaries);
         cx.outbox.log(MetaEvent::Raised { set, loss_epoch });
     }

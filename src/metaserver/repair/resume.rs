@@ -29,9 +29,11 @@ impl Repair {
         agenda: &ReconcileQueue,
         batch: &mut MessageBatch,
     ) {
-        let (now, timing) = (state.now, &state.options.timing);
+        let now = state.now;
+        let timing = &state.options.timing;
         let is_mass_failure = state.is_mass_failure();
-        let (mut active, mut waiting) = (0, Vec::new());
+        let mut active = 0;
+        let mut waiting = Vec::new();
         for set in agenda.sets() {
             let successor = self.next_primary(state, set, is_mass_failure);
             let handover = &mut self.epoch_mut(set).handover;

@@ -80,7 +80,8 @@ impl SubscriberTable {
 
     pub fn update(&mut self, own: &mut OwnSubscribers, counts: Vec<SubscriberCount>) {
         for SubscriberCount { kind, name, count } in counts {
-            let (name, count) = ((kind, name), u32::try_from(count).unwrap_or(u32::MAX));
+            let name = (kind, name);
+            let count = u32::try_from(count).unwrap_or(u32::MAX);
             let before = own.0.remove(&name).unwrap_or(0);
             if before > 0 {
                 self.bytes -= bytes_of(&name);
@@ -132,7 +133,9 @@ impl SubscriberTable {
         grant: Option<&Grant>,
     ) -> SidecarAnswer {
         let start = if after.generation == self.cursor.generation { after.version } else { 0 };
-        let (mut counts, mut bytes, mut through) = (Vec::new(), 0, self.cursor);
+        let mut counts = Vec::new();
+        let mut bytes = 0;
+        let mut through = self.cursor;
         for (&version, name) in self.by_version.range(start.saturating_add(1)..) {
             let own = own.and_then(|own| own.0.get(name)).copied().unwrap_or(0);
             let count = self.totals[name].0 - u64::from(own);

@@ -134,7 +134,8 @@ impl<'a> Cutover<'a> {
         options: CutoverOptions,
         lock: &'a Lock,
     ) -> Result<Cutover<'a>, BackupError> {
-        let (mut source, session) = (Source::new(server, context.timeout), context.session());
+        let mut source = Source::new(server, context.timeout);
+        let session = context.session();
         let mut shards = source.clients().map_err(unchanged)?;
         if let Some(note) = source.note_on(&shards[0].primary) {
             context.frontend.warn(&note);
@@ -179,7 +180,8 @@ impl<'a> Cutover<'a> {
     fn prepare(&mut self, scope: &FollowScope) -> io::Result<FollowCheckpoint> {
         self.check_databases(scope)?;
         self.nodes.iter_mut().try_for_each(SourceNode::check)?;
-        let (started, mut has_warned) = (clock::now(), false);
+        let started = clock::now();
+        let mut has_warned = false;
         loop {
             self.check_may_continue()?;
             match catch_up(&self.session, &mut self.shards, self.options.pause_max / 2) {
@@ -228,8 +230,8 @@ impl<'a> Cutover<'a> {
 
     /// Returns the differences that were accepted.
     fn stop_writes(&mut self) -> io::Result<Vec<String>> {
-        let (started, CutoverOptions { pause_max, holds, accepts_differences }) =
-            (clock::now(), self.options);
+        let started = clock::now();
+        let CutoverOptions { pause_max, holds, accepts_differences } = self.options;
         let left = || pause_max.saturating_sub(elapsed(started));
         self.shards.iter().try_for_each(|shard| shard.connection.set_read_timeout(pause_max))?;
         for node in self.nodes.iter_mut().filter(|node| node.is_primary) {
@@ -254,7 +256,8 @@ impl<'a> Cutover<'a> {
         let servers =
             self.nodes.iter().map(|node| (node.url.host.clone(), node.url.port)).collect();
         let record = CutoverRecord { servers, held_ids: held.collect::<io::Result<_>>()? };
-        let (mut unknown, mut differences) = (None, Vec::new());
+        let mut unknown = None;
+        let mut differences = Vec::new();
         loop {
             // After an error, the checkpoint shows whether the import has ended.
             let time = if unknown.is_some() { left().max(PAUSE_MARGIN) } else { left() };

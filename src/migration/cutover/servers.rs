@@ -60,7 +60,8 @@ impl SourceNode {
                          applications, run `tandem verify`, and stop the import";
             at(url, &io::Error::other(cause))
         })?;
-        let (replicas, was_fenced) = (value % FENCE_REPLICAS, value >= FENCE_REPLICAS);
+        let replicas = value % FENCE_REPLICAS;
+        let was_fenced = value >= FENCE_REPLICAS;
         let url = url.clone();
         Ok(SourceNode { url, is_primary, was_fenced, report, connection, needs_pause, replicas })
     }

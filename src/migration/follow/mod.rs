@@ -236,13 +236,15 @@ impl Follower<'_> {
         links: &Links,
         applier: &StreamApplier,
     ) -> Result<Vec<ShardFollower>, Interruption> {
-        let (primaries, positions) = (self.source.unconfirmed_primaries()?, applier.positions());
+        let primaries = self.source.unconfirmed_primaries()?;
+        let positions = applier.positions();
         if !has_same_slots(&primaries, positions) {
             return Err(Interruption::slots_moved());
         }
         let mut shards = Vec::new();
         for (primary, position) in primaries.into_iter().zip(positions) {
-            let (mut connection, from) = (self.source.open(&primary.url)?, head_of(position));
+            let mut connection = self.source.open(&primary.url)?;
+            let from = head_of(position);
             let clock = ServerClock::read(&mut connection).map_err(|it| at(&primary.url, &it))?;
             let resumed =
                 psync::resume(&mut connection, &from).map_err(|it| at(&primary.url, &it))?;
@@ -262,7 +264,9 @@ impl Follower<'_> {
         applier: &mut Option<StreamApplier>,
     ) -> Result<Vec<ShardFollower>, Interruption> {
         let FollowTask { context, import, report, .. } = *self.task;
-        let (mut files, mut positions, mut shards) = (Vec::new(), Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut positions = Vec::new();
+        let mut shards = Vec::new();
         let primaries = self.source.primaries()?;
         if let Some(note) = self.source.note_on(&primaries[0]) {
             self.warnings.warn(&note);
@@ -298,7 +302,8 @@ impl Follower<'_> {
         check(&histories)?;
         links.monitor(&self.source);
         std::thread::scope(|scope| {
-            let (mut keys, mut is_first) = (0, true);
+            let mut keys = 0;
+            let mut is_first = true;
             for batch in snapshot::parse(scope, import, context, files) {
                 let SnapshotBatch { parts, skipped } = batch.map_err(Interruption::Refused)?;
                 match links.check() {
@@ -365,7 +370,8 @@ impl Follower<'_> {
         applier: &mut StreamApplier,
     ) -> Result<(), Interruption> {
         links.check()?;
-        let (mut is_busy, mut status) = (false, StreamStatus::default());
+        let mut is_busy = false;
+        let mut status = StreamStatus::default();
         for shard in shards.iter_mut() {
             is_busy |= shard.advance(applier).await?;
             is_busy |= shard.repair(applier, &self.source, &self.warnings);

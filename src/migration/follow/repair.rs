@@ -28,7 +28,8 @@ pub fn fetch(
         let names = keys.iter().map(|key| client.select(key)).collect::<io::Result<Vec<_>>>()?;
         let database = Database::split(&keys[0]).0.index().into();
         for pipeline in client.dump_pipelines(&names)? {
-            let (connection, names) = (&mut client.connection, &names[pipeline]);
+            let connection = &mut client.connection;
+            let names = &names[pipeline];
             // A Redis Cluster refuses a transaction on several slots.
             connection.send_all(names.iter().flat_map(|name| -> [Vec<&[u8]>; 5] {
                 let info = vec![&b"INFO"[..], b"replication"];
@@ -62,7 +63,8 @@ fn read_reply(
     if connection.number('*')? != 3 {
         return Err(unexpected_reply());
     }
-    let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
+    let ttl_ms = connection.number(':')?;
+    let payload = connection.payload()?;
     let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
     let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
     let args = match payload {

@@ -134,7 +134,9 @@ impl KeyContent {
     fn of_string(value: &[u8], deadline_ms: Option<i64>) -> KeyContent {
         let registers = hyperloglog_registers(value);
         let value = registers.as_deref().unwrap_or(value);
-        let (kind, length, elements) = (ValueKind::String, value.len() as u64, xxh3_128(value));
+        let kind = ValueKind::String;
+        let length = value.len() as u64;
+        let elements = xxh3_128(value);
         KeyContent::Present(KeySummary { kind, length, elements, groups: 0, deadline_ms })
     }
 

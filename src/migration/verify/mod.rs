@@ -87,7 +87,8 @@ impl From<BackupError> for VerifyError {
 
 pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification, BackupError> {
     let verify = || {
-        let (mut source, session) = (Source::new(server, context.timeout), context.session());
+        let mut source = Source::new(server, context.timeout);
+        let session = context.session();
         let checkpoint =
             block_on(FollowCheckpoint::read(&session)).map_err(BackupError::unavailable)?;
         let mut shards = source.clients()?;
@@ -244,7 +245,8 @@ impl Verifier<'_> {
     fn confirm(&mut self, key: &Bytes) -> Result<(), VerifyError> {
         let (database, name) = Database::split(key);
         let shard = self.shards.iter().position(|shard| shard.primary.has_name(name));
-        let (shard, keys) = (shard.expect("every slot has a primary"), std::slice::from_ref(key));
+        let shard = shard.expect("every slot has a primary");
+        let keys = std::slice::from_ref(key);
         for _ in 0..WATCHED_ATTEMPTS {
             let client = &mut self.shards[shard];
             if database.index() < self.databases {
@@ -280,13 +282,15 @@ impl Verifier<'_> {
         let mut found = Vec::new();
         let foreign = self.for_groups(keys, |client, keys, names| {
             for pipeline in client.dump_pipelines(names)? {
-                let (connection, names) = (&mut client.connection, &names[pipeline.clone()]);
+                let connection = &mut client.connection;
+                let names = &names[pipeline.clone()];
                 connection.send_all(
                     names.iter().flat_map(|name| [[&b"PTTL"[..], name], [b"DUMP", name]]),
                 )?;
                 let asked_ms = wall_ms();
                 for key in &keys[pipeline] {
-                    let (ttl_ms, payload) = (connection.number(':')?, connection.payload()?);
+                    let ttl_ms = connection.number(':')?;
+                    let payload = connection.payload()?;
                     let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
                     let content = KeyContent::of_payload(payload.as_deref(), deadline_ms);
                     found.push((key.clone(), content));
@@ -301,7 +305,8 @@ impl Verifier<'_> {
             false => KeyContent::read(&self.session, key).await,
         };
         let own = block_on(try_join_all(found.iter().map(|(key, _)| read(key))))?;
-        let (pairs, now_ms) = (found.into_iter().zip(own), wall_ms());
+        let pairs = found.into_iter().zip(own);
+        let now_ms = wall_ms();
         let compare = |((key, source), own): ((Bytes, KeyContent), KeyContent)| {
             Some(KeyDifference { difference: source.difference(&own, now_ms)?, key, source })
         };

@@ -35,7 +35,8 @@ pub struct BitfieldOperation {
 
 /// Parses the arguments after the key.
 pub fn parse(mut args: &[Bytes]) -> Result<Vec<BitfieldOperation>, RespReply> {
-    let (mut operations, mut overflow) = (Vec::new(), BitfieldOverflow::Wrap);
+    let mut operations = Vec::new();
+    let mut overflow = BitfieldOverflow::Wrap;
     loop {
         let (encoding, offset, operand, name);
         (name, encoding, offset, operand, args) = match args {
@@ -128,7 +129,8 @@ impl BitfieldOperation {
             BitfieldOverflow::Saturate | BitfieldOverflow::Fail => exact.clamp(min, max),
         };
         for (index, bit) in self.bits().rev().enumerate() {
-            let (byte, mask) = (&mut value[(bit / 8) as usize], 0x80 >> (bit % 8));
+            let byte = &mut value[(bit / 8) as usize];
+            let mask = 0x80 >> (bit % 8);
             *byte = if (new >> index) & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
         RespReply::Integer(

@@ -51,7 +51,9 @@ pub enum DumpProcedure {
 }
 
 fn restore(args: &[Bytes]) -> ParseResult {
-    let (mut replaces, mut is_absolute, mut eviction_option) = (false, false, None);
+    let mut replaces = false;
+    let mut is_absolute = false;
+    let mut eviction_option = None;
     let mut options = args[4..].iter();
     while let Some(option) = options.next() {
         if is_keyword(option, "replace") {

@@ -23,7 +23,9 @@ impl ElementScanArguments {
     pub fn parse(args: &[Bytes]) -> Result<ElementScanArguments, RespReply> {
         let cursor = std::str::from_utf8(&args[2]).ok().and_then(|it| it.parse().ok());
         let cursor = cursor.ok_or_else(|| RespReply::error("ERR invalid cursor"))?;
-        let (mut count, mut pattern, mut is_bare) = (10, None, false);
+        let mut count = 10;
+        let mut pattern = None;
+        let mut is_bare = false;
         let mut rest = args[3..].iter();
         while let Some(option) = rest.next() {
             if let Some((name, command)) =

@@ -88,10 +88,12 @@ pub(super) fn ttl(
 }
 
 pub fn set(args: &[Bytes]) -> ParseResult {
-    let (key, value) = (&args[1], &args[2]);
+    let key = &args[1];
+    let value = &args[2];
     let names = ["ex", "px", "nx", "xx", "get", "exat", "pxat", "keepttl", "ifeq"];
     let options = SetOrGetexOptions::parse(&args[3..], &names)?;
-    let (lifetime, only) = (options.ttl("set")?, options.only);
+    let lifetime = options.ttl("set")?;
+    let only = options.only;
     if options.returns_value {
         return get_and_update(key, only, Action::Put(lifetime), value.clone());
     }
@@ -127,7 +129,10 @@ pub fn getex(args: &[Bytes]) -> ParseResult {
 
 pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
     let name = String::from_utf8_lossy(&args[0]).to_lowercase();
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    let mut nx = false;
+    let mut xx = false;
+    let mut gt = false;
+    let mut lt = false;
     for arg in &args[3..] {
         match arg {
             _ if is_keyword(arg, "nx") => nx = true,

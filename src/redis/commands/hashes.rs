@@ -136,7 +136,8 @@ fn hgetdel(args: &[Bytes]) -> ParseResult {
 }
 
 fn hincrbyfloat(args: &[Bytes]) -> ParseResult {
-    let (field, by) = (args[2].clone(), args[3].clone());
+    let field = args[2].clone();
+    let by = args[3].clone();
     match float(&by).map(f64::is_finite) {
         Some(true) => hash(args, HashOperation::IncrementFloat { field, by }, HashFormat::Float),
         Some(false) => Err(RespReply::error("ERR value is NaN or Infinity")),

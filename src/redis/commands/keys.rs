@@ -42,7 +42,8 @@ pub(super) fn rename(args: &[Bytes], only_new: bool) -> ParseResult {
 
 pub(super) fn copy(args: &[Bytes]) -> ParseResult {
     let (from, to) = (args[1].clone(), args[2].clone());
-    let (mut replace, mut target) = (false, None);
+    let mut replace = false;
+    let mut target = None;
     let mut rest = args[3..].iter();
     while let Some(arg) = rest.next() {
         match rest.as_slice().first() {
@@ -87,7 +88,9 @@ pub(super) fn flush(args: &[Bytes], command: KeyspaceCommand) -> ParseResult {
 pub(super) fn scan(args: &[Bytes]) -> ParseResult {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|it| it.parse().ok());
     let cursor = cursor.ok_or_else(|| RespReply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut kind) = (Bytes::from_static(b"*"), 10, None);
+    let mut pattern = Bytes::from_static(b"*");
+    let mut count = 10;
+    let mut kind = None;
     for pair in args[2..].chunks(2) {
         let [name, value] = pair else { return Err(syntax_error()) };
         if is_keyword(name, "match") {

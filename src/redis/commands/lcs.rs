@@ -95,7 +95,9 @@ fn matches(one: &[u8], other: &[u8]) -> Vec<LcsMatch> {
             };
         }
     }
-    let (mut i, mut j, mut matches) = (one.len(), other.len(), Vec::new());
+    let mut i = one.len();
+    let mut j = other.len();
+    let mut matches = Vec::new();
     while i > 0 && j > 0 {
         let pairs = one[..i].iter().rev().zip(other[..j].iter().rev());
         let length = pairs.take_while(|(one, other)| one == other).count();

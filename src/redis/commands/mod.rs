@@ -265,7 +265,8 @@ pub fn unknown_subcommand(command: &str, given: &[u8], known: &[&str]) -> RespRe
     match known.iter().find(|it| is_keyword(given, it)) {
         Some(name) => wrong_arity(&format!("{command}|{name}")),
         None => {
-            let (given, known) = (quoted(given), known.join(", ").to_uppercase());
+            let given = quoted(given);
+            let known = known.join(", ").to_uppercase();
             RespReply::error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
         }
     }

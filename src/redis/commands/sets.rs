@@ -36,7 +36,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("smembers", 2, ONE, |args| plain(args, SetOperation::Members)).with(CountsLookups),
     read("smismember", -3, ONE, |args| plain(args, SetOperation::Contains(args[2..].to_vec()))),
     write("smove", 4, TWO, |args| {
-        let (from, to, member) = (args[1].clone(), args[2].clone(), args[3].clone());
+        let from = args[1].clone();
+        let to = args[2].clone();
+        let member = args[3].clone();
         procedure(SetProcedure::Move { from, to, member })
     }),
     write("spop", -2, ONE, spop),

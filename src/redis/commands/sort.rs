@@ -57,13 +57,14 @@ fn sort(args: &[Bytes], may_store: bool) -> ParseResult {
     let mut sort = SortProcedure { key: args[1].clone(), ..SortProcedure::default() };
     let mut options = args[2..].iter();
     while let Some(option) = options.next() {
-        let (is, mut value) =
-            (|name| is_keyword(option, name), || options.next().ok_or_else(syntax_error));
+        let is = |name| is_keyword(option, name);
+        let mut value = || options.next().ok_or_else(syntax_error);
         match () {
             () if is("asc") || is("desc") => sort.is_descending = is("desc"),
             () if is("alpha") => sort.is_alphabetic = true,
             () if is("limit") => {
-                let (offset, count) = (value()?, value()?);
+                let offset = value()?;
+                let count = value()?;
                 sort.offset = number(offset)?.try_into().unwrap_or(0);
                 sort.count = number(count)?.try_into().ok();
             }
@@ -81,7 +82,8 @@ fn sort(args: &[Bytes], may_store: bool) -> ParseResult {
 
 /// The destination of the last `STORE`.
 fn stored_key(args: &[Bytes]) -> Range<usize> {
-    let (mut found, mut at) = (0..0, 2);
+    let mut found = 0..0;
+    let mut at = 2;
     while at + 1 < args.len() {
         let is = |name| is_keyword(&args[at], name);
         if is("store") {
@@ -97,7 +99,8 @@ impl KeyPattern {
         let Some(star) = memchr::memchr(b'*', pattern) else {
             return if pattern == "#" { KeyPattern::Element } else { KeyPattern::Constant };
         };
-        let (prefix, rest) = (pattern.slice(..star), pattern.slice(star + 1..));
+        let prefix = pattern.slice(..star);
+        let rest = pattern.slice(star + 1..);
         match memchr::memmem::find(&rest, b"->").filter(|arrow| arrow + 2 < rest.len()) {
             Some(arrow) => KeyPattern::Key {
                 prefix,

@@ -46,7 +46,8 @@ pub(super) fn bitop(args: &[Bytes]) -> ParseResult {
         }
         _ => return Err(syntax_error()),
     };
-    let (destination, sources) = (args[2].clone(), args[3..].to_vec());
+    let destination = args[2].clone();
+    let sources = args[3..].to_vec();
     parsed(StringProcedure::BitOp { operator, destination, sources })
 }
 
@@ -91,7 +92,8 @@ fn run_bitop(
     destination: &Bytes,
     sources: &[Bytes],
 ) -> ProcedureResult {
-    let (mut values, mut bytes) = (Vec::with_capacity(sources.len()), 0);
+    let mut values = Vec::with_capacity(sources.len());
+    let mut bytes = 0;
     for source in sources {
         let value = keys.get(source)??.unwrap_or_default();
         bytes += value.len();

@@ -30,7 +30,8 @@ pub(super) fn decrby(args: &[Bytes]) -> ParseResult {
 }
 
 pub(super) fn incrbyfloat(args: &[Bytes]) -> ParseResult {
-    let (key, by) = (args[1].clone(), args[2].clone());
+    let key = args[1].clone();
+    let by = args[2].clone();
     Ok(ParsedCommand::Atomic(AtomicCommand::AddFloat { key, by }))
 }
 

@@ -116,7 +116,8 @@ impl RespConnection {
                 }
             };
         }
-        let (mut login, mut name) = (None, None);
+        let mut login = None;
+        let mut name = None;
         while let Some(arg) = rest.next() {
             match rest.as_slice() {
                 [user, password, ..] if is_keyword(arg, "auth") => {

@@ -137,7 +137,8 @@ impl RespConnection {
     }
 
     pub fn close(self) {
-        let (server, record) = (self.server.clone(), self.socket.record.clone());
+        let server = self.server.clone();
+        let record = self.socket.record.clone();
         let session = self.session.clone();
         drop(self);
         server.registry.remove(&record);

@@ -189,7 +189,8 @@ impl RespConnection {
             self.server.cluster.user().scripts.functions.invalidate();
         }
         // The replies of reads are dropped once they have filled the reply buffer.
-        let (bytes_max, mut bytes) = (self.server.cluster.reply_bytes_max(), 0);
+        let bytes_max = self.server.cluster.reply_bytes_max();
+        let mut bytes = 0;
         let mut limit = |reply: RespReply| {
             let own_bytes = memory_bytes(&reply);
             if own_bytes > KEPT_REPLY_BYTES_MAX

@@ -38,7 +38,8 @@ impl RespConnection {
     }
 
     async fn keeping_alive<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let (mut work, output) = (pin!(work), &mut self.socket.output);
+        let mut work = pin!(work);
+        let output = &mut self.socket.output;
         loop {
             if let Ok(result) = tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut work).await {
                 return result;
@@ -49,7 +50,8 @@ impl RespConnection {
     }
 
     async fn send_file(&mut self, mut file: File) -> io::Result<()> {
-        let (output, timeout) = (&mut self.socket.output, self.server.cluster.options.timeout);
+        let output = &mut self.socket.output;
+        let timeout = self.server.cluster.options.timeout;
         let mut chunk = format!("${}\r\n", file.metadata()?.len()).into_bytes();
         while !chunk.is_empty() && !output.is_broken() {
             output.buffer.extend_from_slice(&chunk);

@@ -66,7 +66,8 @@ impl ClientTracking {
             (TrackingMode::AllReads | TrackingMode::Broadcast, _) => true,
             (mode, is_exception) => is_exception == (mode == TrackingMode::OptIn),
         };
-        let (table, is_broadcast) = (&self.tracker.table, self.mode == TrackingMode::Broadcast);
+        let table = &self.tracker.table;
+        let is_broadcast = self.mode == TrackingMode::Broadcast;
         for (call, name) in calls.iter().flat_map(|call| call.key_names().map(move |it| (call, it)))
         {
             // The write may change nothing, so `NOLOOP` cannot end the tracking of the name.
@@ -141,7 +142,8 @@ fn redirect_of(tracking: Option<&ClientTracking>) -> i64 {
 
 impl TrackingOptions {
     fn parse(args: &[Bytes]) -> Result<TrackingOptions, RespReply> {
-        let (mut options, mut rest) = (TrackingOptions::default(), args.iter());
+        let mut options = TrackingOptions::default();
+        let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let mut value = || rest.next().ok_or_else(syntax_error);
             match quoted(option).to_lowercase().as_str() {
@@ -217,7 +219,8 @@ impl TrackingOptions {
 }
 
 async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(), RespReply> {
-    let (server, id) = (&socket.server, socket.record.id);
+    let server = &socket.server;
+    let id = socket.record.id;
     let mut redirect = None;
     if let Some(other) = options.redirect {
         let find = move |server: &Rc<RespServer>| server.registry.pushes_of(other);

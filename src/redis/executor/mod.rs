@@ -72,7 +72,9 @@ impl ScriptExecutor {
         let commands: Result<Vec<_>, _> = program.commands.into_iter().map(parse).collect();
         let keys = PrimaryKeys::new(link, program.transaction_bytes_max);
         let mut evaluation = Evaluation::new(Box::new(keys), limits);
-        let (mut replies, mut reply_bytes, started) = (Vec::new(), 0, clock::thread_time());
+        let mut replies = Vec::new();
+        let mut reply_bytes = 0;
+        let started = clock::thread_time();
         for (command, database) in commands? {
             if !program.is_one_transaction && !replies.is_empty() {
                 if clock::thread_time() - started >= PIPELINE_TIME_MAX {

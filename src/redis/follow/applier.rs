@@ -81,7 +81,8 @@ impl StreamApplier {
         found: Option<&FollowCheckpoint>,
     ) -> Result<StreamApplier, FollowEnd> {
         let writer = CheckpointWriter::take_over(client, options, found).await?;
-        let (commands_max, warned) = (BATCH_COMMANDS_MAX, BTreeSet::new());
+        let commands_max = BATCH_COMMANDS_MAX;
+        let warned = BTreeSet::new();
         Ok(StreamApplier { writer, commands_max, warned, applied: 0 })
     }
 
@@ -278,7 +279,9 @@ impl StreamApplier {
         planner: &mut BatchPlanner<'_>,
         stream: &'a ReplicationStream,
     ) -> PlannedUnits<'a> {
-        let (mut planned, mut commands, mut bytes) = (PlannedUnits::default(), 0, 0);
+        let mut planned = PlannedUnits::default();
+        let mut commands = 0;
+        let mut bytes = 0;
         let is_special = |command: &ReplicatedCommand| {
             command.is_flush() || SLOT_COMMANDS.iter().any(|name| command.is(name))
         };

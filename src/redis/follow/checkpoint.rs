@@ -174,7 +174,8 @@ impl FollowCheckpoint {
     }
 
     pub(super) fn next(&self, phase: FollowPhase) -> FollowCheckpoint {
-        let (scope, details) = (self.scope.clone(), self.details.clone());
+        let scope = self.scope.clone();
+        let details = self.details.clone();
         FollowCheckpoint { sequence: self.sequence + 1, phase, scope, details, ..*self }
     }
 

@@ -368,7 +368,8 @@ impl CheckpointWriter {
             match self.runner.execute_steps(&batch.commands, conditions).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(results)) => {
-                    let (mut results, commands) = (results.into_iter(), batch.commands.into_iter());
+                    let mut results = results.into_iter();
+                    let commands = batch.commands.into_iter();
                     return Ok(Some(commands.map(|command| command.reply(&mut results)).collect()));
                 }
                 Err(error) if error.is_oversized() && may_be_large => {}
@@ -446,7 +447,8 @@ impl CheckpointWriter {
 }
 
 fn journal_call(name: &'static str, args: Vec<Bytes>) -> CommandCall {
-    let (database, key) = (Database::split(&JOURNAL_KEY).0, name_of(&JOURNAL_KEY));
+    let database = Database::split(&JOURNAL_KEY).0;
+    let key = name_of(&JOURNAL_KEY);
     CommandCall::internal([vec![name.into(), key], args].concat(), database)
 }
 

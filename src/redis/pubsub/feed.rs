@@ -243,7 +243,9 @@ async fn poll(
 ) {
     let session = pubsub.cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
     let mut requests = session.engine().command_pipeline();
-    let (mut positions, mut replies, mut due) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut positions = BTreeMap::new();
+    let mut replies = Vec::new();
+    let mut due = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -256,7 +258,8 @@ async fn poll(
             due.extend(feed.on_reply(&pubsub, polled, result).map(|next| (set, next)));
         }
         for (set, after) in due.drain(..) {
-            let (tag, prefix) = (u64::from(set.0), feed.scope.watched_prefix());
+            let tag = u64::from(set.0);
+            let prefix = feed.scope.watched_prefix();
             positions.insert(tag, (set, after));
             let command =
                 Command::Watch { set, prefix, after: Some(after), bytes_max: PAGE_BYTES_MAX };

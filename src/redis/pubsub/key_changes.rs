@@ -51,7 +51,8 @@ impl KeyTracker {
     /// # Errors
     /// The cluster did not respond.
     pub async fn start(cluster: &Rc<ClusterAccess>) -> Result<Rc<KeyTracker>, RespReply> {
-        let (table, cluster) = (Rc::new(TrackingTable::default()), cluster.clone());
+        let table = Rc::new(TrackingTable::default());
+        let cluster = cluster.clone();
         let mut restriction = cluster.user().restriction();
         let mut watches = start_watches(&cluster, restriction.as_deref(), &table).await?;
         table.restriction.replace(restriction.clone());
@@ -112,7 +113,9 @@ async fn start_watches(
     let session = cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
     let start = async |(set, prefix): (KeySet, Bytes)| {
         let reached = Cell::new(position(&cluster.session, set, &prefix).await?);
-        let (session, table, replies) = (session.clone(), table.clone(), Cell::new(0));
+        let session = session.clone();
+        let table = table.clone();
+        let replies = Cell::new(0);
         Ok(KeySetWatch { set, prefix, session, table, reached, replies })
     };
     try_join_all(watched.map(start)).await.map_err(|error: Error| error_reply(&error))
@@ -142,7 +145,8 @@ impl KeySetWatch {
     /// Reports changes, until some may have been missed.
     async fn poll(&self) {
         loop {
-            let (set, after) = (self.set, Some(self.reached.get()));
+            let set = self.set;
+            let after = Some(self.reached.get());
             let poll = Command::Watch {
                 set,
                 prefix: self.prefix.clone(),

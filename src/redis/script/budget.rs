@@ -41,7 +41,8 @@ pub enum ScriptLimit {
 
 impl ScriptLimit {
     fn reply(self, ScriptLimits { time_max, bytes_max }: ScriptLimits) -> RespReply {
-        let (milliseconds, mebibytes) = (time_max.as_millis(), bytes_max >> 20);
+        let milliseconds = time_max.as_millis();
+        let mebibytes = bytes_max >> 20;
         let cause = match self {
             ScriptLimit::Time => {
                 format!("ran for too long (over {milliseconds} ms of CPU time; --resp-script-time)")

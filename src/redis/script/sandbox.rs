@@ -183,7 +183,8 @@ impl LuaSandbox {
     }
 
     fn load(&self, program: &Arc<CompiledScript>, prelude: &Table) -> mlua::Result<Function> {
-        let (lua, mut loaded) = (&self.lua, self.loaded.borrow_mut());
+        let lua = &self.lua;
+        let mut loaded = self.loaded.borrow_mut();
         if let Some((_, function)) = loaded.iter().find(|it| Arc::ptr_eq(&it.0, program)) {
             return lua.registry_value(function);
         }

@@ -93,7 +93,8 @@ impl ClientRecord {
 
     /// The letters of the field `flags`.
     pub fn flags(&self, is_blocked: bool) -> String {
-        let (labels, activity) = (self.labels.borrow(), self.activity.get());
+        let labels = self.labels.borrow();
+        let activity = self.activity.get();
         let flags = [
             ('P', activity.is_subscriber()),
             ('x', activity.queued.is_some()),
@@ -109,7 +110,8 @@ impl ClientRecord {
 
     /// A line of `CLIENT LIST`. It has all fields of Redis 7.2, because libraries require them.
     pub fn describe(&self, user: &str, is_blocked: bool) -> String {
-        let (labels, activity) = (self.labels.borrow(), self.activity.get());
+        let labels = self.labels.borrow();
+        let activity = self.activity.get();
         let ClientSocketAddresses { peer, local, descriptor, .. } = &self.addresses;
         let ClientActivity { database, channels, patterns, shard_channels, watched_keys, .. } =
             activity;
@@ -117,8 +119,11 @@ impl ClientRecord {
         let [name, library, library_version] =
             [&labels.name, &labels.library, &labels.library_version]
                 .map(|it| String::from_utf8_lossy(it));
-        let (id, age, idle) = (self.id, self.age_seconds(), self.idle_seconds());
-        let (flags, command) = (self.flags(is_blocked), self.last_command.get().0);
+        let id = self.id;
+        let age = self.age_seconds();
+        let idle = self.idle_seconds();
+        let flags = self.flags(is_blocked);
+        let command = self.last_command.get().0;
         let multi = activity.queued.map_or(-1, |it| it as i64);
         let redirect = activity.redirect.map_or(-1, |id| id as i64);
         let memory = input_bytes + output_bytes;

@@ -129,7 +129,8 @@ async fn measure(server: &RespServer) {
     let counts = join_all(Database::ALL.map(|it| count_keys(&server.cluster, it)));
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
-    let (mut is_exact, mut needs_estimate) = (true, false);
+    let mut is_exact = true;
+    let mut needs_estimate = false;
     let is_damaged = results[0].as_ref().is_err_and(|it| it.kind() == ErrorKind::DataLost);
     for (count, result) in counts.iter_mut().zip(results) {
         match result {
@@ -206,7 +207,8 @@ enum DatabaseCount {
 }
 
 async fn count_keys(cluster: &ClusterAccess, database: Database) -> Result<DatabaseCount, Error> {
-    let (session, restriction) = (&cluster.session, cluster.user().restriction());
+    let session = &cluster.session;
+    let restriction = cluster.user().restriction();
     if restriction.as_ref().is_none_or(|restriction| restriction.grant.reads(database.prefix())) {
         return session.engine().count_keys_in(Some(database)).await.map(DatabaseCount::Exact);
     }

@@ -159,7 +159,8 @@ impl SlowlogEntry {
     }
 
     fn summary(&self) -> SlowCommand {
-        let (mut words, mut start) = (Vec::new(), 0);
+        let mut words = Vec::new();
+        let mut start = 0;
         for &end in &self.ends[..self.ends.len() - 2] {
             let word = &self.texts[std::mem::replace(&mut start, end)..end];
             let is_plain = !word.is_empty() && word.iter().all(u8::is_ascii_graphic);
@@ -175,7 +176,8 @@ impl SlowlogEntry {
     }
 
     fn reply(&self) -> RespReply {
-        let (texts, mut start) = (Bytes::copy_from_slice(&self.texts), 0);
+        let texts = Bytes::copy_from_slice(&self.texts);
+        let mut start = 0;
         let text = |&end| RespReply::Bulk(texts.slice(std::mem::replace(&mut start, end)..end));
         let mut words = Vec::from_iter(self.ends.iter().map(text));
         let client = words.split_off(words.len() - 2);

@@ -129,7 +129,8 @@ impl SharedSidecar {
     /// identity; as in Redis, they outlast a change of its password.
     pub async fn set_users(&self, definitions: BTreeMap<String, UserDefinition>) {
         let mut removed = self.users.read().clone();
-        let (mut users, mut added) = (NamedUsers::new(), Vec::new());
+        let mut users = NamedUsers::new();
+        let mut added = Vec::new();
         for (name, UserDefinition { identity, accepts }) in definitions {
             let is_same = |user: &SharedUser| {
                 user.identity.get().is_some_and(|it| it.description == identity.description)

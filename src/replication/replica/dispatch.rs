@@ -192,7 +192,8 @@ impl Replica {
                 },
             ) => {
                 let changes = ChangedKeys { records, deleted, through: ends };
-                let (last_key, lost) = (through, Vec::new());
+                let last_key = through;
+                let lost = Vec::new();
                 let chunk = DeltaChunk { resync: run, after, last_key, read_at, changes, lost };
                 learner.on_delta_chunk(state, ctx, sender, chunk);
             }

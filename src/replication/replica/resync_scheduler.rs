@@ -59,7 +59,9 @@ impl ResyncScheduler {
         link: LinkId,
         is_incremental: bool,
     ) {
-        let (flow, silence, measured_at) = (ResyncFlowState::Running, Span::ZERO, now);
+        let flow = ResyncFlowState::Running;
+        let silence = Span::ZERO;
+        let measured_at = now;
         let new =
             InboundResync { set, id, link, is_incremental, flow, chunks: 0, silence, measured_at };
         if let Some(old) = self.resyncs.iter_mut().find(|it| it.set == set) {

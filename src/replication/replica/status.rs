@@ -100,7 +100,8 @@ impl Replica {
     /// The end of the log, if this replica holds a complete copy. Reported for lost key sets.
     #[must_use]
     pub fn stale_log_end(&self) -> Option<LogEnd> {
-        let (set, log) = (self.set(), self.log());
+        let set = self.set();
+        let log = self.log();
         self.state.is_complete().then(|| LogEnd {
             set,
             epoch: log.last_epoch(),
@@ -271,7 +272,8 @@ impl Replica {
             }
             ReplicaRole::Unassigned => return None,
         };
-        let (committed, prepared) = (self.log().committed(), self.log().prepared());
+        let committed = self.log().committed();
+        let prepared = self.log().prepared();
         Some(ReplicaHeartbeat {
             set: self.set(),
             epoch: self.epoch(),

@@ -85,7 +85,8 @@ impl Replica {
             self.state.promises.persist(configuration.primary, configuration.epoch, promise);
         }
         self.state.persist(ctx);
-        let (set, epoch) = (self.state.set, configuration.epoch);
+        let set = self.state.set;
+        let epoch = configuration.epoch;
         ctx.note(WorkerEvent::Adopted { set, epoch, role: self.role.name() });
         self.try_open(ctx);
     }

@@ -158,7 +158,8 @@ impl Worker {
         self.start(now, member, view);
         self.view.set_cluster(cluster);
         self.meta.schedule_heartbeat(now);
-        let (view, clock) = (self.view().clone(), self.clock.clock());
+        let view = self.view().clone();
+        let clock = self.clock.clock();
         effects.push(WorkerEffect::Registered { member, cluster, view: view.clone(), clock });
         effects.push(WorkerEffect::ViewChanged { view: view.clone() });
         self.learn_configurations(now, &view.sets, effects);

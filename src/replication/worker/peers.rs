@@ -98,7 +98,8 @@ impl Worker {
         let ask = LeaseRequest { sent: now, lease: self.timing.lease };
         for (link, sets) in due {
             for sets in sets.chunks(self.limits.datagram_sets_max) {
-                let (number, sets) = (self.counters.next_beacon(), sets.to_vec());
+                let number = self.counters.next_beacon();
+                let sets = sets.to_vec();
                 effects
                     .push(datagram(link, PeerMessage::Beacon { number, lease_request: ask, sets }));
             }

@@ -65,7 +65,8 @@ impl Worker {
         let known = self.replica(entry.set).and_then(Replica::configuration);
         let epoch = |it: &Configuration| it.epoch;
         if known.map(epoch) > entry.configuration.as_ref().map(epoch) {
-            let (set, state) = (entry.set, SetState::Available);
+            let set = entry.set;
+            let state = SetState::Available;
             return SetEntry { set, configuration: known.cloned(), state };
         }
         entry.clone()

@@ -219,7 +219,8 @@ impl Worker {
             leave.is_delay_reported = true;
             effects.push(WorkerEffect::StopDelayed { sets });
         }
-        let (stalled, memberships) = (now.since(leave.last_progress), leave.memberships);
+        let stalled = now.since(leave.last_progress);
+        let memberships = leave.memberships;
         if self.storage.disk().is_none() || stalled < TAKEOVER_TIMEOUT {
             return;
         }

@@ -59,7 +59,8 @@ impl WorkerStartupState {
                 ToMeta::RegisterWithSets { registration, disk, sets: self.stored.clone() }
             }
             Some(disk) => {
-                let (sets, lost) = (self.stored.clone(), self.lost.clone());
+                let sets = self.stored.clone();
+                let lost = self.lost.clone();
                 ToMeta::RegisterAfterLoss { registration, disk, sets, lost }
             }
             None => ToMeta::Register(registration),

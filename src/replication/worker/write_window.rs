@@ -112,7 +112,8 @@ impl WriteWindow {
 impl Worker {
     /// Admits queued writes round-robin while the window has space.
     pub(super) fn admit_queued_writes(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        let (window, memory) = (&self.write_window, self.replicas.memory());
+        let window = &self.write_window;
+        let memory = self.replicas.memory();
         if !window.is_contended && (memory.queued == 0 || window.has_space(memory)) {
             return;
         }

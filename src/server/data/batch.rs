@@ -111,7 +111,8 @@ impl InputBatch {
                 prefetch(machine, runtime, self.in_order());
             }
         });
-        let (mut last, mut rest) = (started, &self.order[..]);
+        let mut last = started;
+        let mut rest = &self.order[..];
         while !rest.is_empty() {
             let is_small =
                 |key: &&InputSortKey| self.inputs[key.index()].as_ref().is_some_and(is_small);
@@ -120,7 +121,8 @@ impl InputBatch {
             (run, rest) = rest.split_at(count);
             driver.with(|_, runtime| run.iter().for_each(|&key| self.observe(runtime, key)));
             driver.inputs(run.iter().filter_map(|key| self.inputs[key.index()].take()));
-            let (now, run_time_max) = (driver.now(), Span(INPUT_TIME_MAX.0 * count as u64));
+            let now = driver.now();
+            let run_time_max = Span(INPUT_TIME_MAX.0 * count as u64);
             if now.since(started) >= BATCH_TIME_MAX || now.since(last) >= run_time_max {
                 break;
             }

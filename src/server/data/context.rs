@@ -127,8 +127,8 @@ impl ServerContext {
         let gauge = space::SpaceGauge::new(config, server);
         let memory = worker_memory(config, server);
         let file_bytes = |log_bytes| gauge.log_file_bytes(log_bytes / CHECKPOINT_FILES);
-        let (log_file_bytes, lag_file_bytes) =
-            (file_bytes(memory.checkpoint_log), file_bytes(memory.checkpoint_lag));
+        let log_file_bytes = file_bytes(memory.checkpoint_log);
+        let lag_file_bytes = file_bytes(memory.checkpoint_lag);
         let files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
         let context = ServerContext {
             server: server.clone(),
@@ -213,7 +213,8 @@ pub fn check_restart(running: &ClusterConfig, next: &ClusterConfig, id: ServerId
     let servers = running.server(id).zip(next.server(id));
     let (old, new) = servers.with_context(|| format!("{file} does not list server {}", id.0))?;
     restart_check::fixed_settings(running, next)?;
-    let (workers, count) = (old.workers.len(), new.workers.len());
+    let workers = old.workers.len();
+    let count = new.workers.len();
     ensure!(
         count == workers,
         "{file} lists {count} `workers` for server {}, but the number cannot change while the \
@@ -263,7 +264,8 @@ fn check_stored_layout(
     stored: StoredLayout,
 ) -> Result<()> {
     let count = server.workers.len();
-    let (file, directory) = (config.path().display(), server.state.display());
+    let file = config.path().display();
+    let directory = server.state.display();
     let id = server.id.0;
     if let Some(owner) = stored.server.filter(|&it| it != server.id) {
         bail!(

@@ -266,7 +266,8 @@ impl MetricsSource for ServerMetrics {
         if !self.0.metrics[0].is_warm.load(Relaxed) {
             return Err("still receiving its replicas".to_owned());
         }
-        let (primaries, unserved) = (self.sum(|it| &it.primaries), self.sum(|it| &it.unserved));
+        let primaries = self.sum(|it| &it.primaries);
+        let unserved = self.sum(|it| &it.unserved);
         if unserved > 0 {
             let open = primaries.saturating_sub(unserved);
             return Err(format!(

@@ -242,7 +242,8 @@ impl MainThread {
         let context = Arc::new(ServerContext::new(config, server, &state, process)?);
         let generation = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
         let workers = WorkerChannels::start(&context, reports, start)?;
-        let (found, waiting) = (BTreeMap::new(), server.workers.len());
+        let found = BTreeMap::new();
+        let waiting = server.workers.len();
         if let Some(address) = context.metrics_address {
             crate::metrics::start(
                 address,
@@ -487,7 +488,8 @@ impl WorkerChannels {
                 workers.starts.push(start);
                 thread::WorkerStartSignal::Attach(identity)
             };
-            let (context, reports) = (context.clone(), reports.clone());
+            let context = context.clone();
+            let reports = reports.clone();
             start_thread(
                 index,
                 thread::WorkerThread { context, worker, start, commands, reports },
@@ -541,7 +543,8 @@ fn watch_signals(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut term, mut int, mut hangup, mut child) = {
         let _inside = runtime.enter();
-        let (hangup, child) = (signal(SignalKind::hangup())?, signal(SignalKind::child())?);
+        let hangup = signal(SignalKind::hangup())?;
+        let child = signal(SignalKind::child())?;
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, hangup, child)
     };
     inherited::disable_default_termination();
@@ -551,7 +554,8 @@ fn watch_signals(
             inherited::reap_children();
             let mut feeding = std::pin::pin!(watchdog.feed());
             let mut safe = std::pin::pin!(redundancy.until_safe_to_stop(stop_wait));
-            let (mut may_wait, mut is_waiting) = (!stop_wait.is_zero(), false);
+            let mut may_wait = !stop_wait.is_zero();
+            let mut is_waiting = false;
             loop {
                 tokio::select! {
                     _ = term.recv() => {}

@@ -72,7 +72,9 @@ impl RedundancyMonitor {
         self.is_stop_pending.store(true, Relaxed);
         self.stop_requested.notify_one();
         let wait = async {
-            let (mut safe, mut is_logged, mut is_answered) = (0, false, false);
+            let mut safe = 0;
+            let mut is_logged = false;
+            let mut is_answered = false;
             while safe < SAFE_SAMPLES || !is_answered {
                 sleep(SAMPLE_INTERVAL).await;
                 // The link to a metaserver that has crashed stays open until it times out.
@@ -100,7 +102,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>) {
     let monitor = &context.redundancy;
     let sample = || {
         driver.with(|machine, runtime| {
-            let (view, member) = (machine.view(), machine.member());
+            let view = machine.view();
+            let member = machine.member();
             let shortage = match member.and(runtime.meta.as_ref()) {
                 Some(_) => shortage(view, context.replicas.load(Relaxed)),
                 None => Some("the metaserver is not connected".to_owned()),
@@ -143,7 +146,8 @@ fn shortage(view: &View, replicas: usize) -> Option<String> {
             && members.filter(|&it| !view.is_dead(it)).count() >= replicas
     };
     let short = view.sets.iter().filter(|it| it.state != SetState::Lost && !is_complete(it));
-    let (short, all) = (short.count(), view.sets.len());
+    let short = short.count();
+    let all = view.sets.len();
     (short > 0).then(|| {
         format!("{short} of {all} key sets are unavailable or have fewer than {replicas} replicas")
     })

@@ -223,7 +223,8 @@ pub fn disk_usage(path: &Path) -> io::Result<DiskSpaceUsage> {
 
 /// Measures for one worker as long as it runs.
 pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: WorkerId) {
-    let (mut rules, workers) = (context.access.subscribe(), context.metrics.len());
+    let mut rules = context.access.subscribe();
+    let workers = context.metrics.len();
     let mut known: Option<SpaceUsage> = None;
     let mut next = clock::now();
     let mut trigger = ReclaimTrigger::new(clock::now());
@@ -307,7 +308,8 @@ fn reclaim_if_due(
     space: &SpaceUsage,
     has_caches: bool,
 ) {
-    let (thresholds, workers) = (context.gauge.thresholds, context.metrics.len());
+    let thresholds = context.gauge.thresholds;
+    let workers = context.metrics.len();
     driver.with(|machine, runtime| {
         let Some(store) = runtime.engine.durable().and_then(|it| StoreFootprint::of(it)) else {
             return;
@@ -328,7 +330,9 @@ fn reclaim_if_due(
 
 /// Logs a change of the level.
 fn log_level_change(before: SpaceLevel, space: &SpaceUsage) {
-    let (percent, of, capacity) = (space.per_mille() / 10, space.of, space.capacity);
+    let percent = space.per_mille() / 10;
+    let of = space.of;
+    let capacity = space.capacity;
     match space.level {
         level if level == before => {}
         SpaceLevel::Ok => tracing::info!(percent, ?of, capacity, "space usage is back to normal"),

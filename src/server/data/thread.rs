@@ -104,7 +104,8 @@ impl WorkerThread {
     /// Like `run`, but within the current `LocalSet`.
     #[cfg(feature = "hooks")]
     pub async fn run_here(self) {
-        let (reported, worker) = (self.reports.clone(), self.worker);
+        let reported = self.reports.clone();
+        let worker = self.worker;
         // The binary of a test cannot run as an executor.
         if let Err(error) = serve(self, 0).await {
             let _ = reported.send(WorkerReport::Failed { worker, error });
@@ -176,7 +177,8 @@ async fn serve(thread: WorkerThread, executors: usize) -> Result<()> {
     };
     let machine = Worker::new(settings, clock::now());
     let (done, mut finished) = queue::unbounded_channel();
-    let (endpoint_here, reports_here) = (endpoint.clone(), reports.clone());
+    let endpoint_here = endpoint.clone();
+    let reports_here = reports.clone();
     let mut runtime =
         WorkerRuntime::new(context.clone(), worker, endpoint_here, reports_here, done, engine);
     runtime.scrub.count_replaced_files(damaged_files);

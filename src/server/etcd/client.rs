@@ -84,11 +84,15 @@ impl EtcdClient {
         body: &Value,
         timeout_max: Duration,
     ) -> Result<Value, EtcdCallError> {
-        let (body, started, endpoints) = (body.to_string(), clock::now(), self.endpoints.len());
-        let (mut attempts, mut unavailable) = (0, None);
+        let body = body.to_string();
+        let started = clock::now();
+        let endpoints = self.endpoints.len();
+        let mut attempts = 0;
+        let mut unavailable = None;
         loop {
             let turn = self.failovers.load(Ordering::Relaxed);
-            let (endpoint, round) = (&self.endpoints[turn % endpoints], turn / endpoints);
+            let endpoint = &self.endpoints[turn % endpoints];
+            let round = turn / endpoints;
             let attempt = CallAttempt { endpoint, round, timeout_max };
             let error = match self.send_as_user(attempt, method, &body) {
                 Err(error @ EtcdCallError::Unavailable(_)) => unavailable.insert(error).clone(),

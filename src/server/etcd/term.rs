@@ -92,7 +92,8 @@ impl LeadershipTerm {
         name: &str,
         mut report: impl FnMut(ElectionStatus) -> bool,
     ) -> Result<Arc<LeadershipTerm>, EtcdCallError> {
-        let (mut backoff, mut has_stood_by) = (RetryBackoff::new(), false);
+        let mut backoff = RetryBackoff::new();
+        let mut has_stood_by = false;
         loop {
             let status = match try_begin(api, key, name) {
                 Ok(Ok(term)) => return Ok(Arc::new(term)),
@@ -116,8 +117,10 @@ impl LeadershipTerm {
     /// Ends the term once its key is deleted or replaced. The check has its own thread, because a
     /// slow read must not delay a lease renewal.
     fn watch_key(&self) -> Result<(), EtcdCallError> {
-        let (lease, api) = (Arc::downgrade(&self.lease), self.lease.api.clone());
-        let (key, value) = (self.key.clone(), self.value.clone());
+        let lease = Arc::downgrade(&self.lease);
+        let api = self.lease.api.clone();
+        let key = self.key.clone();
+        let value = self.value.clone();
         spawn("term", move || {
             let is_own =
                 |it: &EtcdKeyValue| it.key == key.as_bytes() && it.value == value.as_bytes();

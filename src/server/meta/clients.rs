@@ -275,7 +275,9 @@ impl ClusterRequestReader {
         if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
             return answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
         }
-        let (connection, facts, admin) = (self.connection.clone(), self.facts.clone(), self.admin);
+        let connection = self.connection.clone();
+        let facts = self.facts.clone();
+        let admin = self.admin;
         spawn_local(async move {
             // No reply means that the metaserver is stopping. The client sees its connection close.
             if let Ok(mut response) = answered.await {

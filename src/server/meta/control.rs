@@ -91,8 +91,8 @@ pub fn run(
 ) -> Result<StopReason> {
     net::run_on_thread(async move {
         let child_ended = Some(signal(SignalKind::child())?);
-        let (mut term, mut int) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut term = signal(SignalKind::terminate())?;
+        let mut int = signal(SignalKind::interrupt())?;
         let mut hangup = signal(SignalKind::hangup())?;
         spawn_local(async move {
             while hangup.recv().await.is_some() {
@@ -171,7 +171,8 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     spawn_local(driver.clone().run_timer());
     let acceptor = Rc::new(ServerAcceptor { driver: driver.clone(), file, facts, older_cluster });
     if let Some(node) = &majority {
-        let (driver, mut voters) = (driver.clone(), node.voters.clone());
+        let driver = driver.clone();
+        let mut voters = node.voters.clone();
         driver.with(|_, runtime| runtime.voters = *voters.borrow());
         node.accept_servers(acceptor);
         spawn_local(async move {
@@ -281,7 +282,8 @@ fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
         runtime.waiting.insert(handle, pending.reply);
         handle
     });
-    let (request, admin) = (pending.request, pending.admin);
+    let request = pending.request;
+    let admin = pending.admin;
     driver.submit(MetaInput::Request { handle, request, admin });
 }
 

@@ -139,7 +139,8 @@ impl StartingMetaserver {
         state: Rc<StateDir>,
         etcd_term: Rc<OnceCell<Arc<LeadershipTerm>>>,
     ) -> Result<Option<control::ControlThread>> {
-        let (credentials, standbys) = (self.credentials.clone(), self.standbys.clone());
+        let credentials = self.credentials.clone();
+        let standbys = self.standbys.clone();
         let activation =
             majority::stand_by(&self.config, id, &state, credentials, standbys).await?;
         let Some(Activation { node, records, disk, term }) = activation else { return Ok(None) };
@@ -189,7 +190,9 @@ impl StartingMetaserver {
 /// The reason why the metaserver would exit instead, or start without its state.
 pub(crate) fn check_restart(running: &ClusterConfig, next: &ClusterConfig) -> Result<()> {
     restart_check::fixed_settings(running, next)?;
-    let (old, new, file) = (running.meta(), next.meta(), next.path().display());
+    let old = running.meta();
+    let new = next.meta();
+    let file = next.path().display();
     restart_check::addresses(&[old.listen, old.client_listen], &[new.listen, new.client_listen])?;
     ensure!(
         next.is_meta_by_majority() || !running.is_meta_by_majority(),

@@ -222,7 +222,8 @@ impl StateDir {
 
     /// Records this process as the lock's holder, which keeps the copies current.
     fn record_process(&self) -> Result<(), StateDirError> {
-        let (record, own) = (self.path.join(PROCESS), UniqueProcessId::own().text());
+        let record = self.path.join(PROCESS);
+        let own = UniqueProcessId::own().text();
         persist::replace(&record, &own, FileReadPermission::All, SyncPolicy::Durable)
             .map_err(|error| failed(&record, error))?;
         copies::declare_current(&record, &own);
@@ -249,7 +250,8 @@ impl StateDir {
             if is_later && !are_copies_current {
                 continue;
             }
-            let (file, is_valid) = (self.file(name), || is_later || read_error(self).is_none());
+            let file = self.file(name);
+            let is_valid = || is_later || read_error(self).is_none();
             let was_damaged = file.repair(are_copies_current, is_valid);
             if was_damaged.map_err(|error| failed(&file.path(), error))? {
                 tracing::warn!("repaired {}, which differed from its copy", file.path().display());
@@ -410,7 +412,8 @@ impl StateDir {
 
     /// Stores the encoded cluster settings durably.
     pub fn store_settings(&self, data: &[u8]) -> Result<(), StateDirError> {
-        let (text, checksum) = (STANDARD.encode(data), xxh3_128(data));
+        let text = STANDARD.encode(data);
+        let checksum = xxh3_128(data);
         self.write(SETTINGS, &format!("settings-1 {text}\nchecksum {checksum}\n"))
     }
 

@@ -192,7 +192,8 @@ impl DeploymentRisk {
         };
         let sets_sharing =
             |kind| groups.key_sets.iter().filter(|it| shared(it) == Some(kind)).count();
-        let (by_host, by_zone) = (sets_sharing(DomainKind::Host), sets_sharing(DomainKind::Zone));
+        let by_host = sets_sharing(DomainKind::Host);
+        let by_zone = sets_sharing(DomainKind::Zone);
         let sets = groups.key_sets.len();
         let checks = [
             (

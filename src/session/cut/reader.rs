@@ -205,8 +205,8 @@ impl CommitPointReader {
             let held = now.since(round.started_at).min(self.hold);
             self.refilled_at =
                 self.refilled_at.max(round.started_at) + held.scaled(self.policy.share, 1);
-            let (awaited, deadline) =
-                (self.ask(now, true, |it| it.first.is_some()), now + self.hold);
+            let awaited = self.ask(now, true, |it| it.first.is_some());
+            let deadline = now + self.hold;
             self.round = Some(Round { is_releasing: true, deadline, awaited, ..round });
             return self.poll(now);
         }

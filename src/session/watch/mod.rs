@@ -351,7 +351,8 @@ impl Watcher {
         let page = match answer {
             Reply::Events { position, events, continued } => {
                 let served_within = self.in_flight.get(&id).map_or(now, |it| it.sent_at)..now;
-                let (changes, end) = (events, position);
+                let changes = events;
+                let end = position;
                 let served_at = now;
                 Some(Some(ReceivedWatchPage { changes, continued, end, served_at, served_within }))
             }
@@ -402,7 +403,8 @@ impl Watcher {
         let WatchPhase::Starting { next, sets, restart } = &mut self.phase else { return };
         next.sets.insert(set, position);
         if next.sets.len() == *sets {
-            let (next, restart) = (std::mem::take(next), *restart);
+            let next = std::mem::take(next);
+            let restart = *restart;
             self.start_from(next, restart);
         }
     }
@@ -445,7 +447,8 @@ impl Watcher {
                 if self.steps.has_unfinished_transaction()
                     || matches!(self.steps.front(), Some(PendingWatchStep::Change { .. }))
                 {
-                    let (op, key) = (change.revision.op, change.key.clone());
+                    let op = change.revision.op;
+                    let key = change.key.clone();
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
                 self.last_changed = Some(set);
@@ -511,7 +514,8 @@ impl ReceivedWatchPage {
         let bound = sent_at - between;
         // Ages are whole milliseconds, and those of another primary may differ.
         if later.end.epoch == self.end.epoch {
-            let (within, rounding) = (&mut self.served_within, Span::from_millis(1));
+            let within = &mut self.served_within;
+            let rounding = Span::from_millis(1);
             within.start = within.start.max(bound - rounding);
             within.end = within.end.min(later.served_at - between + rounding);
         }

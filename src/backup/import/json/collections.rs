@@ -63,7 +63,8 @@ impl CollectionLineParser {
 
     pub fn line(&mut self, object: &JsonObject, out: &mut ImportItemQueue) -> Result<(), String> {
         let field = |name: &str| object.fields.get(name).unwrap_or(&Value::Null);
-        let (key, ttl) = (plain::field(&object.fields, "key")?, plain::ttl(object, &FIELDS, out)?);
+        let key = plain::field(&object.fields, "key")?;
+        let ttl = plain::ttl(object, &FIELDS, out)?;
         let kind = kind_of(object)
             .ok_or("has elements, but its type is not list, hash, set, zset or stream")?;
         let part = field("part").as_u64().unwrap_or(0);

@@ -57,7 +57,8 @@ impl<'a> JsonImportReader<'a> {
         element_bytes_max: usize,
     ) -> JsonImportReader<'a> {
         let collections = CollectionLineParser::new(element_bytes_max);
-        let (consul, etcd) = (ConsulExportParser::default(), EtcdExportParser::default());
+        let consul = ConsulExportParser::default();
+        let etcd = EtcdExportParser::default();
         JsonImportReader { objects: JsonObjectStream::new(from), leased, collections, consul, etcd }
     }
 

@@ -109,7 +109,8 @@ impl<R: Read> RdbItemReader<R> {
             return self.reader.value(&mut drop);
         }
         let value_max = self.options.limits.value_bytes_max as usize;
-        let (mut string, mut builder) = (None, Ok(CollectionBuilder::new(source.kind, value_max)));
+        let mut string = None;
+        let mut builder = Ok(CollectionBuilder::new(source.kind, value_max));
         let mut key = self.target_key(source);
         let valid_key = key.clone().ok();
         self.reader.value(&mut |part| match part {
@@ -173,7 +174,8 @@ impl<R: Read> RdbItemReader<R> {
         let key = database.key(&name);
         let key_max = self.options.limits.key_bytes_max as usize;
         if key.len() > key_max {
-            let (bytes, advice) = (key.len(), limit_advice(key_max));
+            let bytes = key.len();
+            let advice = limit_advice(key_max);
             return Err(format!(
                 "needs a key of {bytes} bytes, which exceeds key_bytes_max {advice}"
             ));

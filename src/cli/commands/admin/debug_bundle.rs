@@ -61,7 +61,8 @@ impl CliCommand for Args {
 
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let (config, directory) = (&globals.client_config()?, &self.directory);
+        let config = &globals.client_config()?;
+        let directory = &self.directory;
         let unwritable = |error| CommandError::unwritable(directory, &error);
         fs::create_dir_all(directory).map_err(unwritable)?;
         if fs::read_dir(directory).map_err(unwritable)?.next().is_some() {

@@ -51,7 +51,8 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (dry_run, latest) = (self.dry_run, FormatVersion::LATEST);
+        let dry_run = self.dry_run;
+        let latest = FormatVersion::LATEST;
         let before = raise(context, dry_run)?;
         let is_change = before < latest;
         let text = match (is_change, dry_run) {

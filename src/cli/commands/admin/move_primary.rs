@@ -34,12 +34,14 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (set, server) = (KeySet(self.set), self.server);
+        let set = KeySet(self.set);
+        let server = self.server;
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::ChoosePrimary { set, server });
         }
         moves::complete(context, &ClusterRequest::ChoosePrimary { set, server })?;
-        let (set, server) = (set.0, server.0);
+        let set = set.0;
+        let server = server.0;
         let text = format!("server {server} is now the primary of key set {set}");
         context.succeed(|| json!({ "key_set": set, "primary": server }), &text)
     }

@@ -53,7 +53,9 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (selected, from, accept_loss) = (self.sets.one(), self.from, self.accept_loss);
+        let selected = self.sets.one();
+        let from = self.from;
+        let accept_loss = self.accept_loss;
         let ClusterAnswer::Losses(losses) =
             metaserver::request(context, ClusterRequest::Losses, context.timeout)?
         else {

@@ -68,7 +68,8 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (servers, dry_run) = (&self.servers, self.dry_run);
+        let servers = &self.servers;
+        let dry_run = self.dry_run;
         let deadline = clock::now() + Span::from(context.timeout);
         let status = metaserver::status(context, context.timeout.min(REQUEST_TIMEOUT))?;
         let chosen = choose(&status, servers)?;
@@ -148,7 +149,8 @@ fn choose_metaservers(context: &CommandContext, deadline: Time) -> Result<String
     let timeout_message = || "the metaserver does not answer".to_owned();
     let overview =
         poll(deadline, timeout_message, || block_on(fetch(context, REQUEST_TIMEOUT)).map(Some))?;
-    let (mut standbys, mut active) = (Vec::new(), None);
+    let mut standbys = Vec::new();
+    let mut active = None;
     for metaserver in overview.metaservers.iter().filter(|_| overview.majority.is_some()) {
         let name = format!("metaserver {}", metaserver.id);
         match metaserver.state {

@@ -141,7 +141,8 @@ fn describe(
             invalid(format!("belongs to the cluster '{}', not '{cluster}'", it.cluster))
         }
         Some(it) => {
-            let (holder, expires) = (Some(it.holder()), Some(certificate.valid_until));
+            let holder = Some(it.holder());
+            let expires = Some(certificate.valid_until);
             Ok((certificate.id, RevokedCertificate { holder, expires }))
         }
     }

@@ -103,7 +103,8 @@ impl Args {
     }
 
     fn set_everywhere(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (change, dry_run) = (ReplicationChange::Everywhere, self.dry_run);
+        let change = ReplicationChange::Everywhere;
+        let dry_run = self.dry_run;
         let request = ClusterRequest::SetReplication { change, dry_run };
         if dry_run {
             return moves::print_plan(context, request);
@@ -118,7 +119,8 @@ impl Args {
         context: &CommandContext,
         floor: NonZeroU16,
     ) -> Result<Exit, CommandError> {
-        let (change, dry_run) = (ReplicationChange::MinWriteCopies(floor), self.dry_run);
+        let change = ReplicationChange::MinWriteCopies(floor);
+        let dry_run = self.dry_run;
         let request = ClusterRequest::SetReplication { change, dry_run };
         metaserver::request(context, request, context.timeout)?;
         let replicas = counted(floor.get(), "replica");
@@ -143,8 +145,8 @@ impl Args {
             let message = format!("no 64-bit fencing tokens are left above {token}");
             return Err(CommandError::refused(message));
         };
-        let (changed, dry_run) =
-            (loss_epochs.iter().filter(|&&it| it < floor).count(), self.dry_run);
+        let changed = loss_epochs.iter().filter(|&&it| it < floor).count();
+        let dry_run = self.dry_run;
         let key_sets = counted(changed, "key set");
         let text = if dry_run {
             format!("dry run: would raise the revisions of {key_sets}")

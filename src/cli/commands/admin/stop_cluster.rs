@@ -46,7 +46,8 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let accept_loss = self.accept_loss;
         let deadline = clock::now() + Span::from(context.timeout);
-        let (mut last, mut shown) = (None, String::new());
+        let mut last = None;
+        let mut shown = String::new();
         let outcome = loop {
             let request = ClusterRequest::StopCluster { accept_loss };
             let left = Duration::from(deadline.since(clock::now()));

@@ -86,7 +86,8 @@ fn describe(status: FollowStatus) -> (Value, String) {
                 "state": state, "lag_ms": lag_ms, "lag_bytes": lag_bytes, "applied": applied,
                 "skipped": skipped, "stale_keys": stale_keys,
             });
-            let (bytes, commands) = (HumanBytes(lag_bytes), counted(applied, "command"));
+            let bytes = HumanBytes(lag_bytes);
+            let commands = counted(applied, "command");
             let mut text = format!("{state}: lag {lag_ms} ms ({bytes}), {commands} applied");
             if skipped > 0 {
                 text += &format!(", {skipped} skipped");

@@ -51,7 +51,8 @@ impl CliCommand for Args {
                  lease grant NAME --ttl {name}`, or pass --ttl to use {name} as the name"
             ));
         }
-        let (name, ttl) = (values::bytes("NAME", self.lease)?, self.ttl.unwrap_or(DEFAULT_TTL));
+        let name = values::bytes("NAME", self.lease)?;
+        let ttl = self.ttl.unwrap_or(DEFAULT_TTL);
         Ok(ValidatedTask::client(LeaseGrantTask { name, ttl }))
     }
 }

@@ -39,7 +39,8 @@ pub(super) async fn attach(
     items: Vec<(Key, Value)>,
     condition: Option<Condition>,
 ) -> Result<AttachAnswer> {
-    let (session, name_key) = (&lease.requests.session, &lease.requests.key);
+    let session = &lease.requests.session;
+    let name_key = &lease.requests.key;
     let partitioner = session.engine().spread().await?;
     let mut sets: BTreeSet<KeySet> = items.iter().map(|it| partitioner.key_set(&it.0)).collect();
     if sets.is_empty() {

@@ -71,8 +71,10 @@ impl Session {
     /// # Errors
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn lease_without_keys(&self, name: impl Into<Key>) -> Result<Option<Lease>> {
-        let (session, name) = (strongly_consistent(self), name.into());
-        let (key, sent_at) = (name_key(&name), clock::now());
+        let session = strongly_consistent(self);
+        let name = name.into();
+        let key = name_key(&name);
+        let sent_at = clock::now();
         Ok(match session.engine().execute(Command::GetWithTtl { key: key.clone() }).await? {
             Reply::FoundWithTtl { lease: Some(id), .. } => {
                 let info = session.find_lease(id).await?;
@@ -95,7 +97,8 @@ impl Session {
     pub async fn leases(&self) -> Result<Vec<Lease>> {
         let session = strongly_consistent(self);
         let mut scan = session.scan(NAME_PREFIX, ScanOptions::default());
-        let (mut client_side, mut name_keys) = (Vec::new(), Vec::new());
+        let mut client_side = Vec::new();
+        let mut name_keys = Vec::new();
         while let Some(found) = scan.next().await? {
             match ClientSideLease::parse(&session, name_of(&found.key), &found.value) {
                 Some(lease) => client_side.push(lease),
@@ -123,7 +126,8 @@ async fn find_all(session: &Session, name_keys: Vec<Key>) -> Result<Vec<Lease>> 
     }
     let replies =
         session.engine().execute_all(attached.iter().map(|it| it.1.clone()).collect()).await;
-    let (mut leases, mut infos) = (Vec::new(), Vec::new());
+    let mut leases = Vec::new();
+    let mut infos = Vec::new();
     for ((key, command), reply) in attached.into_iter().zip(replies) {
         if let Some(info) = lease_of(&ErrorContext::of(&command), reply?)?
             && let Some(lease) = named_lease(session, &key, &info, sent_at)

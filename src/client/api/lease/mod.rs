@@ -298,7 +298,8 @@ impl Lease {
 }
 
 async fn revoke(lease: &HeldLease) -> Result<()> {
-    let (session, key) = (&lease.requests.session, &lease.requests.key);
+    let session = &lease.requests.session;
+    let key = &lease.requests.key;
     let Some(info) = session.find_lease(lease.id).await? else { return Ok(()) };
     keys::check_revocable(session, info).await?;
     if lease.requests.revoke().await?.is_none() {

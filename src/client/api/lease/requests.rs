@@ -49,7 +49,8 @@ impl LeaseRequests {
     }
 
     pub(crate) fn existing(session: &Session, info: &LeaseInfo) -> LeaseRequests {
-        let (key, ttl) = (info.key.clone(), Duration::from_millis(info.ttl_ms));
+        let key = info.key.clone();
+        let ttl = Duration::from_millis(info.ttl_ms);
         LeaseRequests { session: strongly_consistent(session), key, ttl, nonce: info.id.nonce }
     }
 

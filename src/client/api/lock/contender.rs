@@ -157,7 +157,8 @@ impl LockContender {
         waiter: Option<Box<ClientSideWaiter>>,
     ) -> Result<Option<Lock>> {
         let LeaseRequests { session, key, ttl, .. } = &self.lease.requests;
-        let (holder, sent_at) = (self.holder.clone(), clock::now());
+        let holder = self.holder.clone();
+        let sent_at = clock::now();
         let exists = match ClientSideLock::acquire(session, key.clone(), holder, *ttl).await {
             Ok(Some((lock, since))) => {
                 let backend = LockBackend::ClientSide(Arc::new(Mutex::new(lock)));

@@ -254,7 +254,8 @@ impl SnapshotProgress {
         self.cursor = Some(SnapshotChangeCursor::Log(Position { op: through, ..position }));
         let changes = changes.into_iter().take_while(|it| it.revision.op <= through);
         let newest: BTreeMap<Key, ChangeEvent> = changes.map(|it| (it.key.clone(), it)).collect();
-        let (mut records, mut deleted) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut deleted = Vec::new();
         for ChangeEvent { key, value, revision, .. } in newest.into_values() {
             match value {
                 Some(value) => records.push(Record { key, value, revision }),

@@ -123,7 +123,8 @@ impl ChangeFiles {
 
     /// Uses the files that lead up to the checkpoint `meta`, and removes all others.
     pub fn load(&self, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
-        let (mut chain, mut next) = (Vec::new(), Some(meta.log_from));
+        let mut chain = Vec::new();
+        let mut next = Some(meta.log_from);
         while let Some(number) = next
             && let Some((bytes, index)) = self.read_index(number)?
             && (!chain.is_empty() || index.checkpoint == fingerprint(meta))
@@ -237,14 +238,18 @@ impl ChangeFiles {
     ) -> io::Result<(u64, FileIndex)> {
         persist::create_directory(&self.directory)?;
         let mut file = BufWriter::new(File::create(self.path(meta.log_from))?);
-        let (mut restarted, mut blocks, mut offset) = (Vec::new(), Vec::new(), 0);
+        let mut restarted = Vec::new();
+        let mut blocks = Vec::new();
+        let mut offset = 0;
         for (set, changes) in changes.sets() {
             restarted.extend(changes.has_restarted.then_some(set));
             let Some(log) = &changes.change_log else { continue };
             let mut after = log.known_from();
             for ChangeBlock { through, bytes } in encode_blocks(log) {
                 file.write_all(&bytes)?;
-                let (file, length, checksum) = (meta.log_from, bytes.len() as u64, xxh3_64(&bytes));
+                let file = meta.log_from;
+                let length = bytes.len() as u64;
+                let checksum = xxh3_64(&bytes);
                 blocks.push((set, BlockPlace { after, through, file, offset, length, checksum }));
                 (after, offset) = (through, offset + length);
             }
@@ -317,7 +322,9 @@ pub fn budget(store_bytes: u64, disk: DiskSpaceUsage) -> u64 {
 fn encode_blocks(log: &ChangeLog) -> Vec<ChangeBlock> {
     let changes = || log.changed(log.known_from(), log.newest()).into_iter().flatten();
     let latest: HashMap<&[u8], Op> = changes().map(|it| (it.key, it.op)).collect();
-    let (mut blocks, mut bytes, mut through) = (Vec::new(), Vec::new(), log.known_from());
+    let mut blocks = Vec::new();
+    let mut bytes = Vec::new();
+    let mut through = log.known_from();
     for LoggedChange { op, key, is_delete } in changes().filter(|it| latest[it.key] == it.op) {
         if bytes.len() >= BLOCK_BYTES && op > through {
             blocks.push(ChangeBlock { through, bytes: std::mem::take(&mut bytes) });

@@ -100,7 +100,8 @@ impl FjallStore {
         let CheckpointMeta { log_from, identity, sets, counts: _ } = meta.clone();
         let copy = StatesCopy { log_from, identity, sets, oversized };
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (path, usage) = (self.path.join(STATES_NAME), files::usage(&self.path).map_err(io)?);
+        let path = self.path.join(STATES_NAME);
+        let usage = files::usage(&self.path).map_err(io)?;
         let bytes: u64 = copy.sets.iter().map(|(_, state)| state.len() as u64).sum();
         match bytes <= usage.capacity.saturating_sub(usage.used) / FREE_SPACE_DIVISOR {
             true => copy_file::write(&path, &copy).map_err(io),

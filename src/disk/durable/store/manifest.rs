@@ -173,7 +173,8 @@ pub fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
     // After a marker and the section count, each entry has offset, length, name length and name.
     let mut at = contents.checked_add(8)?;
     loop {
-        let (start, bytes) = (read_u64(file, at)?, read_u64(file, at + 8)?);
+        let start = read_u64(file, at)?;
+        let bytes = read_u64(file, at + 8)?;
         let name_bytes = file.get(at + 16..at + 18)?;
         let name_end = at + 18 + usize::from(u16::from_le_bytes(name_bytes.try_into().ok()?));
         if file.get(at + 18..name_end)? == name.as_bytes() {

@@ -83,7 +83,8 @@ impl FjallStore {
         let (tables, view) = FjallDatabase::open(path, resources)?;
         let repaired_at_open = tables.repaired_files;
         salvage::remove_unfinished(path)?;
-        let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
+        let tables = RwLock::new(Some(tables));
+        let view = RwLock::new(Some(view));
         let salvages = SalvageState::default();
         salvages.set_losses(losses::load(path)?);
         Ok(FjallStore {

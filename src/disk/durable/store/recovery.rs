@@ -77,7 +77,8 @@ fn numbered_entries(
     let mut paths = Vec::new();
     for entry in optional(fs::read_dir(directory)).map_err(failed)?.into_iter().flatten() {
         let entry = entry.map_err(failed)?;
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         // `lsm-tree` skips the files that a copy through macOS leaves among the tables.
         if directory.ends_with(TABLES) && (name == ".DS_Store" || name.starts_with("._")) {
             continue;

@@ -142,7 +142,8 @@ pub fn page(
         bound => bound.map(|key| row_key(set, key)),
     };
     let until = Bound::Excluded(row_key(KeySet(set.0 + 1), b""));
-    let (mut page, mut bytes) = (RangeReadPage::default(), 0);
+    let mut page = RangeReadPage::default();
+    let mut bytes = 0;
     for (rows, row) in (1..).zip(view.range((from, until))) {
         let (key, stored) = row.map_err(storage)?;
         let key = || Bytes::copy_from_slice(&key[KEY_SET_BYTES..]);

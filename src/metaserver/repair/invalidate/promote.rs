@@ -157,7 +157,8 @@ impl Repair {
         if !has_timed_out && (expected == 0 || received < expected) {
             return;
         }
-        let (epoch, target) = (failover.configuration.epoch, state.ledger.target(failover.set));
+        let epoch = failover.configuration.epoch;
+        let target = state.ledger.target(failover.set);
         let would_remove_data = failover.fault == PrimaryFault::Suspected
             || failover.configuration.members().any(|it| state.may_return(it));
         // A member without a complete copy reports epoch 0.
@@ -217,7 +218,8 @@ impl Repair {
     /// Installs `primary`. The old primary stays as a secondary if it is known to be alive.
     fn promote(&mut self, cx: &mut MetaContext, failover: &Failover, primary: Member) {
         let Failover { set, ref configuration, fault, .. } = *failover;
-        let (state, old) = (cx.state(), configuration.primary);
+        let state = cx.state();
+        let old = configuration.primary;
         let old_stays = match fault {
             // A resignation is a sign of life, even if the heartbeats do not arrive.
             PrimaryFault::Resigned => state.is_up(old) || state.link_to(old, set).is_some(),
@@ -262,7 +264,8 @@ impl Repair {
         batch: &mut MessageBatch,
     ) -> Option<ProbeReport> {
         let Failover { set, ref configuration, .. } = *failover;
-        let (probes, timing) = (&mut self.epoch_mut(set).probes, &state.options.timing);
+        let probes = &mut self.epoch_mut(set).probes;
+        let timing = &state.options.timing;
         if let Some(link) = state.link_to(member, set) {
             let query = probes.entry(member).or_default();
             if query.send_if_due(state.now, batch.query_id(link), timing.heartbeat, timing) {

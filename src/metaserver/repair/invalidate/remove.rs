@@ -104,7 +104,8 @@ impl Repair {
             if !has_roles(state.ledger, set, epoch, primary, secondary) {
                 continue;
             }
-            let (now, epoch) = (state.now, self.epoch_mut(set));
+            let now = state.now;
+            let epoch = self.epoch_mut(set);
             let series = epoch.recent_complaints(now, secondary, &state.options.timing);
             let first = series.map_or(now, |it| it.first);
             epoch.complaints.insert(secondary, SecondaryComplaintPeriod { first, last: now });
@@ -129,7 +130,8 @@ impl Repair {
             if !has_roles(cx.ledger, set, epoch, primary, member) {
                 continue;
             }
-            let (state, epoch) = (cx.state(), self.epoch(set));
+            let state = cx.state();
+            let epoch = self.epoch(set);
             let query = epoch.removals.get(&member);
             let is_expected = query.is_some_and(|it| it.expects(cx.now, id, &cx.options.timing));
             if !(is_expected || planted(Mutant::DelayedRemoval)) || epoch.has_resigned {
@@ -180,7 +182,8 @@ impl Repair {
         prepared: Option<Op>,
     ) -> Epoch {
         let configuration = cx.ledger.configuration(set).expect("only members are removed");
-        let (primary, mut secondaries) = (configuration.primary, configuration.secondaries.clone());
+        let primary = configuration.primary;
+        let mut secondaries = configuration.secondaries.clone();
         secondaries.retain(|it| !members.contains(it));
         // The secondaries' logs are prefixes of the primary's only once it has opened in this
         // epoch. Before that, an op number does not identify the removed member's data.

@@ -30,7 +30,8 @@ pub fn downgrade_request(request: &Request) -> Result<released::Request, Refusal
         _ if opcode.is_some() => return Err(Refusal::Unsupported),
         ReadConsistency::Confirmed => (ReadLevel::Confirmed, None),
         ReadConsistency::Follower { staleness_max, seen } => {
-            let (session, number) = (SessionId::default(), RequestNumber::default());
+            let session = SessionId::default();
+            let number = RequestNumber::default();
             origin = Some(Origin { session, number, answered_below: number, base: seen });
             (ReadLevel::Any, Some(staleness_max.as_millis()))
         }

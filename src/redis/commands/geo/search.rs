@@ -65,7 +65,8 @@ struct FoundMember {
 
 /// The destination of the last `STORE` or `STOREDIST` among the options, which start at `FIRST`.
 pub fn stored_key<const FIRST: usize>(args: &[Bytes]) -> Range<usize> {
-    let (mut found, mut at) = (0..0, FIRST);
+    let mut found = 0..0;
+    let mut at = FIRST;
     while at + 1 < args.len() {
         if is_keyword(&args[at], "store") || is_keyword(&args[at], "storedist") {
             at += 1;

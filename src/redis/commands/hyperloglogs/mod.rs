@@ -46,7 +46,8 @@ impl SketchProcedure {
         match self {
             SketchProcedure::Add { key, elements } => {
                 let found = read_sketch(keys, key)?;
-                let (mut is_changed, mut sketch) = (found.is_none(), found.unwrap_or_default());
+                let mut is_changed = found.is_none();
+                let mut sketch = found.unwrap_or_default();
                 elements.iter().for_each(|element| is_changed |= sketch.add(element));
                 if is_changed {
                     keys.put(key, sketch.encode().into(), Ttl::Unchanged)?;

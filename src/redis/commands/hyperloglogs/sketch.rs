@@ -109,7 +109,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut weight, mut sum) = (1.0, x);
+    let mut weight = 1.0;
+    let mut sum = x;
     loop {
         x *= x;
         let next = sum + x * weight;
@@ -125,7 +126,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut weight, mut sum) = (1.0, 1.0 - x);
+    let mut weight = 1.0;
+    let mut sum = 1.0 - x;
     loop {
         (x, weight) = (x.sqrt(), 0.5 * weight);
         let next = sum - (1.0 - x).powi(2) * weight;
@@ -149,7 +151,8 @@ fn pack(registers: &[u8]) -> Vec<u8> {
 
 /// Returns none unless the runs cover exactly all registers.
 fn expand(runs: &[u8]) -> Option<Vec<u8>> {
-    let (mut registers, mut bytes) = (Vec::with_capacity(REGISTERS), runs.iter());
+    let mut registers = Vec::with_capacity(REGISTERS);
+    let mut bytes = runs.iter();
     while let Some(&byte) = bytes.next() {
         let (value, repeats) = match byte >> 6 {
             0 => (0, usize::from(byte)),

@@ -146,7 +146,8 @@ fn lset(args: &[Bytes]) -> ParseResult {
 
 fn linsert(args: &[Bytes]) -> ParseResult {
     let side = choice(&args[2], &[("before", Left), ("after", Right)]).ok_or_else(syntax_error)?;
-    let (pivot, element) = (args[3].clone(), args[4].clone());
+    let pivot = args[3].clone();
+    let element = args[4].clone();
     list(args, ListOperation::Insert { side, pivot, element }, ListFormat::Count)
 }
 
@@ -162,12 +163,16 @@ fn ltrim(args: &[Bytes]) -> ParseResult {
 
 fn lrem(args: &[Bytes]) -> ParseResult {
     let (from, count) = directed_count(&args[2])?;
-    let (element, count) = (args[3].clone(), unlimited_if_zero(count));
+    let element = args[3].clone();
+    let count = unlimited_if_zero(count);
     list(args, ListOperation::Remove { element, from, count }, ListFormat::Count)
 }
 
 fn lpos(args: &[Bytes]) -> ParseResult {
-    let (mut from, mut skipped, mut count, mut compared_max) = (Left, 0, None, 0);
+    let mut from = Left;
+    let mut skipped = 0;
+    let mut count = None;
+    let mut compared_max = 0;
     for option in args[3..].chunks(2) {
         match option {
             [name, rank] if is_keyword(name, "rank") => {
@@ -190,8 +195,8 @@ fn lpos(args: &[Bytes]) -> ParseResult {
         }
     }
     let format = if count.is_some() { ListFormat::All } else { ListFormat::One };
-    let (count, compared_max) =
-        (count.map_or(1, unlimited_if_zero), unlimited_if_zero(compared_max));
+    let count = count.map_or(1, unlimited_if_zero);
+    let compared_max = unlimited_if_zero(compared_max);
     let element = args[2].clone();
     list(args, ListOperation::Find { element, from, skipped, count, compared_max }, format)
 }

@@ -120,7 +120,9 @@ fn restore_policy(word: &[u8]) -> Result<RestorePolicy, RespReply> {
 }
 
 fn list_options(options: &[Bytes]) -> Result<FunctionAction, RespReply> {
-    let (mut pattern, mut has_code, mut rest) = (None, false, options.iter());
+    let mut pattern = None;
+    let mut has_code = false;
+    let mut rest = options.iter();
     while let Some(option) = rest.next() {
         if is_keyword(option, "withcode") && !has_code {
             has_code = true;

@@ -215,7 +215,8 @@ fn invocation(
         return Err(RespReply::error(message));
     }
     let is_read_only = is_read_only || writes == DeclaredWriteMode::Forbidden;
-    let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
+    let keys = keys.to_vec();
+    let arguments = arguments.to_vec();
     let (scope, kill_flag) = Default::default();
     Ok(ParsedCommand::Eval(ScriptInvocation {
         program,

@@ -101,7 +101,8 @@ fn score(arg: &[u8]) -> Option<f64> {
 }
 
 fn zadd(args: &[Bytes], mut is_increment: bool) -> ParseResult {
-    let (mut condition, mut counts_updates) = (ScoreCondition::default(), false);
+    let mut condition = ScoreCondition::default();
+    let mut counts_updates = false;
     let mut rest = &args[2..];
     while let [option, others @ ..] = rest {
         let flag = match option {

@@ -46,7 +46,8 @@ fn no_match(command: &str, known: &[&str], subcommand: &[u8]) -> RespReply {
     if let Some(name) = known.iter().find(|it| is_keyword(subcommand, it)) {
         return wrong_arity(&format!("{command}|{name}"));
     }
-    let (name, command) = (quoted(subcommand), command.to_uppercase());
+    let name = quoted(subcommand);
+    let command = command.to_uppercase();
     RespReply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
 }
 
@@ -57,7 +58,8 @@ pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {
         [_, _, _, ..] if is("create") || is("setid") => return set_position(args, is("create")),
         [_, group] if is("destroy") => StreamOperation::DestroyGroup { group: group.clone() },
         [_, group, consumer] if is("createconsumer") => {
-            let (group, consumer) = (group.clone(), consumer.clone());
+            let group = group.clone();
+            let consumer = consumer.clone();
             StreamOperation::CreateConsumer { group, consumer, now: now() }
         }
         [_, group, consumer] if is("delconsumer") => {
@@ -73,8 +75,11 @@ pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {
 
 /// `XGROUP CREATE` and `XGROUP SETID`.
 fn set_position(args: &[Bytes], is_create: bool) -> ParseResult {
-    let (key, group) = (&args[2], args[3].clone());
-    let (mut options, mut creates_stream, mut entries_read) = (args[5..].iter(), false, None);
+    let key = &args[2];
+    let group = args[3].clone();
+    let mut options = args[5..].iter();
+    let mut creates_stream = false;
+    let mut entries_read = None;
     while let Some(option) = options.next() {
         if is_create && is_keyword(option, "mkstream") {
             creates_stream = true;
@@ -113,7 +118,8 @@ fn set_position(args: &[Bytes], is_create: bool) -> ParseResult {
 
 pub(super) fn xinfo(args: &[Bytes]) -> ParseResult {
     let is = |name| is_keyword(&args[1], name);
-    let (format, count) = (StreamFormat::Info { now: now() }, u64::MAX);
+    let format = StreamFormat::Info { now: now() };
+    let count = u64::MAX;
     match &args[2..] {
         [] if is("help") => Ok(ParsedCommand::Reply(RespReply::help(XINFO_HELP))),
         [key] if is("groups") => {

@@ -24,7 +24,8 @@ fn stream_fields(info: &StreamInfo) -> [(&'static str, RespReply); 7] {
 }
 
 pub(super) fn stream(info: StreamInfo) -> RespReply {
-    let (fields, mut ends) = (stream_fields(&info), info.entries.into_iter().map(entry));
+    let fields = stream_fields(&info);
+    let mut ends = info.entries.into_iter().map(entry);
     RespReply::fields(fields.into_iter().chain([
         ("groups", count(info.group_count)),
         ("first-entry", ends.next().unwrap_or(RespReply::Null)),
@@ -59,7 +60,8 @@ pub(super) fn group(info: StreamGroupInfo) -> RespReply {
 fn full_group(info: StreamGroupInfo) -> RespReply {
     let position = group_position(&info);
     let pending = |it: PendingEntry| {
-        let (time, deliveries) = (count(it.delivery_time), count(it.delivery_count));
+        let time = count(it.delivery_time);
+        let deliveries = count(it.delivery_count);
         RespReply::Array(vec![id(it.id), RespReply::Bulk(it.consumer), time, deliveries])
     };
     RespReply::fields([("name", RespReply::Bulk(info.name))].into_iter().chain(position).chain([
@@ -93,7 +95,8 @@ fn full_consumer(info: StreamConsumerInfo) -> RespReply {
 }
 
 pub(super) fn pending_entry(entry: PendingEntry, now: u64) -> RespReply {
-    let (idle, deliveries) = (now.saturating_sub(entry.delivery_time), entry.delivery_count);
+    let idle = now.saturating_sub(entry.delivery_time);
+    let deliveries = entry.delivery_count;
     let consumer = RespReply::Bulk(entry.consumer);
     RespReply::Array(vec![id(entry.id), consumer, count(idle), count(deliveries)])
 }

@@ -41,7 +41,10 @@ impl ReadOptions {
                 Err(RespReply::error(format!("ERR The {option} {problem}")))
             }
         };
-        let (mut group, mut count, mut is_acknowledged, mut block) = (None, 0, false, None);
+        let mut group = None;
+        let mut count = 0;
+        let mut is_acknowledged = false;
+        let mut block = None;
         let mut rest = &args[1..];
         let streams = loop {
             let (option, values) = rest.split_first().ok_or_else(syntax_error)?;
@@ -146,7 +149,8 @@ pub(super) fn stream_keys(args: &[Bytes]) -> Range<usize> {
 }
 
 pub(super) fn xread(args: &[Bytes]) -> ParseResult {
-    let (options, mut reads) = (ReadOptions::parse(args)?, Vec::new());
+    let options = ReadOptions::parse(args)?;
+    let mut reads = Vec::new();
     let checks = |count| options.streams(args).take(count).map(|it| options.check(it.0)).collect();
     for (key, id) in options.streams(args) {
         match options.read(key, id) {

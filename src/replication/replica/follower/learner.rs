@@ -241,7 +241,8 @@ impl Learner {
         count_written(ctx, &records);
         state.on_chunk(read_at, &records);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
-        let (set, read_at) = (state.set, state.revision_at(read_at));
+        let set = state.set;
+        let read_at = state.revision_at(read_at);
         ctx.effect(StoreEffect::StoreChunk { set, run, after, through, read_at, records });
     }
 
@@ -268,7 +269,8 @@ impl Learner {
         }
         count_written(ctx, &changes.records);
         state.on_chunk(read_at, &changes.records);
-        let (set, read_at) = (state.set, state.revision_at(read_at));
+        let set = state.set;
+        let read_at = state.revision_at(read_at);
         let ChangedKeys { records, deleted, .. } = changes;
         ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });
     }
@@ -294,7 +296,8 @@ impl Learner {
         } else {
             self.is_complete = true;
             state.finish_resync();
-            let (set, copied) = (state.set, ResyncStats::default());
+            let set = state.set;
+            let copied = ResyncStats::default();
             ctx.note(WorkerEvent::ResyncEnded { set, learner: ctx.me, complete: true, copied });
             state.persist(ctx);
             self.report_completion(state, ctx);

@@ -42,7 +42,8 @@ impl Secondary {
         link: LinkId,
         start: &EpochStart,
     ) {
-        let (set, committed) = (state.set, state.log.committed());
+        let set = state.set;
+        let committed = state.log.committed();
         if start.prepared < committed {
             return ctx.send(
                 link,

@@ -176,7 +176,8 @@ fn try_promise(
     primary: Member,
     ask: LeaseRequest,
 ) -> bool {
-    let (epoch, duration) = (state.epoch(), ctx.timing.promise(ask.lease));
+    let epoch = state.epoch();
+    let duration = ctx.timing.promise(ask.lease);
     if state.promises.persist(primary, epoch, duration) {
         state.persist(ctx);
     }

@@ -41,7 +41,9 @@ impl Replica {
 
     /// A read has met a damaged range.
     pub(crate) fn on_read_damaged(&mut self, ctx: &mut ReplicaContext<'_>, read: DamagedRead) {
-        let (integrity, state, token) = (&mut self.integrity, &mut self.state, read.read.token());
+        let integrity = &mut self.integrity;
+        let state = &mut self.state;
+        let token = read.read.token();
         let through = read.page.as_ref().and_then(|page| page.through.clone());
         if integrity.source.is_reading(token) {
             return integrity.source.on_page(state, ctx, token, None, through);
@@ -65,7 +67,8 @@ impl Replica {
 
     /// Ends a read of damaged keys, unless its reader can only wait.
     fn fail_read(&mut self, ctx: &mut ReplicaContext<'_>, read: DamagedRead) {
-        let (state, token) = (&mut self.state, read.read.token());
+        let state = &mut self.state;
+        let token = read.read.token();
         let must_wait = match &mut self.role {
             _ if state.resident.is_read(token) => Some(read),
             ReplicaRole::Primary(primary) => primary.on_read_failed(state, ctx, read),
@@ -91,7 +94,8 @@ impl Replica {
         rows: Vec<Row>,
         through: Option<Key>,
     ) {
-        let (integrity, state) = (&mut self.integrity, &mut self.state);
+        let integrity = &mut self.integrity;
+        let state = &mut self.state;
         match integrity.fetch.as_mut().filter(|fetch| fetch.is_reading(token)) {
             Some(fetch) => fetch.on_local_page(state, ctx, &rows, through),
             // A resync that has started since may have cleared the rows before the read ran.
@@ -106,7 +110,8 @@ impl Replica {
         sender: PeerMessageSource,
         message: RepairMessage,
     ) {
-        let (integrity, state) = (&mut self.integrity, &mut self.state);
+        let integrity = &mut self.integrity;
+        let state = &mut self.state;
         integrity.follow_epoch(state);
         match (message, &mut self.role) {
             (RepairMessage::Request(request), _) => {
@@ -123,8 +128,8 @@ impl Replica {
                 RepairMessage::DamagedChunk { run, range, read_at, rows },
                 ReplicaRole::Learner(learner),
             ) => {
-                let (KeyRange { after, through }, damaged_through) =
-                    (range.keys, Some(range.newest));
+                let KeyRange { after, through } = range.keys;
+                let damaged_through = Some(range.newest);
                 let chunk = RangeChunk {
                     resync: run,
                     after,
@@ -158,7 +163,8 @@ impl Replica {
     pub(crate) fn compare(&mut self, ctx: &mut ReplicaContext<'_>, after: Option<Key>) {
         let primary = self.repair_peers(ctx).pop().filter(|_| self.is_secondary());
         let may_start = self.state.is_consistent() && !self.is_repairing();
-        let (integrity, state) = (&mut self.integrity, &mut self.state);
+        let integrity = &mut self.integrity;
+        let state = &mut self.state;
         integrity.follow_epoch(state);
         if integrity.comparison == Comparison::Running {
             integrity.abort_fetch(state);
@@ -215,7 +221,8 @@ impl Replica {
         if self.integrity.is_idle(&self.state) {
             return;
         }
-        let (peers, repaired) = (self.repair_peers(ctx), ctx.counters.integrity.repaired_ranges);
+        let peers = self.repair_peers(ctx);
+        let repaired = ctx.counters.integrity.repaired_ranges;
         let may_wait = if self.is_primary() || self.is_secondary() {
             self.integrity.advance(&mut self.state, ctx, &peers)
         } else {

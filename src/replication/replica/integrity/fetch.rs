@@ -100,14 +100,17 @@ impl RangeFetch {
         keys: KeyRange,
     ) -> RangeFetch {
         state.changed_keys = Some(Box::new(ChangedKeyTracker::new(keys.clone())));
-        let (token, since) = (ctx.counters.next_read(), state.log.committed());
+        let token = ctx.counters.next_read();
+        let since = state.log.committed();
         let deadline = fetch_deadline(ctx);
         RangeFetch { token, source, link, keys, since, deadline, local: None, reply: None }
     }
 
     fn request(&self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>, detail: RangeDetail) {
         let not_before = if planted(Mutant::RepairFromOlderState) { Op(0) } else { self.since };
-        let (id, epoch, keys) = (self.token.0, state.epoch(), self.keys.clone());
+        let id = self.token.0;
+        let epoch = state.epoch();
+        let keys = self.keys.clone();
         let request = RepairMessage::Request(RangeRequest { id, epoch, keys, not_before, detail });
         ctx.send(self.link, state.set, PeerMessage::repair(state.set, request));
     }

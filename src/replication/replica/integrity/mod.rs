@@ -184,7 +184,8 @@ impl Integrity {
     }
 
     fn next_step(&self, state: &ReplicaState, peers: &[RepairPeer]) -> RepairStep {
-        let (mut step, committed) = (RepairStep::GiveUp, state.revision_at(state.log.committed()));
+        let mut step = RepairStep::GiveUp;
+        let committed = state.revision_at(state.log.committed());
         for &RepairPeer { member, link } in peers {
             let mut wanted = state.damage.clone();
             for lacked in self.lacking.get(&member).into_iter().flat_map(DamagedRanges::iter) {
@@ -210,7 +211,8 @@ impl Integrity {
         ctx: &mut ReplicaContext<'_>,
         fetch: RangeFetch,
     ) {
-        let (set, source) = (state.set, fetch.source());
+        let set = state.set;
+        let source = fetch.source();
         match fetch.try_finish(state, ctx) {
             FetchOutcome::Pending(fetch) => self.fetch = Some(*fetch),
             FetchOutcome::Aborted => self.abort_fetch(state),

@@ -41,7 +41,8 @@ impl RangeSource {
         sender: PeerMessageSource,
         request: RangeRequest,
     ) {
-        let (link, deadline) = (sender.link, fetch_deadline(ctx));
+        let link = sender.link;
+        let deadline = fetch_deadline(ctx);
         self.requests
             .insert(sender.member, ReceivedRequest { link, request, deadline, read: None });
     }

@@ -121,13 +121,15 @@ impl Primary {
                 self.admit_queued(state, ctx);
             }
             (PendingStoreRead::RangeChunk { chunk, after }, _, Some(page)) => {
-                let (followers, reads) = (&mut self.followers, &mut self.requests.reads);
+                let followers = &mut self.followers;
+                let reads = &mut self.requests.reads;
                 if let Some(chunks) = ChunkSender::after_read(state, chunk, followers, reads) {
                     chunks.send_damaged_chunk(ctx, chunk, after, page);
                 }
             }
             (PendingStoreRead::DeltaChunk { chunk, after }, ..) => {
-                let (followers, reads) = (&mut self.followers, &mut self.requests.reads);
+                let followers = &mut self.followers;
+                let reads = &mut self.requests.reads;
                 let chunks = ChunkSender::after_read(state, chunk, followers, reads);
                 if let Some((chunks, changes)) = chunks.zip(changes) {
                     chunks.send_damaged_changes(ctx, chunk, after, changes);

@@ -74,8 +74,10 @@ impl Primary {
         let Some(configuration) = state.configuration.clone() else { return };
         let Some(follower) = self.followers.get_mut(member) else { return };
         let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
-        let (set, epoch) = (state.set, configuration.epoch);
-        let (committed, prepared) = (state.log.committed(), state.log.prepared());
+        let set = state.set;
+        let epoch = configuration.epoch;
+        let committed = state.log.committed();
+        let prepared = state.log.prepared();
         ctx.send_clock(link, set);
         let lease_request = ctx.lease_request();
         let start =

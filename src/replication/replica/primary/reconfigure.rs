@@ -138,7 +138,9 @@ impl MembershipChange {
         kind: ReconfigurationKind,
         withdraws: Option<ReconfigurationId>,
     ) {
-        let (id, epoch, now) = (ctx.counters.next_change(ctx.me), state.epoch(), ctx.now);
+        let id = ctx.counters.next_change(ctx.me);
+        let epoch = state.epoch();
+        let now = ctx.now;
         let request =
             PendingConfigChange { id, epoch, kind, first_sent: now, last_sent: now, withdraws };
         self.request.insert(request).send(ctx, state.set);
@@ -275,7 +277,8 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
     ) {
-        let (now, &Timing { retry, complain, .. }) = (ctx.now, ctx.timing);
+        let now = ctx.now;
+        let &Timing { retry, complain, .. } = ctx.timing;
         self.membership.handover.take_if(|it| now.since(it.started) >= retry + retry);
         self.membership.write_barrier.take_if(|until| *until <= now);
         let Some(request) = self.membership.request else { return };

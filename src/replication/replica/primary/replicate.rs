@@ -108,7 +108,8 @@ pub fn send_new_entries(
     ctx: &mut ReplicaContext<'_>,
 ) {
     let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
-    let (commit, prepared) = (state.log.committed(), state.log.prepared());
+    let commit = state.log.committed();
+    let prepared = state.log.prepared();
     if follower.accepted >= follower.sent {
         follower.last_progress = ctx.now;
     }
@@ -139,7 +140,8 @@ fn batch<'a>(
     window: impl Iterator<Item = &'a Rc<ReplicationLogEntry>>,
     bytes_max: usize,
 ) -> (Vec<Rc<ReplicationLogEntry>>, usize) {
-    let (mut entries, mut total) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut total = 0;
     for entry in window {
         let bytes = entry_bytes(entry);
         if total + bytes > bytes_max && !entries.is_empty() {

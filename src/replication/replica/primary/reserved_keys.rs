@@ -107,7 +107,8 @@ impl Primary {
             self.reserved_keys = Some(scan);
             return;
         }
-        let (set, partitioner) = (state.set, ctx.view.spread());
+        let set = state.set;
+        let partitioner = ctx.view.spread();
         let is_misread = |row: &Row| is_system(&row.key) || partitioner.key_set(&row.key) != set;
         for Row { key, value, .. } in rows.into_iter().filter(is_misread) {
             let name = scan.new_name(&key, set, partitioner, ctx.limits.key_bytes_max as usize);

@@ -298,7 +298,8 @@ impl<'a> ChunkSender<'a> {
         follower: &'a mut FollowerProgress,
         reads: &'a mut PendingStoreReads,
     ) -> Option<Self> {
-        let (is_full, awaits_measurement) = (follower.is_full(), follower.awaits_measurement());
+        let is_full = follower.is_full();
+        let awaits_measurement = follower.awaits_measurement();
         let FollowerProgress { link, resync, last_heard, .. } = follower;
         let resync = resync.as_mut()?;
         // As with writes, the reserve covers what is less than a burst (rule 16).
@@ -421,9 +422,11 @@ impl<'a> ChunkSender<'a> {
                 chunks.is_reading = false;
                 chunks.on_chunk_sent(ResyncCursor::Changes(after), true);
                 let keys = std::mem::take(&mut resync.lost_keys).into_iter().collect();
-                let (run, read_at) = (chunk.resync, chunk.read_at);
+                let run = chunk.resync;
+                let read_at = chunk.read_at;
                 let message = RepairMessage::DamagedKeys { run, after, read_at, keys };
-                let (lane, message) = (PeerChannel::Bulk(set), PeerMessage::repair(set, message));
+                let lane = PeerChannel::Bulk(set);
+                let message = PeerMessage::repair(set, message);
                 ctx.effect(WorkerEffect::SendPeer { link, lane, message });
             }
             ResyncCursor::Changes(after) => {

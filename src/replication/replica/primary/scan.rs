@@ -48,7 +48,9 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
-        let (set, committed, limits) = (state.set, state.log.committed(), ctx.limits);
+        let set = state.set;
+        let committed = state.log.committed();
+        let limits = ctx.limits;
         let page = |items_max: u32, bytes_max: u32, keys_only| PageLimits {
             items_max: items_max.clamp(1, limits.page_items_max),
             bytes_max: bytes_max.clamp(1, ctx.pending.scans.page_bytes(limits.page_bytes_max)),
@@ -83,8 +85,8 @@ impl Primary {
                 }
                 let items_max = items_max.clamp(1, limits.changes_items_max);
                 let bytes_max = bytes_max.clamp(1, limits.page_bytes_max);
-                let (token, span) =
-                    (self.start_page(ctx, queued, committed), (after.op, committed));
+                let token = self.start_page(ctx, queued, committed);
+                let span = (after.op, committed);
                 return ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
             }
             // `on_watch` queues only a request for the current position.

@@ -73,7 +73,8 @@ impl Primary {
         if !call.is_read_only {
             self.requests.tasks.reserved_ids.reserve(&start, BATCH_STEPS_MAX);
         }
-        let (message, client) = (ToExecutor::Run(call.program.clone()), queued.handle.link);
+        let message = ToExecutor::Run(call.program.clone());
+        let client = queued.handle.link;
         let progress = BatchProgress { has_started: true, ..BatchProgress::new(start, &queued) };
         let loaded_rows = rows.as_slice().len();
         let ticket =
@@ -351,7 +352,8 @@ impl Primary {
             return;
         }
         let is_retry = is_write && queued.script().is_some_and(|call| call.is_retry);
-        let (is_logged, is_read) = (is_retry || !changes.is_empty(), result.depends_on_keys());
+        let is_logged = is_retry || !changes.is_empty();
+        let is_read = result.depends_on_keys();
         let outcome = Outcome::Script { result, is_logged };
         if is_logged {
             let requester = Some(WriteRequester::of(&queued));

@@ -140,7 +140,8 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: &mut QueuedRequest,
     ) -> bool {
-        let (handle, request) = (queued.handle, &mut queued.request);
+        let handle = queued.handle;
+        let request = &mut queued.request;
         let Some(origin) = request.origin else {
             ctx.refuse(handle, Refusal::Malformed);
             return false;

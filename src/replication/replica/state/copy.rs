@@ -137,7 +137,9 @@ impl ReplicaState {
         if self.resync_base.is_empty() {
             self.clear_store(ctx, committed);
         } else {
-            let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());
+            let set = self.set;
+            let at = committed;
+            let dedup = self.dedup.snapshot();
             ctx.effect(StoreEffect::Rebase { set, at, dedup });
         }
     }

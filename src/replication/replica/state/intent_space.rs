@@ -30,7 +30,8 @@ impl ReplicaState {
         if planted(Mutant::IntentsClaimNoSpace) {
             return 0;
         }
-        let (uncommitted, resident) = (self.log.intent_bytes(), self.resident.intent_bytes());
+        let uncommitted = self.log.intent_bytes();
+        let resident = self.resident.intent_bytes();
         let next_part = (uncommitted + resident).min(NEXT_PART_BYTES_MAX);
         INTENT_COPIES * (next_part + uncommitted) + (INTENT_COPIES - 1) * resident
     }

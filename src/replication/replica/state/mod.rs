@@ -238,7 +238,8 @@ impl ReplicaState {
 
     /// The row that a change in the entry `op` leaves.
     pub fn stored_value(&self, op: Op, change: KeyChange<'_>) -> ValueIfPresent {
-        let (revision, expiration) = (self.revision_at(op), change.expiration);
+        let revision = self.revision_at(op);
+        let expiration = change.expiration;
         change.value.map(|value| StoredValue {
             value: value.clone(),
             revision,

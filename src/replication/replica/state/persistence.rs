@@ -116,7 +116,8 @@ impl ReplicaState {
     /// is false until all earlier effects are durable too.
     pub fn sync(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.persistence.latest_version += 1;
-        let (set, number) = (self.set, self.persistence.latest_version);
+        let set = self.set;
+        let number = self.persistence.latest_version;
         let persistent_state = self.persistence.latest.clone();
         ctx.effect(StoreEffect::Persist { set, number, persistent_state });
     }

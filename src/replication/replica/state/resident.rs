@@ -209,7 +209,8 @@ fn awaited_keys(intent: &Intent) -> impl Iterator<Item = &Key> {
 }
 
 fn read_page(ctx: &mut ReplicaContext<'_>, set: KeySet, after: Option<Key>) -> ReadToken {
-    let (token, prefix) = (ctx.counters.next_read(), Key::from_static(RESIDENT_PREFIX));
+    let token = ctx.counters.next_read();
+    let prefix = Key::from_static(RESIDENT_PREFIX);
     let size = PageLimits::new(ctx.limits.page_items_max, ctx.limits.page_bytes_max);
     ctx.effect(StoreRead::Range { set, token, prefix, after, size });
     token

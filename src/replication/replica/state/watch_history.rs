@@ -101,7 +101,8 @@ enum PackedValue {
 impl WatchHistory {
     /// An empty history that starts after the op `after`.
     pub fn new(after: Op, block_bytes: usize) -> WatchHistory {
-        let (blocks, parts) = (VecDeque::new(), VecDeque::new());
+        let blocks = VecDeque::new();
+        let parts = VecDeque::new();
         WatchHistory { after, last: after, blocks, bytes: 0, block_bytes, parts }
     }
 

@@ -56,7 +56,8 @@ pub async fn report(driver: WorkerDriver) {
         activity.counters.until_changed().await;
         let begun = clock::now();
         tokio::time::sleep(INTERVAL).await;
-        let (now, counts) = (clock::now(), activity.counters.take());
+        let now = clock::now();
+        let counts = activity.counters.take();
         let latest = lock(&activity.history).record(begun, now, &counts);
         // Rounded up, so that a server with any request does not appear to be idle.
         let elapsed_ms = now.since(begun).as_millis().max(1);

@@ -34,7 +34,8 @@ impl StartupData {
         match context.engine {
             config::Engine::Memory => Ok(StartupData::Empty(MemoryEngine::new(context.key_sets))),
             config::Engine::Durable => {
-                let (directory, file_bytes) = (directory(context, worker), context.log_file_bytes);
+                let directory = directory(context, worker);
+                let file_bytes = context.log_file_bytes;
                 let found = opening::open(
                     &directory,
                     context.key_sets,

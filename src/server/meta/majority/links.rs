@@ -102,7 +102,8 @@ impl DialledVoter {
     async fn maintain(self, driver: MajorityDriver, endpoint: Rc<QuicEndpoint>) {
         let DialledVoter { id, address, identity } = self;
         let hello = Hello { purpose: LinkPurpose::Voters, ..wire::client_hello(None) };
-        let (mut backoff, mut logged) = (BACKOFF_MIN, String::new());
+        let mut backoff = BACKOFF_MIN;
+        let mut logged = String::new();
         loop {
             match endpoint.dial_name(&address, &identity, hello.clone()).await {
                 Ok(connection) => {
@@ -164,7 +165,8 @@ struct VoterReportReader {
 impl FrameHandler for VoterReportReader {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let report = wire::decode_voter_report(frame).map_err(CloseReason::Wire)?;
-        let (id, sender) = (report.from, self.connection.remote());
+        let id = report.from;
+        let sender = self.connection.remote();
         if !with_link(&self.driver, id, |link| link.admit(id, sender, clock::now())) {
             return Ok(());
         }

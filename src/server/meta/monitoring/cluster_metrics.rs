@@ -300,7 +300,8 @@ impl MetricsSource for ClusterMetrics {
         let Some(overview) = self.ask_overview().await else {
             return Err(NO_STATUS.to_owned());
         };
-        let (status, unserved) = (&overview.status, status::unavailable_sets(&overview).count());
+        let status = &overview.status;
+        let unserved = status::unavailable_sets(&overview).count();
         match (status.sets.is_empty(), unserved) {
             (true, _) => Err("the cluster has no key sets yet".to_owned()),
             (false, 0) => Ok(()),

@@ -93,7 +93,8 @@ impl StandbyTracker {
             return Ok((tracker, StandbyGuard { _registered: None }));
         };
         let (registered, takeover) = mpsc::channel();
-        let (shared, config) = (known, config.clone());
+        let shared = known;
+        let config = config.clone();
         let etcd = etcd.clone();
         thread::Builder::new().name("standbys".to_owned()).spawn(move || {
             // Opening the rows reports unusable certificate files.
@@ -254,8 +255,10 @@ fn stay_registered(
 
 /// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process exits.
 fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyTrackerState>) {
+    let mut file = ReloadableConfig::new(config);
     // `config` dates from the start of the process, so the first round always reloads.
-    let (mut file, mut is_first, mut is_failing) = (ReloadableConfig::new(config), true, false);
+    let mut is_first = true;
+    let mut is_failing = false;
     let mut alarm_due = clock::now();
     loop {
         // An invalid file changes nothing. `file_watcher` reports it.

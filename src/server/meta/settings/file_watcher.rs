@@ -122,7 +122,8 @@ impl ConfigFileWatcher {
 
     fn input(&self) -> MetaInput {
         let file = self.file.borrow();
-        let (config, modified_ms) = (file.config(), file.modified_ms());
+        let config = file.config();
+        let modified_ms = file.modified_ms();
         MetaInput::SettingsFile(Ok(Box::new(SettingsFile {
             origin: SettingsFileOrigin { metaserver: self.metaserver, modified_ms },
             settings: config.cluster_settings(),

@@ -56,7 +56,8 @@ impl CliCommand for Args {
 
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let (config, to_etcd) = (&globals.load_config()?, self.to == MetaStateBackend::Etcd);
+        let config = &globals.load_config()?;
+        let to_etcd = self.to == MetaStateBackend::Etcd;
         let refused = CommandError::refused;
         let directory = self.state.clone().unwrap_or_else(|| config.meta().state.clone());
         if config.etcd().is_none() {
@@ -72,7 +73,8 @@ impl LocalTask for Args {
         let state = StateDir::lock(&directory).map_err(|error| refused(error.to_string()))?;
         let point = Journal::open(state.path());
         let (mut journal, in_file) = point.map_err(|error| refused(error.to_string()))?;
-        let (mut checks, mut active) = (0, String::new());
+        let mut checks = 0;
+        let mut active = String::new();
         let wait = |election| {
             match election {
                 ElectionStatus::Active(name) => active = name,
@@ -103,7 +105,8 @@ impl LocalTask for Args {
         });
         rows.term().resign();
         moved.map_err(refused)?;
-        let (count, store) = (from.len(), if to_etcd { "etcd" } else { "file" });
+        let count = from.len();
+        let store = if to_etcd { "etcd" } else { "file" };
         let text = format!(
             "migrated {} to {store}; set store = \"{store}\" in the [meta] section of {}, then \
              start the metaserver",

@@ -70,8 +70,8 @@ impl ClientSideLeaseRecord {
                 Some(_) => {
                     let (revision, key) = line.split_once(' ')?;
                     let (loss_epoch, op) = revision.split_once('.')?;
-                    let (loss_epoch, op) =
-                        (LossEpoch(loss_epoch.parse().ok()?), Op(op.parse().ok()?));
+                    let loss_epoch = LossEpoch(loss_epoch.parse().ok()?);
+                    let op = Op(op.parse().ok()?);
                     (KeyOwnershipProof::Revision(Revision { loss_epoch, op }), key)
                 }
                 None => (KeyOwnershipProof::Legacy, line),

@@ -85,7 +85,9 @@ impl SalvagedTable {
         remove_unfinished(store)?;
         let writer = Writer::new(store.join(NEW_NAME), id, 0).map_err(storage)?;
         let mut writer = writer.use_partitioned_index().use_partitioned_filter();
-        let (mut gaps, mut metadata, mut is_empty) = (Vec::new(), Vec::new(), true);
+        let mut gaps = Vec::new();
+        let mut metadata = Vec::new();
+        let mut is_empty = true;
         let mut keep = |row| {
             is_empty = false;
             writer.write(row).map_err(storage)
@@ -112,7 +114,8 @@ impl SalvagedTable {
             writer.write(InternalValue::new_tombstone(key, 0)).map_err(storage)?;
         }
         let (_, checksum) = writer.finish().map_err(storage)?.expect("the table has a row");
-        let (store, old) = (store.to_path_buf(), run[index]);
+        let store = store.to_path_buf();
+        let old = run[index];
         Ok(Some(SalvagedTable { store, old, checksum: checksum.into_u128(), gaps }))
     }
 

@@ -28,7 +28,8 @@ impl Evaluator<'_> {
         command: &LeaseCommand,
         rows: &mut TaskRows,
     ) -> Result<Mutation, Refusal> {
-        let (nonce, row) = (command.nonce, rows.at(0));
+        let nonce = command.nonce;
+        let row = rows.at(0);
         let old = self.tables.leases.get(nonce);
         if old.is_some_and(|record| record.key != command.key) {
             return Err(Refusal::Malformed);
@@ -68,8 +69,10 @@ impl Evaluator<'_> {
     /// Revokes the leases of the task's only key that have ended, or grants it to its first waiter.
     pub(super) fn settle_leases(&self, rows: &mut TaskRows) -> Option<Mutation> {
         let row = rows.at(0);
-        let (now, was_absent) = (self.ctx.ttl_time(), row.state.is_none());
-        let (mut changes, mut first_waiter) = (Vec::new(), None);
+        let now = self.ctx.ttl_time();
+        let was_absent = row.state.is_none();
+        let mut changes = Vec::new();
+        let mut first_waiter = None;
         for (nonce, record) in self.tables.leases.of_key(&row.key.clone()) {
             if record.deadline > now && !self.is_detached(nonce, record, row) {
                 first_waiter = first_waiter

@@ -404,7 +404,8 @@ impl Primary {
         rows: &TaskRows,
         reply_bytes: usize,
     ) -> Result<Vec<RowChange>, Refusal> {
-        let (evaluator, mut changes) = (self.evaluator(state, ctx), rows.changes());
+        let evaluator = self.evaluator(state, ctx);
+        let mut changes = rows.changes();
         changes.extend(evaluator.note_first_page(rows));
         evaluator.check_size(&changes, reply_bytes + SCRIPT_OUTCOME_BYTES)?;
         Ok(changes)

@@ -226,7 +226,9 @@ impl Eviction {
         op: Op,
         is_reserved: impl Fn(&Key) -> bool,
     ) {
-        let (mut freed, mut count, mut unneeded) = (0, 0, Vec::new());
+        let mut freed = 0;
+        let mut count = 0;
+        let mut unneeded = Vec::new();
         for victim in victims {
             let row = rows.get(&victim.key);
             let prefix = cache_of(&ctx.policy.caches, &row.key, row.expiration());

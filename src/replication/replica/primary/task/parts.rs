@@ -97,7 +97,8 @@ impl StagedProgress {
 
     /// Moves the next changes from `rows` to an empty part.
     pub fn fill(&mut self, part: &mut Intent, rows: &mut TaskRows, ctx: &ReplicaContext<'_>) {
-        let (limits, mut bytes) = (ctx.limits, 0);
+        let limits = ctx.limits;
+        let mut bytes = 0;
         while let Some(item) = self.carried.take().or_else(|| self.next_item(rows, ctx)) {
             let count = part.rows.len() + part.shared.len();
             let item_bytes = match &item {

@@ -91,7 +91,8 @@ impl Tasks {
 
     pub fn suspended_writes(&self) -> impl Iterator<Item = SuspendedWrite> {
         self.loading.values().filter_map(|LoadingTask { task, .. }| {
-            let (queued, clock) = (task.job.request()?, task.progress.as_ref()?.start.clock?);
+            let queued = task.job.request()?;
+            let clock = task.progress.as_ref()?.start.clock?;
             let origin = queued.request.origin?;
             Some(SuspendedWrite { handle: queued.handle, origin, clock: clock.time })
         })

@@ -186,7 +186,8 @@ impl TransactionTable {
         if !self.claim(state, ctx, &queued, nonce, first_part) {
             return;
         }
-        let (handle, bytes) = (queued.handle, queued.bytes());
+        let handle = queued.handle;
+        let bytes = queued.bytes();
         let bytes_max = ctx.limits.large_transactions_bytes_max;
         if piece < self.staging.upload.pieces {
             return state.reply_executed(ctx, handle, Outcome::Pending);

@@ -283,7 +283,8 @@ fn watched_page(
 /// Asks a follower to keep a history for as long as this primary does.
 fn send_retention(state: &ReplicaState, ctx: &mut ReplicaContext<'_>, link: LinkId) {
     if let Some(watch) = &state.watch {
-        let (set, keep) = (state.set, watch.expires_at().since(ctx.now));
+        let set = state.set;
+        let keep = watch.expires_at().since(ctx.now);
         ctx.send(link, set, PeerMessage::Watched { set, keep });
     }
 }

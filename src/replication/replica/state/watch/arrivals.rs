@@ -33,7 +33,8 @@ struct ArrivedBatch {
 impl EntryArrivals {
     /// Records the arrival of `entry`, unless it has arrived before.
     pub fn record(&mut self, entry: &ReplicationLogEntry, at: Option<Time>) {
-        let (epoch, last) = (entry.first_epoch, entry.op);
+        let epoch = entry.first_epoch;
+        let last = entry.op;
         if planted(Mutant::ResentEntryRedated) {
             self.batches.retain(|it| it.last < last);
         }
