@@ -236,6 +236,7 @@ async fn run(transaction: &mut BufferedTransaction, batch: &Batch) -> Result<Bat
     transaction.read_in_advance(&keys).await?;
     for (index, Condition { key, requires }) in batch.conditions.iter().enumerate() {
         let Requirement::Key(only) = requires else { continue };
+        // A check writes nothing, but reads the key, so the commit validates the condition.
         let check = Update { only: only.clone(), action: Action::Check };
         if transaction.step(&Step::update(key.clone(), check, Value::new())).await?
             != StepResult::Unchanged

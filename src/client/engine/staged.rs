@@ -154,6 +154,8 @@ impl StagedAttempt<'_> {
         // The commit succeeds only if this revision is not below the abort watermark (rule 38).
         let start = self.probe(record_set).await?.1.revision();
         let id = TransactionId { nonce: self.claims.nonce, record_set, start };
+        // Without heartbeats, the first intents could time out while later ones are staged
+        // (rule 61).
         self.claims.keep_alive();
         let mut intents = Vec::with_capacity(segments.len());
         // In ascending order, a stage waits only for locks above those of earlier key sets (rule
@@ -216,6 +218,8 @@ impl StagedAttempt<'_> {
             for (piece, steps) in (0..).zip(pieces) {
                 let upload = Batch { conditions: Vec::new(), steps: steps.clone() };
                 let role = BatchRole::Upload { nonce: id.nonce, first_part, piece };
+                // The primary keeps the pieces only in memory, so a failover aborts the attempt
+                // (rule 61).
                 if send(upload, role).await?.0 != Outcome::Pending {
                     return Err(AttemptFailure::Aborted);
                 }

@@ -47,6 +47,8 @@ pub async fn watch(
         let answers = submit_all(&runner.session, keys.iter().map(|key| (key, &KeyOp::Stat))).await;
         for (key, answer) in keys.iter().zip(answers) {
             let RevisionAtPosition { position, revision } = RevisionAtPosition::of(&answer)?;
+            // A missing key has no revision, and `Only::Absent` would miss a put followed by a
+            // delete.
             let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
             guards.insert(Bytes::copy_from_slice(key), only);
         }
@@ -114,6 +116,7 @@ async fn exec_as_procedure(
         }
     }
     let mut results = match procedures::run(runner, others, Atomicity::AllCommands(guards)).await {
+        // Only the results of a pipeline can be failures, so `flatten` drops nothing.
         Outcome::Finished(results) => results.into_iter().flatten().map(ParsedCommand::Reply),
         Outcome::GuardFailed => return Ok(ExecOutcome::WatchedKeyChanged),
         Outcome::Failed(error) => return Err(error),

@@ -117,6 +117,7 @@ impl CheckpointWriter {
         let mut writer = CheckpointWriter { runner, options, checkpoint, index, margin_ms: 0 };
         writer.retry(async || cluster.partitioner().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
+        // The swap may have lost to another importer, so the checkpoint is read back.
         writer.check_ownership().await?;
         writer.read_journal().await?;
         Ok(writer)
@@ -210,6 +211,7 @@ impl CheckpointWriter {
                     if !(is_unknown && self.is_committed(&next).await?) {
                         return Ok(CommitAttempt::Retry);
                     }
+                    // The batch has committed, but its replies are lost.
                     Vec::new()
                 }
             };
@@ -362,6 +364,7 @@ impl CheckpointWriter {
         if batch.commands.iter().all(ParsedCommand::consists_of_steps) {
             let exists =
                 batch.required.iter().map(|key| Condition::new(key.clone(), Only::Present));
+            // This condition fences a replaced importer, and a late attempt of this one (rule 69).
             let is_current = Condition::new(CHECKPOINT_KEY, Only::Value(self.checkpoint.encode()));
             let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
             let conditions = exists.chain(is_current).collect();

@@ -181,6 +181,7 @@ async fn send(
     let keys = commands.iter().flat_map(|(call, _)| cluster.stored_keys(call));
     // The conditions name the keys that the primary latches before the script starts (rule 68).
     let mut conditions = BTreeMap::from_iter(keys.map(|key| (key, Only::Always)));
+    // The guard of a watched key replaces its `Only::Always`, so the primary also checks the key.
     conditions.extend(guards.clone());
     let conditions = conditions.into_iter().map(|(key, only)| Condition::new(key, only));
     let conditions = Vec::from_iter(conditions);
@@ -202,6 +203,7 @@ async fn send(
                 break Answer::Finished(decode(&replies, commands.len(), unit)?);
             }
             Ok(ScriptResult::Declined(reason)) => reason,
+            // A refusal had no effect, so the sidecar can still run the commands itself.
             Err(error) if error.had_no_effect() && !is_unavailable(&error_reply(&error)) => {
                 DeclineReason::Refused
             }

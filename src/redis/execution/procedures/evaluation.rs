@@ -119,6 +119,7 @@ async fn apply(
     let link: ClusterLink = Box::new(move |transaction, request| {
         requests.send(Message::Request(transaction, request));
         let (transaction, answer, clock) = received_answers.recv().ok()?;
+        // In the simulator, virtual time has advanced while this thread was blocked.
         LentClock::adopt(clock);
         Some((transaction, answer))
     });

@@ -118,6 +118,7 @@ impl GroupRunner<'_> {
         let count = parts.iter().map(|part| part.commands.len()).sum();
         let mut results = match self.run_together(&parts).await {
             Ok(results) => Some(results.into_iter()),
+            // The commit may have been applied, so no member may run its commands again.
             Err(error @ RespReply::Error(Failure::Unknown(_))) => {
                 Some(vec![Err(error); count].into_iter())
             }
@@ -193,6 +194,8 @@ impl GroupRunner<'_> {
             if !is_shared {
                 runner.note_used(&sets);
             } else if sets.last().is_some_and(is_foreign) {
+                // An outage of the record key set, which is the highest, must not lock the keys of
+                // a connection that does not use that key set (rule 44).
                 return Err(contended().into());
             }
             Ok(results)

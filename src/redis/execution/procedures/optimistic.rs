@@ -196,6 +196,8 @@ impl<'a> HeldKeys<'a> {
             // reservation could deadlock.
             keys.extend(self.locks.iter().map(|lock| lock.key().clone()));
             if self.locks.len() < keys.len() && !is_overdue && !attempts.has_reservation() {
+                // Locks are taken in ascending order to prevent deadlocks, so the held locks are
+                // released first.
                 self.locks.clear();
                 *self = HeldKeys::lock_by(cluster, keys, self.deadline).await?;
             }

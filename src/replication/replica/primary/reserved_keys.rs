@@ -54,6 +54,8 @@ impl ReservedKeyScan {
             let mut name = format!("{NEW_PREFIX}{}}}/", self.next_number).into_bytes();
             self.next_number += 1;
             name.extend(key.iter().take(bytes_max.saturating_sub(name.len())));
+            // A rename is one entry in this log, so numbers that map to another key set are
+            // skipped.
             if spread.key_set(&name) == set {
                 return name.into();
             }
@@ -96,6 +98,8 @@ impl Primary {
         let Some(mut scan) = self.reserved_keys.clone() else { return };
         scan.is_reading = false;
         if !scan.knows_names {
+            // All existing names are read before the first rename, so that no rename overwrites a
+            // key.
             rows.iter().for_each(|row| scan.avoid(&row.key));
             scan.knows_names = through.is_none();
             self.reserved_keys = Some(ReservedKeyScan { after: through, ..scan });

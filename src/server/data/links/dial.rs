@@ -203,6 +203,7 @@ async fn dial_active(
     let dialled = RefCell::new(BTreeSet::new());
     let is_new = |address| dialled.borrow_mut().insert(address);
     let dial = async |address| loop {
+        // Recording the address keeps a redirect from a standby from dialling it a second time.
         is_new(address);
         match endpoint.dial(address, identity, hello.clone()).await {
             Err(HandshakeError::Refused(HelloRefusal::ActiveAt(active))) if is_new(active) => {
