@@ -17,7 +17,7 @@ use tandem_protocol::types::{Key, Revision, Value};
 use super::{CollectionFilter, ExportError, write_collection};
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
-use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_in_turn};
+use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_reserved};
 use crate::{BackupContext, BackupError, BackupErrorKind, KeyFailure, Omission, require_complete};
 
 pub struct ExportPrinter<'a, W> {
@@ -187,7 +187,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         while matches!(downloaded, Downloaded::Changed)
             && Duration::from(clock::now().since(started)) < self.context.timeout
         {
-            downloaded = block_on(download_in_turn(&self.session, key))?;
+            downloaded = block_on(download_reserved(&self.session, key))?;
         }
         Ok(downloaded)
     }

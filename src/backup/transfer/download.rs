@@ -1,7 +1,7 @@
 //! Reads one version of a key of any type from the cluster.
 //!
 //! A small collection is one read. The pages of a larger collection need several reads, which must
-//! all find the same revision. A turn (rule 37) keeps the writers of a busy key waiting meanwhile.
+//! all find the same revision. A reservation (rule 62) keeps the writers of a busy key waiting.
 
 use std::collections::VecDeque;
 
@@ -23,8 +23,8 @@ use crate::{BackupError, KeyFailure};
 /// The size of a collection that one read returns. Its last entry may exceed it.
 const WHOLE_BYTES_MAX: u32 = 2 << 20;
 
-/// The pages in one read, and their expected size. A turn ends if no read arrives for 100 ms, so
-/// the reads are short, and several are in flight.
+/// The pages in one read, and their expected size. A reservation ends if no read arrives for
+/// 100 ms, so the reads are short, and several are in flight.
 const READ_PAGES_MAX: u64 = 256;
 const READ_BYTES: u64 = 512 << 10;
 const READS_IN_FLIGHT_MAX: usize = 4;
@@ -60,15 +60,15 @@ pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, Backup
 }
 
 /// Reads a key while its writers wait. They wait for at most 3 s, so it can still change.
-pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
-    // The turn also starts if the reply is that the key is not a string.
+pub async fn download_reserved(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
+    // The key is also reserved if the reply is that the key is not a string.
     if let Err(error) = session.engine().execute(Command::GetForUpdate { key: key.clone() }).await
         && error.kind() != ErrorKind::WrongType
     {
         return Err(error.into());
     }
     let downloaded = read_by_pages(session, key).await;
-    // A condition on the key ends the turn. If this fails, the turn times out.
+    // A condition on the key ends the reservation. If this fails, it times out.
     let _ = read(session, key, Some(Only::Always), Vec::new()).await;
     downloaded
 }
@@ -107,7 +107,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
 }
 
 async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
-    // A batch with a condition and a read of pages prolongs a turn.
+    // A batch with a condition and a read of pages prolongs a reservation.
     let actions = vec![StepAction::Fetch, StepAction::Pages(Vec::new())];
     let results = read(session, key, Some(Only::Always), actions).await.map_err(read_failure)?;
     let (value, kind, version) = match results.as_deref() {

@@ -59,7 +59,7 @@ pub enum Command {
     Watch { set: KeySet, prefix: Key, after: Option<Position>, bytes_max: u32 },
 
     // The remaining commands need format 2 (rule 35).
-    /// Like `GetWithTtl`. Clients up to version 0.2.0 send it before they retry a transaction.
+    /// Like `GetWithTtl`, and briefly reserves the key (rule 62).
     GetForUpdate { key: Key },
     /// Like `Stat`, but waits up to `timeout_ms` until the key's revision differs from `seen`,
     /// which is `None` for an absent key (rule 55).

@@ -256,12 +256,15 @@ fn a_failed_or_interrupted_import_leaves_no_incomplete_key() {
 
 #[test]
 fn a_busy_queue_is_exported_as_of_one_moment() {
-    // One read returns 8,192 elements.
-    const LENGTH: usize = 9_000;
+    // Reading so many pages takes much longer than a write.
+    const LENGTH: usize = 50_000;
+    let job = |number: usize| format!("{number:0200}");
     let cluster = small_cluster(4);
     let client = client(&cluster);
     let queue = client.session().with_timeout(RECOVERY_TIMEOUT).list("queue");
-    served(queue.push_back((0..LENGTH).map(|it| it.to_string())));
+    for first in (0..LENGTH).step_by(5_000) {
+        served(queue.push_back((first..first + 5_000).map(job)));
+    }
     let path = cluster.directory().join("export.jsonl");
     let mut command = cluster.client("ops");
     command.args(["-o", "json", "--timeout", "120s", "export"]);
@@ -269,7 +272,7 @@ fn a_busy_queue_is_exported_as_of_one_moment() {
     let mut export = command.spawn().expect("the binary runs");
     let mut next = LENGTH;
     while export.try_wait().expect("it is a child").is_none() {
-        served(queue.push_back([next.to_string()]));
+        served(queue.push_back([job(next)]));
         served(queue.pop_front());
         next += 1;
     }

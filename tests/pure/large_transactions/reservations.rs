@@ -2,7 +2,9 @@
 //! Method: virtual time, and transactions that are named by their age.
 
 use tandem_protocol::limits::RESERVATION_TIMEOUT;
-use tandem_protocol::message::{Condition, Only, Requirement, Reservation, ReservationUse};
+use tandem_protocol::message::{
+    Condition, Only, Requirement, Reservation, ReservationUse, StepAction,
+};
 use tandem_protocol::types::Value;
 
 use super::*;
@@ -73,6 +75,45 @@ fn waiting_writes_go_first_and_then_the_transactions_by_age() {
     assert_eq!(value_of(node.reply(younger)), Some("older".into()));
     node.call(resolve(nonce(YOUNGER), Decision::Abort));
     assert_eq!(held_bytes(&node), 0);
+}
+
+fn with_condition(key: &Key, step: Step) -> Command {
+    let conditions = vec![Condition::new(key.clone(), Only::Always)];
+    standalone(Batch { conditions, steps: vec![step] })
+}
+
+#[test]
+fn a_read_for_update_reserves_its_key_until_its_commit_or_a_timeout() {
+    let (mut node, a) = (node(), key(0, 0));
+    let for_update = || Command::GetForUpdate { key: a.clone() };
+    node.call(for_update());
+    let plain = node.send(Command::Incr { key: a.clone(), by: 1 });
+    let (second, reserving) = (node.send(for_update()), node.send(read(OLDEST, &a)));
+    assert_eq!([plain, second, reserving].map(|sent| node.reply(sent)), [None, None, None]);
+
+    node.call(with_condition(&a, put(&a, "6")));
+    assert!(node.reply(plain).is_some());
+    assert!(matches!(node.reply(second), Some(Reply::FoundWithTtl { value, .. }) if value == "7"));
+    // The second reader never commits.
+    assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(250));
+    assert_eq!(value_of(node.reply(reserving)), Some("7".into()));
+}
+
+#[test]
+fn reading_pages_prolongs_a_read_for_update_for_three_seconds() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(Command::GetForUpdate { key: a.clone() });
+    let start = node.now;
+    let plain = node.send(Command::Put { key: a.clone(), value: "plain".into() });
+    let pages = Step { key: a.clone(), action: StepAction::Pages(Vec::new()) };
+    while node.reply(plain).is_none() && node.now.since(start) < Span::from_millis(4_000) {
+        node.call(with_condition(&a, pages.clone()));
+        let next_read = node.now + Span::from_millis(20);
+        node.run_until(|it| it.now >= next_read);
+    }
+    let waited_ms = node.now.since(start).as_millis();
+    assert!((3_000..3_250).contains(&waited_ms), "{waited_ms} ms");
+    assert_eq!(node.stored(&a), Some("plain".into()));
 }
 
 #[test]

@@ -55,8 +55,15 @@ impl Primary {
         let QueuedRequest { handle, deadline, .. } = queued;
         let (kind, key) = match queued.request.command {
             Command::Get { key } => (PointRead::Get, key),
-            Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
-                (PointRead::GetWithTtl, key)
+            Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
+            Command::GetForUpdate { ref key } => {
+                let key = key.clone();
+                if self.requests.reservations.admit_for_update(ctx, &key, queued) {
+                    // A task sees the writes that were admitted before it, also uncommitted ones.
+                    let read = PointRead::GetWithTtl.request(handle, key, deadline);
+                    self.submit(state, ctx, Job::Request(read));
+                }
+                return;
             }
             Command::Stat { key } => (PointRead::Stat, key),
             Command::AwaitChange { .. } => {
@@ -108,6 +115,8 @@ impl Primary {
         if command.batch.reservation().is_some() {
             let Some(admitted) = self.requests.reservations.admit(ctx, queued) else { return };
             queued = admitted;
+        } else {
+            self.requests.reservations.follow_reads_for_update(ctx.now, &queued);
         }
         self.submit(state, ctx, Job::Request(queued));
     }

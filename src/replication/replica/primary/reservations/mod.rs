@@ -4,6 +4,8 @@
 //! one, and an older one takes the keys of a younger one, so the oldest always commits. This is
 //! only scheduling: a commit still validates its reads, and a failover forgets all reservations.
 
+mod for_update;
+
 use std::collections::BTreeMap;
 
 use tandem_protocol::limits::RESERVATION_TIMEOUT;
@@ -63,6 +65,7 @@ struct ReservedKey {
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct Holder {
+    /// `for_update::ANONYMOUS` for the reservation of a `GetForUpdate`.
     reservation: Reservation,
     since: Time,
     until: Time,
@@ -121,6 +124,7 @@ impl Reservations {
         ctx: &mut ReplicaContext<'_>,
         mut queued: QueuedRequest,
     ) -> Option<QueuedRequest> {
+        self.follow_reads_for_update(ctx.now, &queued);
         let own = queued.batch().and_then(|command| command.batch.reservation());
         let takes_precedence = |other: Reservation| match own {
             Some((own, _)) => other < own || other != own && planted(Mutant::ReservationNotTaken),
@@ -138,7 +142,10 @@ impl Reservations {
                 None
             }
             (_, None) => None,
-            (Some((_, ReservationUse::Keep | ReservationUse::End)), Some(_)) => {
+            // An anonymous reservation ends by itself, so waiting for it cannot deadlock.
+            (Some((_, ReservationUse::Keep | ReservationUse::End)), Some((_, other)))
+                if other != for_update::ANONYMOUS =>
+            {
                 Some(ReservationConflict::Condition(0))
             }
             (None, Some(_)) if let Some(conflict) = self.conflict_of(ctx, &queued) => {
@@ -204,22 +211,44 @@ impl Reservations {
         queued: &QueuedRequest,
     ) {
         let is_new = !self.by_nonce.contains_key(&reservation.nonce);
-        if ctx.memory.large_transactions >= ctx.limits.large_transactions_bytes_max as usize
-            || is_new && self.holders.len() >= ctx.limits.queue_requests_max
-        {
+        if !self.has_room(ctx, is_new) {
             return;
         }
-        let id = *self.by_nonce.entry(reservation.nonce).or_insert(self.next_id);
-        self.next_id.0 += u64::from(is_new);
-        let holder = self.holders.entry(id).or_insert_with(|| Holder {
-            reservation,
-            since: ctx.now,
-            until: ctx.now,
-            keys: Vec::new(),
-            has_deferred_expiry: false,
-        });
-        holder.until = ctx.now + RESERVATION_TIMEOUT;
-        for key in queued.batch().into_iter().flat_map(|command| command.batch.keys()) {
+        if is_new {
+            let id = self.add_holder(ctx.now, reservation);
+            self.by_nonce.insert(reservation.nonce, id);
+        }
+        let id = self.by_nonce[&reservation.nonce];
+        let keys = queued.batch().into_iter().flat_map(|command| command.batch.keys());
+        self.extend(ctx, id, RESERVATION_TIMEOUT, keys);
+    }
+
+    fn has_room(&self, ctx: &ReplicaContext<'_>, is_new_holder: bool) -> bool {
+        ctx.memory.large_transactions < ctx.limits.large_transactions_bytes_max as usize
+            && (!is_new_holder || self.holders.len() < ctx.limits.queue_requests_max)
+    }
+
+    fn add_holder(&mut self, now: Time, reservation: Reservation) -> HolderId {
+        let id = self.next_id;
+        self.next_id.0 += 1;
+        let keys = Vec::new();
+        let holder =
+            Holder { reservation, since: now, until: now, keys, has_deferred_expiry: false };
+        self.holders.insert(id, holder);
+        id
+    }
+
+    /// Adds keys to a reservation, and lets it last for `timeout` from now.
+    fn extend<'a>(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        id: HolderId,
+        timeout: Span,
+        keys: impl IntoIterator<Item = &'a Key>,
+    ) {
+        let holder = self.holders.get_mut(&id).expect("the reservation has not ended");
+        holder.until = ctx.now + timeout;
+        for key in keys {
             if self.keys.get(key).is_none_or(|reserved| reserved.holder != id) {
                 // The key may be a slice of a large network buffer.
                 let key = Key::copy_from_slice(key);
@@ -255,8 +284,16 @@ impl Reservations {
 
     /// Ends a transaction's reservation, if it has one.
     pub fn end(&mut self, nonce: TransactionNonce) {
-        let Some(id) = self.by_nonce.remove(&nonce) else { return };
-        let holder = self.holders.remove(&id).expect("both tables have the same holders");
+        if let Some(&id) = self.by_nonce.get(&nonce) {
+            self.end_holder(id);
+        }
+    }
+
+    fn end_holder(&mut self, id: HolderId) {
+        let holder = self.holders.remove(&id).expect("a reservation ends once");
+        if self.by_nonce.get(&holder.reservation.nonce) == Some(&id) {
+            self.by_nonce.remove(&holder.reservation.nonce);
+        }
         self.has_overdue_expiry |= holder.has_deferred_expiry;
         self.unswept.push((id, holder.keys));
         self.woken.extend(self.waiters.take(&id));
@@ -264,9 +301,9 @@ impl Reservations {
 
     /// Ends the reservations of silent clients, and the waits that could be deadlocks or timeouts.
     pub fn expire(&mut self, ctx: &ReplicaContext<'_>) {
-        let expired = self.holders.values().filter(|holder| holder.until <= ctx.now);
-        for nonce in Vec::from_iter(expired.map(|holder| holder.reservation.nonce)) {
-            self.end(nonce);
+        let expired = self.holders.iter().filter(|(_, holder)| holder.until <= ctx.now);
+        for id in Vec::from_iter(expired.map(|(&id, _)| id)) {
+            self.end_holder(id);
         }
         let overdue = self.waiters.extract(|id, queued| {
             has_waited_too_long(ctx, queued)
