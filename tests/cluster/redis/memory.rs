@@ -25,7 +25,7 @@ fn start() -> (TestCluster, Sidecar) {
     (cluster, sidecar)
 }
 
-fn peak_mebibytes(sidecar: &Sidecar) -> usize {
+pub(super) fn peak_mebibytes(sidecar: &Sidecar) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", sidecar.process.id()));
     let status = status.expect("the sidecar runs");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));

@@ -9,6 +9,7 @@ use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Integer};
 use tandem_local::{CLIENT, ClusterSpec, key_in};
 use tandem_protocol::types::KeySet;
 
+use super::memory::peak_mebibytes;
 use super::{Sidecar, ok, start_connected, start_with_metrics, start_with_spec, text};
 use crate::cluster::harness::sidecar::Redis;
 use crate::cluster::harness::{metrics, one_server, small_cluster, wait};
@@ -218,4 +219,31 @@ fn keys_that_only_the_cache_names_do_not_count_against_the_size_limit() {
     }
     assert_eq!(redis.ask(&["MSET", a, "new", b, "6"]), ok());
     assert_eq!(redis.ask(&["EVAL", script, "2", a, b]), Integer(3_000_000));
+}
+
+#[test]
+fn keys_that_only_a_wrong_guess_names_do_not_count_against_the_size_limit() {
+    let (_cluster, _sidecar, mut redis) =
+        start_connected(4, &["--timeout", "60s", "--resp-transaction-size", "1MiB"]);
+    let script = "local count = 0 for i = 1, redis.call('get', 'limit') or 1e5 do \
+        count = count + 1 + redis.call('exists', ('k'):rep(200) .. i) end return count";
+    assert_eq!(redis.ask(&["SET", "limit", "3"]), ok());
+    assert_eq!(redis.ask(&["EVAL", script, "0"]), Integer(3));
+}
+
+#[test]
+fn a_run_on_an_outdated_cache_has_small_limits() {
+    let cluster = small_cluster(4);
+    let [cached, other] =
+        ["a", "b"].map(|name| Sidecar::start_named(&cluster, name, &["--timeout", "60s"]));
+    let [a, b] = &[0, 1].map(|set| key_in(KeySet(set), 4, "k"));
+    let mut redis = cached.connect();
+    let store = "redis.call('mset', KEYS[1], 3e8, KEYS[2], 1) return redis.call('exists', KEYS[1])";
+    assert_eq!(redis.ask(&["EVAL", store, "2", a, b]), Integer(1));
+    assert_eq!(other.connect().ask(&["SET", a, "1"]), ok());
+    let before = peak_mebibytes(&cached);
+    let allocate = "return #('x'):rep(redis.call('get', KEYS[1]))";
+    assert_eq!(redis.ask(&["EVAL", allocate, "2", a, b]), Integer(1));
+    let growth = peak_mebibytes(&cached) - before;
+    assert!(growth < 100, "{growth} MiB");
 }

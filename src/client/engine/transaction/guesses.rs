@@ -82,8 +82,24 @@ impl BufferedTransaction {
 
     /// Forgets the keys that were read in advance, and not used yet.
     pub fn discard_read_ahead(&mut self) {
-        let bytes = self.read_ahead.drain().map(|(_, read)| read.bytes());
+        self.discard_read_ahead_if(|_| true);
+    }
+
+    /// Like `discard_read_ahead`, but only for the keys that do not exist.
+    pub fn discard_absent_keys(&mut self) {
+        self.discard_read_ahead_if(|read| read.item.is_none());
+    }
+
+    fn discard_read_ahead_if(&mut self, predicate: impl Fn(&KeyRead) -> bool) {
+        let discarded = self.read_ahead.extract_if(|_, read| predicate(read));
+        let bytes = discarded.map(|(key, read)| ITEM_OVERHEAD_BYTES + key.len() + read.bytes());
         self.read_bytes = self.read_bytes.saturating_sub(bytes.sum());
+    }
+
+    /// Whether one of these keys was read in advance, and exists.
+    #[must_use]
+    pub fn has_found_any(&self, keys: &[Key]) -> bool {
+        keys.iter().any(|key| self.read_ahead.get(key).is_some_and(|read| read.item.is_some()))
     }
 
     #[must_use]

@@ -36,6 +36,9 @@ const STEPS_PER_CHECK: usize = 4_096;
 /// A run on the cache ends when it has written this much.
 const CACHED_RUN_BYTES_MAX: usize = 4 << 20;
 
+/// It also ends when it needs this much working memory.
+const CACHED_RUN_MEMORY_BYTES_MAX: usize = 16 << 20;
+
 /// Who evaluates a step.
 #[derive(Clone, Copy)]
 enum Caller {
@@ -154,6 +157,10 @@ impl BufferedKeys {
         }
     }
 
+    pub fn is_on_cache(&self) -> bool {
+        self.cache.is_some()
+    }
+
     fn transaction(&mut self) -> Result<&mut BufferedTransaction, Abort> {
         self.transaction.as_deref_mut().ok_or_else(disconnected)
     }
@@ -186,13 +193,22 @@ impl BufferedKeys {
         if read.is_ok() && self.transaction()?.check_guesses(&keys) {
             return Ok(());
         }
-        self.transaction()?.restart();
+        let bytes_max = self.limits.transaction_bytes_max;
+        let transaction = self.transaction()?;
+        transaction.restart();
+        // The next run may not need the keys to which a wrong guess has led, so they must not use
+        // up the limit. Those that exist stay, so that each run knows more than the last.
+        let is_misled =
+            transaction.read_bytes() > bytes_max / 2 && transaction.has_found_any(&keys);
+        if is_misled {
+            transaction.discard_absent_keys();
+        }
         self.restarts += 1;
         self.guessing = match read {
             Err(Abort::Failed(error)) if is_unavailable(&error) => return Err(error.into()),
             // Only a wrong guess may have led to a key that is refused.
-            Err(_) => Guessing::Never,
-            Ok(_) => {
+            Err(_) if !is_misled => Guessing::Never,
+            Ok(_) | Err(_) => {
                 let run = self.restarts.checked_sub(GUESSING_RUNS);
                 Guessing::AfterReads(run.map_or(0, |run| 4_usize.saturating_pow(run + 1)))
             }
@@ -323,6 +339,9 @@ impl EvaluatedKeys for BufferedKeys {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), Abort> {
+        if self.cache.is_some() && bytes > CACHED_RUN_MEMORY_BYTES_MAX {
+            return Err(self.end_cached_run());
+        }
         if bytes > self.limits.memory_bytes_max {
             return Err(out_of_memory(self.limits.memory_bytes_max).into());
         }

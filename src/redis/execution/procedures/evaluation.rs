@@ -43,6 +43,11 @@ const KEYS_PER_READ: usize = 256;
 /// A running evaluation checks its reads after this time, and again whenever its time has doubled.
 const FIRST_CHECK_AFTER: Duration = Duration::from_millis(250);
 
+/// Outdated keys may lead a script into a long loop or a large allocation, so a run on the cache
+/// ends early.
+const CACHED_RUN_LIMITS: ScriptLimits =
+    ScriptLimits { time_max: Duration::from_millis(50), bytes_max: 8 << 20 };
+
 /// What counts as one transaction for a watch, and what a script's failure aborts.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub enum Unit {
@@ -253,7 +258,10 @@ fn evaluate(
 ) -> (EvaluationResult, Evaluation) {
     // The errors that replace the scripts of a group that were killed.
     let mut killed = BTreeMap::new();
+    let limits = evaluation.limits.script;
     loop {
+        let is_on_cache = buffer_of(&mut evaluation).is_on_cache();
+        evaluation.limits.script = if is_on_cache { limits.min(CACHED_RUN_LIMITS) } else { limits };
         let result;
         (result, evaluation) = run_once(commands, unit, reply_limits, &mut killed, evaluation);
         // A wrong guess can also cause an error, so errors are checked like results (rule 58).
