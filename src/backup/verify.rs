@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_protocol::placement::Partitioner;
+use tandem_protocol::placement::{self, Partitioner};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Value};
@@ -79,6 +79,12 @@ pub fn verify_backup(
     result.map(|()| total.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
+/// Versions before 0.1.2 placed a key with the prefix of a numbered database like any other key.
+fn may_belong_to(partitioner: Partitioner, key: &[u8], set: KeySet) -> bool {
+    partitioner.key_set(key) == set
+        || !partitioner.by_tag && placement::key_set(key, partitioner.count) == set
+}
+
 /// Checks the checksum of every block, that every key belongs to this key set, and that every
 /// collection is complete.
 fn check_set(
@@ -103,7 +109,7 @@ fn check_set(
                         keys.remove(&key);
                         continue;
                     };
-                    if partitioner.key_set(&key) != set {
+                    if !may_belong_to(partitioner, &key, set) {
                         return Err(corrupt("contains a key from another key set"));
                     }
                     let verified = if kind.is_collection() && paged_id(&value).is_some() {
@@ -116,7 +122,7 @@ fn check_set(
                 }
             }
             BackupBlock::Ttls(ttls) => {
-                if ttls.iter().any(|(key, _)| partitioner.key_set(key) != set) {
+                if ttls.iter().any(|(key, _)| !may_belong_to(partitioner, key, set)) {
                     return Err(corrupt("contains a TTL for a key from another key set"));
                 }
             }
@@ -168,4 +174,22 @@ fn hash(key: &[u8], value: &[u8]) -> u128 {
     hasher.update(key);
     hasher.update(value);
     hasher.digest128()
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a key in its key set of format 1 is not taken for damage.
+    //! Method: a key with the prefix of a numbered database, which later formats place by that tag.
+
+    use super::*;
+
+    #[test]
+    fn a_key_may_be_where_format_1_has_placed_it() {
+        let key = b"\0tandem{db1}/a";
+        let partitioner = Partitioner::from(64);
+        let found = (0..64).map(KeySet).filter(|&set| may_belong_to(partitioner, key, set));
+        let mut expected = [placement::key_set(key, 64), partitioner.key_set(key)];
+        expected.sort_unstable();
+        assert_eq!(Vec::from_iter(found), expected);
+    }
 }

@@ -63,8 +63,6 @@ pub enum SkipReason {
     NameTaken,
     /// The key's lease was revoked during the restore.
     LeaseRevoked,
-    /// The key is from an older version, and has the prefix of system rows.
-    Reserved,
 }
 
 /// How a key expires in the target cluster.
@@ -107,6 +105,12 @@ enum RestoreStep {
     Done(RestoreOutcome),
 }
 
+/// Versions before 0.1.2 stored keys with the reserved prefix, which can no longer be written. They
+/// get a name like those of an upgrade (rule 35).
+pub(super) fn restored_name(key: Key) -> Key {
+    if is_reserved(&key) { [b"{recovered-0}/", &key[..]].concat().into() } else { key }
+}
+
 /// The state of the restore of one key.
 pub(super) struct KeyRestore {
     pub(super) key: Key,
@@ -126,12 +130,11 @@ impl KeyRestore {
         expiration: TargetExpiration,
         policy: ConflictPolicy,
     ) -> KeyRestore {
+        let key = restored_name(key);
         let step = RestoreStep::Inspect;
         let mut restore =
             KeyRestore { key, value, expiration, policy, step, attempts: 0, in_doubt: false };
-        if is_reserved(&restore.key) {
-            restore.step = RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Reserved));
-        } else if !policy.expects_keys {
+        if !policy.expects_keys {
             restore.step = restore.write(Expect::Absent);
         }
         restore
@@ -390,9 +393,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_key_of_an_older_version_is_skipped() {
+    fn a_reserved_key_of_an_older_version_is_renamed() {
         let restore = KeyRestore::new("\0tandem{".into(), "".into(), TargetExpiration::Never, OVER);
-        assert_eq!(restore.step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Reserved)));
+        assert_eq!(restore.key, "{recovered-0}/\0tandem{");
+        assert!(matches!(restore.next(), ControlFlow::Continue(_)));
     }
 
     #[test]

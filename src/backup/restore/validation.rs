@@ -6,7 +6,6 @@ use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, ErrorKind, Only, Session, Ttl, Unknown, Value, WriteBatch, block_on};
 use tandem_protocol::database::Database;
-use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 
@@ -38,12 +37,13 @@ impl RestoreRequirements {
         self.unmatched.retain(|prefix| {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
-        for (key, version) in index.iter().filter(|it| !is_reserved(it.0)) {
+        for (key, version) in index {
+            let key = super::key::restored_name(key.clone());
             if key.len() > self.longest_key.len() {
                 self.longest_key = key.clone();
             }
             if version.value_bytes > self.largest_value.1 {
-                self.largest_value = (key.clone(), version.value_bytes);
+                self.largest_value = (key, version.value_bytes);
             }
         }
     }

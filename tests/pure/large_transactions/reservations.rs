@@ -108,8 +108,7 @@ fn reading_pages_prolongs_a_read_for_update_for_three_seconds() {
     let pages = Step { key: a.clone(), action: StepAction::Pages(Vec::new()) };
     while node.reply(plain).is_none() && node.now.since(start) < Span::from_millis(4_000) {
         node.call(with_condition(&a, pages.clone()));
-        let next_read = node.now + Span::from_millis(20);
-        node.run_until(|it| it.now >= next_read);
+        node.run_for(20);
     }
     let waited_ms = node.now.since(start).as_millis();
     assert!((3_000..3_250).contains(&waited_ms), "{waited_ms} ms");

@@ -71,7 +71,6 @@ fn list_skipped(skipped: &[(Key, SkipReason)]) {
             SkipReason::Locked => "it is a held lock",
             SkipReason::NameTaken => "it is the name of a lease, and is already in use",
             SkipReason::LeaseRevoked => "its lease was revoked during the restore",
-            SkipReason::Reserved => "its prefix is reserved in this version",
         };
         print_stderr(format_args!("tandem: skipped {}: {reason}", text::escaped(key)));
     }
@@ -125,7 +124,6 @@ fn skipped_json((key, reason): &(Key, SkipReason)) -> Value {
         SkipReason::Locked => "locked",
         SkipReason::NameTaken => "name_taken",
         SkipReason::LeaseRevoked => "lease_revoked",
-        SkipReason::Reserved => "reserved",
     };
     object.insert("reason".to_owned(), reason.into());
     object.into()
