@@ -113,6 +113,10 @@ pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
             overview.format = overview.format.map(up_to_format_2);
             ClusterAnswer::Overview(overview)
         }
+        ClusterAnswer::Settings(mut report) if features & FEATURE_FORMAT_3 == 0 => {
+            report.current.format = report.current.format.min(FormatVersion::V2);
+            ClusterAnswer::Settings(report)
+        }
         answer => answer,
     }
 }
@@ -128,7 +132,8 @@ mod tests {
     //! Method: the features of the last released version.
 
     use super::*;
-    use crate::message::{FEATURES, ProcessNonce, ProcessReport};
+    use crate::message::{FEATURES, ProcessNonce, ProcessReport, SettingsReport};
+    use crate::settings::VersionedSettings;
     use crate::types::{Epoch, Incarnation, KeySet, ServerId};
 
     #[test]
@@ -148,6 +153,25 @@ mod tests {
             for_metaserver(FEATURES & !FEATURE_DAMAGED_LOGS, &message).as_deref(),
             Some(ToMeta::RegisterWithSets { registration, .. }) if registration.inherits.is_none()
         ));
+    }
+
+    #[test]
+    fn a_client_without_format_3_gets_settings_that_it_can_decode() {
+        let answer = |format| {
+            let current = VersionedSettings {
+                cluster: Default::default(),
+                version: 1,
+                settings: Default::default(),
+                revocations: Default::default(),
+                format,
+            };
+            let report =
+                SettingsReport { current, status: Default::default(), unsubscribed: Vec::new() };
+            ClusterAnswer::Settings(Box::new(report))
+        };
+        let latest = answer(FormatVersion::V3);
+        assert_eq!(answer_for(FEATURES, latest.clone()), latest);
+        assert_eq!(answer_for(FEATURE_FORMAT_3 - 1, latest), answer(FormatVersion::V2));
     }
 
     #[test]
