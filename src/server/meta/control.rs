@@ -201,7 +201,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
                 if let Some(node) = &majority {
                     node.stop_standbys().await;
                 }
-                return end_with_all(&endpoint, &left).await;
+                return Ok(end_with_all(&endpoint, &left).await);
             }
             Some(message) = found_older_cluster.recv() => {
                 endpoint.shutdown().await;
@@ -240,19 +240,20 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     Ok(end)
 }
 
-/// Stops the metaserver at the end of a cluster shutdown.
-async fn end_with_all(endpoint: &QuicEndpoint, left: &[ServerId]) -> Result<StopReason> {
+/// Stops the metaserver at the end of a cluster shutdown. That succeeds even if servers are `left`,
+/// because a service manager would restart a metaserver that fails.
+async fn end_with_all(endpoint: &QuicEndpoint, left: &[ServerId]) -> StopReason {
     tracing::info!("metaserver is shutting down with the cluster");
     endpoint.shutdown().await;
-    if left.is_empty() {
-        return Ok(StopReason::Stopped);
+    if !left.is_empty() {
+        let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
+        tracing::warn!(
+            "the cluster was stopped, but these servers may still be running: {}; stop them on \
+             their machines",
+            left.join(", ")
+        );
     }
-    let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
-    bail!(
-        "the cluster was stopped, but these servers may still be running: {}; stop them on \
-         their machines",
-        left.join(", ")
-    )
+    StopReason::Stopped
 }
 
 fn on_writer_event(driver: &MetaDriver, waits: &AtomicBool, event: JournalEvent) {

@@ -15,7 +15,8 @@ use tandem_protocol::status::{SetStatus, Status};
 use tandem_protocol::types::{KeySet, ServerId};
 
 use crate::cluster::harness::{
-    Finished, TestCluster, run_batch, served, start_load, until_healthy, until_progress,
+    Finished, RECOVERY_TIMEOUT, TestCluster, run_batch, served, start_load, unspawned,
+    until_healthy, until_progress, wait,
 };
 
 const KEYS: u32 = 2_000;
@@ -111,6 +112,16 @@ fn a_stopped_cluster_of_spawned_servers_restarts_unchanged() {
 #[test]
 fn a_stopped_cluster_without_spawned_servers_restarts_unchanged() {
     check_stop_and_restart(&ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() });
+}
+
+/// A service manager would restart a metaserver that exits with another code.
+#[test]
+fn the_metaserver_exits_with_0_although_a_server_is_down() {
+    let mut cluster = TestCluster::start_healthy(&unspawned(3, 4, &[]));
+    cluster.kill(Role::Server(ServerId(3))).expect("the process runs");
+    cluster.run(ADMIN, &["admin", "stop-cluster"]);
+    let exit = || cluster.exit_status(Role::Meta).ok_or_else(|| "it runs".to_owned());
+    assert!(wait::until("the metaserver's exit", RECOVERY_TIMEOUT, exit).success());
 }
 
 #[test]
