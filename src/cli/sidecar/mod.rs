@@ -307,11 +307,7 @@ impl RunSidecarTask {
                 .latency_observers
                 .get_or_init(|| Box::new(move || latencies.clone().observer()));
         }
-        let plan = ServingThreadPlan {
-            sidecar: sidecar.clone(),
-            builder,
-            has_only_endpoints: config.cluster().is_none(),
-        };
+        let plan = ServingThreadPlan { sidecar: sidecar.clone(), builder };
         let mut threads = ThreadGroup::default();
         for inbox in inboxes {
             let plan = plan.clone();

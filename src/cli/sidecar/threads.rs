@@ -83,8 +83,6 @@ impl ThreadGroup {
 pub struct ServingThreadPlan {
     pub sidecar: Arc<SharedSidecar>,
     pub builder: ClientBuilder,
-    /// There is no `cluster.toml`.
-    pub has_only_endpoints: bool,
 }
 
 impl ServingThreadPlan {
@@ -96,9 +94,7 @@ impl ServingThreadPlan {
     ) -> anyhow::Result<()> {
         let (client, running) = self.builder.connect_local()?;
         spawn_local(running);
-        if self.has_only_endpoints {
-            spawn_local(discover(client.clone()));
-        }
+        spawn_local(discover(client.clone()));
         let server = RespServer::new(self.sidecar, client.clone());
         let failure = async {
             let reason = client.stopped().await;
@@ -134,7 +130,7 @@ async fn until_old_format(client: &Client) -> String {
 }
 
 /// Learns the servers and the size limits at startup, so that the first Redis command does not
-/// depend on the metaserver.
+/// depend on the metaserver. Logs why that fails.
 async fn discover(client: Client) {
     let mut logged = String::new();
     while let Err(reason) = client.view(tandem_client::TIMEOUT).await

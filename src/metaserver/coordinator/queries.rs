@@ -32,11 +32,17 @@ impl MetaServer {
         self.ledger.current_settings()
     }
 
-    /// Whether the cluster is still at an earlier version's format. The driver then exits if a
-    /// server of such a version connects (rule 35).
+    /// Whether the cluster is still at an earlier version's format. The driver then exits if
+    /// one of its servers connects with such a version (rule 35).
     #[must_use]
     pub fn has_outdated_format(&self) -> bool {
         crate::format::is_outdated(&self.ledger)
+    }
+
+    /// Whether `server` is listed, or has not left the cluster yet.
+    #[must_use]
+    pub fn has_server(&self, server: ServerId) -> bool {
+        self.registry.is_listed(server) || self.registered(server).is_some()
     }
 
     /// The cluster's format version.

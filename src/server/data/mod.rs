@@ -317,7 +317,9 @@ impl MainThread {
                  forces an immediate exit and may lose their data"
             ),
             WorkerReport::Settings(current) => settings::store(&self.state, &current),
-            WorkerReport::OlderCluster(format) => bail!(older_cluster_message("server", format)),
+            WorkerReport::OlderCluster(format) => {
+                bail!(older_cluster_message("server", "the metaserver", format))
+            }
             WorkerReport::Voters(version) => {
                 if let Err(error) = self.state.store_voters(version) {
                     tracing::warn!("cannot store the version of the metaservers' voters: {error}");

@@ -108,8 +108,17 @@ impl EtcdRows {
         let (newest, pages, references) =
             parse_keys(&base, found).map_err(|error| row_error(&path, error))?;
         let rows = EtcdRows { api, term, base, newest, batches: 0, pages, references };
-        rows.decoded().map_err(|error| row_error(&path, error))?;
+        decode_pages(&rows.pages).map_err(|error| row_error(&path, error))?;
         Ok(rows)
+    }
+
+    /// Reads the rows without a term, so they may be outdated. `None` if they cannot be read.
+    #[must_use]
+    pub fn peek(config: &ClusterConfig) -> Option<Vec<MetaRecord>> {
+        let etcd = config.etcd()?;
+        let base = format!("{}{}/", etcd.prefix, config.name());
+        let found = EtcdApi::new(config, etcd).ok()?.read(&base).ok()?;
+        decode_pages(&parse_keys(&base, found).ok()?.1).ok()
     }
 
     /// The term in which the rows may be written.
@@ -153,16 +162,6 @@ impl EtcdRows {
         self.batches += 1;
         self.pages.append(&mut pages);
         Ok(())
-    }
-
-    fn decoded(&self) -> Result<Vec<MetaRecord>, RowDecodeError> {
-        let mut rows = BTreeMap::new();
-        for (&(kind, _), page) in &self.pages {
-            for (&number, value) in page {
-                rows.insert((kind, number), decode((kind, number), value)?);
-            }
-        }
-        Ok(rows.into_values().collect())
     }
 
     /// Writes `keys`, either as the next batch or as parts that precede it. Returns the revision.
@@ -243,7 +242,7 @@ impl MetaStore for EtcdRows {
     }
 
     fn records(&self) -> Vec<MetaRecord> {
-        self.decoded().expect("the rows were validated when read or written")
+        decode_pages(&self.pages).expect("the rows were validated when read or written")
     }
 
     fn on_deposed(&mut self, callback: Box<dyn FnOnce(MetaStoreError) + Send>) {
@@ -262,6 +261,16 @@ pub fn location(config: &ClusterConfig) -> PathBuf {
 fn page_key(base: &str, id: RowPageId) -> String {
     let (kind, page) = id;
     format!("{base}rows/{kind}.{page}")
+}
+
+fn decode_pages(pages: &BTreeMap<RowPageId, RowPage>) -> Result<Vec<MetaRecord>, RowDecodeError> {
+    let mut rows = BTreeMap::new();
+    for (&(kind, _), page) in pages {
+        for (&number, value) in page {
+            rows.insert((kind, number), decode((kind, number), value)?);
+        }
+    }
+    Ok(rows.into_values().collect())
 }
 
 /// Parses the stored keys into the latest batch's revision, the pages, and the references to parts.

@@ -23,6 +23,7 @@ use tandem_protocol::message::{
     ToServer,
 };
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{ClusterId, LinkId, ServerId, WorkerId};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -301,9 +302,9 @@ impl ConnectionHandler for ServerAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         let cluster = self.driver.with(|machine, _| machine.cluster());
         self.driver.with(|_, runtime| runtime.cluster = cluster);
-        if hello.from.is_none() {
+        let Some(server) = hello.from.map(|member| member.server) else {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
-        }
+        };
         self.driver.with(|machine, runtime| match hello.purpose {
             // This metaserver must not catch up (rule 17), or two would be active.
             LinkPurpose::FencedControl(seen) if runtime.voters < Some(seen) => {
@@ -313,9 +314,15 @@ impl ConnectionHandler for ServerAcceptor {
                 && hello.features & FEATURE_AUTOMATIC_FORMAT == 0
                 && [ClusterId::default(), cluster].contains(&hello.cluster) =>
             {
-                let format = wire::check_version(hello.features).ok().map(|()| machine.format());
-                // The receiver is gone if the process is exiting already.
-                let _ = self.older_cluster.send(older_cluster_message("metaserver", format));
+                // A retired server does not show that the cluster is still running.
+                if machine.has_server(server) {
+                    let format =
+                        wire::check_version(hello.features).ok().map(|()| machine.format());
+                    let peer = format!("server {}", server.0);
+                    let message = older_cluster_message("metaserver", &peer, format);
+                    // The receiver is gone if the process is exiting already.
+                    let _ = self.older_cluster.send(message);
+                }
                 Err(HelloRefusal::NotReady)
             }
             _ => runtime.older_servers.check(hello),
@@ -354,6 +361,7 @@ impl ConnectionHandler for ServerAcceptor {
                 server,
                 worker,
                 link,
+                features: connection.hello().features,
             };
             let reason = connection.run(reader).await;
             facts.certificates.on_disconnect(server, link);
@@ -378,6 +386,7 @@ struct ServerMessageReader {
     server: ServerId,
     worker: WorkerId,
     link: LinkId,
+    features: u64,
 }
 
 impl ServerMessageReader {
@@ -398,7 +407,7 @@ impl ServerMessageReader {
 
 impl FrameHandler for ServerMessageReader {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let ServerMessageReader { ref driver, ref facts, server, worker, link } = *self;
+        let ServerMessageReader { ref driver, ref facts, server, worker, link, features } = *self;
         match wire::decode_to_meta(frame).map_err(CloseReason::Wire)? {
             ToMeta::Credentials(validity) => facts.certificates.on_report(server, link, validity),
             ToMeta::Transactions(report) => facts.transactions.on_report(link, *report),
@@ -409,6 +418,13 @@ impl FrameHandler for ServerMessageReader {
             }
             ToMeta::QuotaUsage(stored) => driver.with(|_, runtime| runtime.on_stored(link, stored)),
             ToMeta::SizeLimits { own, accepts } => self.on_sizes(own, accepts),
+            // This report precedes the server's registration.
+            ToMeta::Settings(Some(held))
+                if held.format == FormatVersion::V1 && features & FEATURE_AUTOMATIC_FORMAT == 0 =>
+            {
+                driver.with(|_, runtime| runtime.older_servers.refuse_format_1(server));
+                return Err(CloseReason::Done);
+            }
             message => {
                 if let ToMeta::Process(_) = message {
                     // The report is compared with this host's wall clock, which may have been

@@ -95,7 +95,8 @@ fn a_read_for_update_reserves_its_key_until_its_commit_or_a_timeout() {
     assert!(node.reply(plain).is_some());
     assert!(matches!(node.reply(second), Some(Reply::FoundWithTtl { value, .. }) if value == "7"));
     // The second reader never commits.
-    assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(250));
+    assert_eq!(node.reply(reserving), None);
+    node.run_for(250);
     assert_eq!(value_of(node.reply(reserving)), Some("7".into()));
 }
 

@@ -39,8 +39,8 @@ const QUIET_MAX: Duration = Duration::from_secs(2);
 /// Restart servers one at a time, using the installed binary.
 ///
 /// Waits until all key sets are fully replicated again. Client requests do not fail during the
-/// restart. A cluster of version 0.2.0 is finalized to the latest format first. The default
-/// timeout is 1h.
+/// restart. --rolling first finalizes a cluster of version 0.2.0 to the latest format. The
+/// default timeout is 1h.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "tandem admin restart [OPTIONS] <SERVER>...\n       \
@@ -80,9 +80,11 @@ impl ClientTask for Args {
         }
         check_writable(context, deadline)?;
         if has_meta && let Some(reason) = missing_voters(context)? {
-            return Err(CommandError::refused(format!("nothing was restarted: {reason}")));
+            return Err(CommandError::refused(format!(
+                "nothing was restarted: {reason}; start or replace the missing metaserver"
+            )));
         }
-        finalize_old_format(context, dry_run)?;
+        finalize_old_format(context, self)?;
         if dry_run {
             let metaservers =
                 has_meta.then(|| choose_metaservers(context, deadline)).transpose()?;
@@ -116,14 +118,23 @@ impl ClientTask for Args {
 }
 
 /// A process of this version cannot join a running cluster below the latest format (rule 35).
-fn finalize_old_format(context: &CommandContext, dry_run: bool) -> Result<(), CommandError> {
+fn finalize_old_format(context: &CommandContext, args: &Args) -> Result<(), CommandError> {
     let format = block_on(fetch(context, REQUEST_TIMEOUT))?.format;
-    if format.is_some_and(|status| status.version == FormatVersion::LATEST) {
+    let format = format.map(|status| status.version);
+    if format == Some(FormatVersion::LATEST) {
         return Ok(());
     }
-    let before = finalize_format::raise(context, dry_run)?;
+    // Finalizing cannot be undone, and the restart of one server may be no upgrade.
+    if !args.rolling && format.is_some() {
+        return Err(CommandError::refused(
+            "nothing was restarted, because the cluster is at an old format: run `tandem admin \
+             finalize-format` first, or use the command line of 0.2.0"
+                .to_owned(),
+        ));
+    }
+    let before = finalize_format::raise(context, args.dry_run)?;
     if before < FormatVersion::LATEST {
-        let verb = if dry_run { "would finalize" } else { "finalized" };
+        let verb = if args.dry_run { "would finalize" } else { "finalized" };
         print_stderr(format_args!(
             "{verb} the format from {before} to {}, which ends rollbacks to versions before 0.2.0",
             FormatVersion::LATEST

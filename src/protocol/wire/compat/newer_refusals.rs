@@ -48,8 +48,8 @@ impl fmt::Display for NewerRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             NewerRefusal::FormatNotFinalized => {
-                "the cluster is at format 1; an administrator can run \
-                 `tandem admin finalize-format`"
+                "the cluster is at format 1; use a client of version 0.2.0, or have an \
+                 administrator run `tandem admin finalize-format`"
             }
             NewerRefusal::ReservedKey => r"keys that start with \0tandem{ are reserved",
             NewerRefusal::TooManyLeases => "the key set has too many leases and lock waiters",

@@ -113,10 +113,22 @@ pub async fn maintain_control_link(
             Hello { cluster, purpose, from, from_worker: worker, ..wire::client_hello(None) };
         let addresses = context.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        // A server that has seen format 3 is in no upgrade, so an older metaserver is a mistake.
+        let is_upgrading = context.stored_format < FormatVersion::LATEST
+            && lock(&context.settings).get().is_none_or(|it| it.format < FormatVersion::LATEST);
         match dial_active(&endpoint, &addresses, &context.meta_identity, &hello).await {
             Ok(connection) if wire::check_version(connection.ack().features).is_err() => {
                 connection.close(CloseReason::Done);
-                return driver.with(|_, runtime| runtime.report(WorkerReport::OlderCluster(None)));
+                if is_upgrading {
+                    let report = WorkerReport::OlderCluster(None);
+                    return driver.with(|_, runtime| runtime.report(report));
+                }
+                if !std::mem::replace(&mut reported_outdated, true) {
+                    tracing::error!(
+                        "ignoring the metaserver, because it runs a version before 0.2.0; \
+                         upgrade it"
+                    );
+                }
             }
             Ok(connection) => {
                 (reported, reported_outdated, reported_revocation) = (false, false, None);
@@ -143,8 +155,7 @@ pub async fn maintain_control_link(
                     driver: driver.clone(),
                     context: context.clone(),
                     heard: heard.clone(),
-                    checks_format: member.is_none()
-                        && context.stored_format < FormatVersion::LATEST
+                    checks_format: is_upgrading
                         && connection.ack().features & FEATURE_AUTOMATIC_FORMAT == 0,
                 };
                 let reason = tokio::select! {

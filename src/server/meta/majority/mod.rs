@@ -104,6 +104,10 @@ pub async fn stand_by(
             node.endpoint.shutdown().await;
             return super::restart_in_place().map(|()| None);
         }
+        message = node.until_older_cluster(&path) => {
+            node.endpoint.shutdown().await;
+            bail!(message);
+        }
         () = node.explain_missing_quorum() => None,
         _ = keep_alive => None,
     };

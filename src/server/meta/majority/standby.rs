@@ -1,5 +1,5 @@
-//! The duties of a standby besides voting: it enforces revocations, and says why no metaserver is
-//! active.
+//! The duties of a standby besides voting: it enforces revocations, checks the format, and says why
+//! no metaserver is active.
 
 use std::path::Path;
 
@@ -7,12 +7,15 @@ use tandem_disk::voter_file::SnapshotRows;
 use tandem_metaserver::majority::{MajorityStore, can_vote};
 use tandem_net::LiveCredentials;
 use tandem_os::clock;
-use tandem_protocol::majority::{ElectionRole, Stamp, VoterReport};
+use tandem_protocol::majority::{ElectionRole, MetaserverId, Stamp, VoterReport};
+use tandem_protocol::message::FEATURE_AUTOMATIC_FORMAT;
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tokio::time::sleep;
 
 use super::{MajorityNode, POLL_INTERVAL};
+use crate::older_cluster::{confirmed_format, older_cluster_message};
 
 /// Longer than an election, including the startup check.
 const EXPLAIN_AFTER: Span = Span::from_millis(8_000);
@@ -33,6 +36,29 @@ impl MajorityNode {
                 if let MetaRecord::Settings(row) = record {
                     credentials.set_revocations(&row.current.revocations);
                 }
+            }
+        }
+    }
+
+    /// Returns a message if a metaserver of version 0.2.0 is active below format 3. This one could
+    /// not take over then (rule 35).
+    pub(super) async fn until_older_cluster(&self, path: &Path) -> String {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let followed = self.driver.with(|store, _| {
+                let snapshot = store.disk().snapshot.as_ref()?;
+                let active = older_active(&store.reports(clock::now()), snapshot.stamp)?;
+                Some((active, snapshot.rows.clone()))
+            });
+            let Some((active, rows)) = followed else { continue };
+            let Ok((_, records)) = SnapshotRows::decode(&rows, path) else { continue };
+            match confirmed_format(&records) {
+                Some(FormatVersion::LATEST) => return std::future::pending().await,
+                Some(format) => {
+                    let peer = format!("metaserver {active}");
+                    return older_cluster_message("metaserver", &peer, Some(format));
+                }
+                None => {}
             }
         }
     }
@@ -58,6 +84,14 @@ impl MajorityNode {
     }
 }
 
+/// The active metaserver, if it runs version 0.2.0 and has no later snapshot than `own`, which may
+/// have finalized the format.
+fn older_active(reports: &[VoterReport], own: Stamp) -> Option<MetaserverId> {
+    let active = reports.iter().find(|report| report.role == ElectionRole::Active)?;
+    let is_older = active.process.features & FEATURE_AUTOMATIC_FORMAT == 0;
+    (is_older && active.vote.stamp <= own).then_some(active.from)
+}
+
 /// The state of each voter. `None` if a metaserver is active, or there are no voters yet.
 fn describe_voters(store: &MajorityStore, now: Time) -> Option<String> {
     let reports = store.reports(now);
@@ -79,4 +113,36 @@ fn describe_voters(store: &MajorityStore, now: Time) -> Option<String> {
         format!("{id} {state}")
     });
     Some(Vec::from_iter(states).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only a standby that is current behind an older active metaserver checks the format.
+    //! Method: one report for each condition.
+
+    use tandem_protocol::majority::{Vote, VoterDiskId, VoterProcess};
+    use tandem_protocol::message::{FEATURES, FEATURES_OF_0_2_0};
+
+    use super::*;
+
+    #[test]
+    fn a_standby_checks_the_format_only_behind_an_older_active_metaserver() {
+        let own = Stamp::default();
+        let found = |role, features, stamp| {
+            let disk = VoterDiskId(1);
+            let report = VoterReport {
+                from: MetaserverId::FIRST,
+                vote: Vote { disk, promise: Default::default(), stamp, origin: None, counts: true },
+                role,
+                listed: Default::default(),
+                process: VoterProcess { features, ..Default::default() },
+                snapshot: None,
+            };
+            older_active(&[report], own).is_some()
+        };
+        assert!(found(ElectionRole::Active, FEATURES_OF_0_2_0, own));
+        assert!(!found(ElectionRole::Active, FEATURES, own));
+        assert!(!found(ElectionRole::Searching, FEATURES_OF_0_2_0, own));
+        assert!(!found(ElectionRole::Active, FEATURES_OF_0_2_0, Stamp { batch: 1, ..own }));
+    }
 }

@@ -15,8 +15,10 @@ use tandem_disk::journal::{Journal, MetaStoreError, release_reserve};
 use tandem_disk::rows::MetaStore;
 use tandem_disk::voter_file::VoterFile;
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 
 use crate::etcd::{self, ElectionStatus, EtcdRows, LeadershipTerm};
+use crate::older_cluster::confirmed_format;
 use crate::process::{self, StateDir, StateDirError, notify};
 
 /// The retry interval after etcd has rejected a metaserver that must keep running.
@@ -103,7 +105,7 @@ pub fn own_name(config: &ClusterConfig) -> String {
 fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, MetaStoreError> {
     let (mut has_run, mut logged) = (process::was_restarted(), String::new());
     loop {
-        let mut log = stand_by();
+        let mut log = stand_by(config);
         let report = |status| {
             has_run |= matches!(status, ElectionStatus::Active(_));
             log(status)
@@ -122,7 +124,7 @@ fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, MetaStoreError> {
 }
 
 /// Logs changes of the election status, and reports them to the service manager.
-fn stand_by() -> impl FnMut(ElectionStatus) -> bool {
+fn stand_by(config: &ClusterConfig) -> impl FnMut(ElectionStatus) -> bool {
     let mut reported = ElectionStatus::Waiting;
     move |status| {
         if status != reported {
@@ -131,6 +133,7 @@ fn stand_by() -> impl FnMut(ElectionStatus) -> bool {
                     tracing::info!("standing by: {name} is active");
                     notify::status("standing by");
                     notify::ready();
+                    warn_of_old_format(config);
                 }
                 ElectionStatus::Error(error) => tracing::warn!("{error}; retrying"),
                 ElectionStatus::Waiting => {}
@@ -138,6 +141,18 @@ fn stand_by() -> impl FnMut(ElectionStatus) -> bool {
             reported = status;
         }
         true
+    }
+}
+
+/// etcd does not tell the version of the active metaserver, which may be about to raise the format.
+/// So this standby keeps running (rule 35).
+fn warn_of_old_format(config: &ClusterConfig) {
+    let format = EtcdRows::peek(config).and_then(|records| confirmed_format(&records));
+    if let Some(format) = format.filter(|&format| format < FormatVersion::LATEST) {
+        tracing::warn!(
+            "the cluster is at format {format}, so this standby cannot take over from an earlier \
+             version; in a rolling upgrade, run `tandem admin finalize-format` now"
+        );
     }
 }
 
