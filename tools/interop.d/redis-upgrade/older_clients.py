@@ -69,6 +69,9 @@ def run(old: Path, new: Path) -> None:
     old_port, new_port = stores.PORT, stores.PORT + 1
     with Cluster(new / "tandem") as cluster:
         cluster.configure("redis-interop", stores.CLUSTER_PORT, [])
+        # Older programs reject the keys that were added since.
+        example = ["example-config", "--name=redis-interop", f"--port={stores.CLUSTER_PORT}"]
+        (cluster.folder / "cluster.toml").write_text(cluster.run(*example, program=binary))
         cluster.start()
         cluster.serve("old-sidecar", old_port, [binary, "--resp", str(old_port), "--timeout", "30s"])
         cluster.start_sidecar(new_port, "--timeout", "30s")
