@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use tandem_protocol::placement::{self, Partitioner};
-use tandem_protocol::row::ValueKind;
+use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Value};
 use xxhash_rust::xxh3::Xxh3;
@@ -67,7 +67,7 @@ pub fn verify_backup(
     let progress = frontend.start(Stage::Verify, Some(manifest.bytes()));
     let total = Mutex::new(BackupContentSummary::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
-        let checked = check_set(directory, manifest.spread(), &leases, file);
+        let checked = check_set(directory, manifest.spread(), manifest.format(), &leases, file);
         progress.advance(file.bytes);
         let content = checked?;
         let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
@@ -80,9 +80,11 @@ pub fn verify_backup(
 }
 
 /// Versions before 0.1.2 placed a key with the prefix of a numbered database like any other key.
-fn may_belong_to(partitioner: Partitioner, key: &[u8], set: KeySet) -> bool {
+fn may_belong_to(partitioner: Partitioner, format: FormatVersion, key: &[u8], set: KeySet) -> bool {
     partitioner.key_set(key) == set
-        || !partitioner.by_tag && placement::key_set(key, partitioner.count) == set
+        || format == FormatVersion::V1
+            && !partitioner.by_tag
+            && placement::key_set(key, partitioner.count) == set
 }
 
 /// Checks the checksum of every block, that every key belongs to this key set, and that every
@@ -90,6 +92,7 @@ fn may_belong_to(partitioner: Partitioner, key: &[u8], set: KeySet) -> bool {
 fn check_set(
     directory: &Path,
     partitioner: Partitioner,
+    format: FormatVersion,
     leases: &LiveLeases,
     file: &ManifestKeySet,
 ) -> Result<BackupContentSummary, BackupError> {
@@ -109,7 +112,7 @@ fn check_set(
                         keys.remove(&key);
                         continue;
                     };
-                    if !may_belong_to(partitioner, &key, set) {
+                    if !may_belong_to(partitioner, format, &key, set) {
                         return Err(corrupt("contains a key from another key set"));
                     }
                     let verified = if kind.is_collection() && paged_id(&value).is_some() {
@@ -122,7 +125,7 @@ fn check_set(
                 }
             }
             BackupBlock::Ttls(ttls) => {
-                if ttls.iter().any(|(key, _)| !may_belong_to(partitioner, key, set)) {
+                if ttls.iter().any(|(key, _)| !may_belong_to(partitioner, format, key, set)) {
                     return Err(corrupt("contains a TTL for a key from another key set"));
                 }
             }
@@ -187,9 +190,13 @@ mod tests {
     fn a_key_may_be_where_format_1_has_placed_it() {
         let key = b"\0tandem{db1}/a";
         let partitioner = Partitioner::from(64);
-        let found = (0..64).map(KeySet).filter(|&set| may_belong_to(partitioner, key, set));
+        let found = |format| {
+            let sets = (0..64).map(KeySet);
+            Vec::from_iter(sets.filter(|&set| may_belong_to(partitioner, format, key, set)))
+        };
         let mut expected = [placement::key_set(key, 64), partitioner.key_set(key)];
         expected.sort_unstable();
-        assert_eq!(Vec::from_iter(found), expected);
+        assert_eq!(found(FormatVersion::V1), expected);
+        assert_eq!(found(FormatVersion::V2), [partitioner.key_set(key)]);
     }
 }
