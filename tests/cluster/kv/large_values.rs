@@ -33,7 +33,6 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A cluster under a load of small writes.
 struct Harness {
-    _alone: MutexGuard<'static, ()>,
     cluster: TestCluster,
     client: Client,
     /// The load uses separate connections, to avoid head-of-line blocking behind the large values.
@@ -41,6 +40,8 @@ struct Harness {
     load: Load,
     victim: ServerId,
     epochs: Vec<Option<Epoch>>,
+    /// The last field, so that the next test starts after this cluster is removed.
+    _alone: MutexGuard<'static, ()>,
 }
 
 impl Harness {
@@ -56,7 +57,7 @@ impl Harness {
         let status = until_healthy(&client);
         let epochs = status.sets.iter().map(|it| Some(it.configuration.as_ref()?.epoch)).collect();
         let victim = busiest(&status);
-        Harness { _alone: alone, cluster, client, others, load, victim, epochs }
+        Harness { cluster, client, others, load, victim, epochs, _alone: alone }
     }
 
     /// Writes these values in one batch.

@@ -100,7 +100,9 @@ impl FailureDetectionTimers {
             ctx.note(WorkerEvent::Paused { set: state.set, epoch: state.epoch() });
         }
         let pause = ctx.now.since(*self.paused_since.get_or_insert(ctx.now));
-        pause >= ctx.timing.resign && ctx.meta.silence(ctx.now) >= ctx.timing.resign
+        // While this worker reads a large value, it receives nothing, although it is not cut off.
+        let timeout = ctx.timing.resign + ctx.limits.large_read_allowance();
+        pause >= timeout && ctx.meta.silence(ctx.now) >= timeout
     }
 
     /// The worker was idle, so silent followers and expired leases are not failures (rule 27).

@@ -413,6 +413,19 @@ fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
 }
 
 #[test]
+fn an_isolated_primary_resigns_later_if_a_large_value_can_block_its_worker() {
+    let large = ServerLimits { value_bytes_max: 64 << 20, ..ServerLimits::default() };
+    for (limits, timeout) in [(ServerLimits::default(), 1_000), (large, 5_000)] {
+        let mut harness = open_primary(limits);
+        harness.pass(200);
+        harness.pass(timeout - 300);
+        assert!(!harness.has_resigned(), "before {timeout} ms");
+        harness.pass(400);
+        assert!(harness.has_resigned(), "after {timeout} ms");
+    }
+}
+
+#[test]
 fn a_stalled_worker_extends_its_timeouts() {
     let complains = |stalls| {
         let mut harness = open_primary(ServerLimits::default());
