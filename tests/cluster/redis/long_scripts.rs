@@ -223,13 +223,20 @@ fn a_client_that_may_only_read_does_not_starve() {
     let mut rival = cluster.client(ADMIN);
     let rival = Sidecar::spawn(rival.args(OPTIONS), cluster.directory().join("rival.sock"));
     let (mut reader, mut writer) = (sidecar.connect(), rival.connect());
-    let slow = "redis.call('mget', 'a', 'b', 'c', 'd') \
-                local started = os.clock() while os.clock() - started < 0.1 do end";
-    std::thread::scope(|scope| {
-        let reading = scope.spawn(move || reader.ask(&["EVAL_RO", slow, "0"]));
-        while !reading.is_finished() {
-            assert!(matches!(writer.ask(&["INCR", "a"]), Integer(_)));
-        }
-        assert_eq!(reading.join().expect("it does not panic"), Null);
-    });
+    let fill = "for i = 1, 2000 do redis.call('hset', 'hash', i, i) end";
+    assert_eq!(writer.ask(&["EVAL", fill, "1", "hash"]), Null);
+    // Each script outlasts the first check of its reads (rule 58).
+    let compute = "local started = os.clock() while os.clock() - started < 0.3 do end";
+    let cases: [(&str, &[&str]); 2] =
+        [("", &["INCR", "a"]), ("redis.call('hget', 'hash', 1)", &["HINCRBY", "hash", "1", "1"])];
+    for (read, write) in cases {
+        let slow = format!("redis.call('mget', 'a', 'b', 'c', 'd', 'hash') {compute} {read}");
+        std::thread::scope(|scope| {
+            let reading = scope.spawn(|| reader.ask(&["EVAL_RO", &slow, "0"]));
+            while !reading.is_finished() {
+                assert!(matches!(writer.ask(write), Integer(_)));
+            }
+            assert_eq!(reading.join().expect("it does not panic"), Null, "{slow}");
+        });
+    }
 }

@@ -35,6 +35,10 @@ impl PageHint {
         }
     }
 
+    pub(super) fn ends_with(&self, operation: &EncodedOperation) -> bool {
+        self.operations.last() == Some(operation)
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.bytes + self.operations.len() * ITEM_OVERHEAD_BYTES
     }

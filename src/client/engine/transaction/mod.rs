@@ -498,6 +498,11 @@ impl BufferedTransaction {
                 .all(|it| !it.is_written() && it.read.as_ref().is_some_and(is_part))
     }
 
+    /// Whether the transaction has written nothing, and all its reads are from one atomic read.
+    fn has_read_atomically(&self) -> bool {
+        self.is_snapshot(false)
+    }
+
     /// Returns the batch that commits the transaction, or a key whose read contradicts its guard.
     fn batch(&self, has_one_key_set: bool, is_batch: bool) -> std::result::Result<Batch, Key> {
         let (mut transactions, steps): (Vec<u32>, _) = self.moves.iter().cloned().unzip();

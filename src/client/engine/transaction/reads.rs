@@ -128,28 +128,32 @@ impl<'a> KeyReader<'a> {
 
     /// Reads at least the first of some keys of one key set, whatever their types.
     async fn fetch(self, keys: &[Key]) -> Result<KeyReads> {
-        let mut batch = fetches(keys);
+        let (batch, read) = self.fetches(keys);
+        let reservation = self.transaction.and_then(|it| it.reservation.as_ref());
+        match reservation::read(self.session, reservation, batch).await? {
+            Reply::Executed { position, outcome: Outcome::Results(results) }
+                if !results.is_empty() =>
+            {
+                read.decode(results, ReadSource::Position(position))
+            }
+            _ => read.subject.unexpected_reply(),
+        }
+    }
+
+    /// Reads distinct keys atomically (rule 41), with the pages that their hints name.
+    pub(super) async fn read_atomically(self, keys: &[Key]) -> Result<KeyReads> {
+        let (batch, read) = self.fetches(keys);
+        read.decode(self.session.engine().read_batch(batch).await?, ReadSource::AtomicRead)
+    }
+
+    fn fetches(self, keys: &[Key]) -> (Batch, PendingFetch<'_>) {
+        let fetch = |key: &Key| Step { key: key.clone(), action: StepAction::Fetch };
+        let mut batch = Batch { conditions: Vec::new(), steps: keys.iter().map(fetch).collect() };
         let subject = ErrorContext::of_batch(&batch);
         // These come last, because a reply that is too large omits its last results.
         let (hinted, rehearsals): (Vec<usize>, Vec<Step>) = self.rehearsals(keys).unzip();
         batch.steps.extend(rehearsals);
-        let reservation = self.transaction.and_then(|it| it.reservation.as_ref());
-        match reservation::read(self.session, reservation, batch).await? {
-            Reply::Executed { position, outcome: Outcome::Results(mut results) }
-                if !results.is_empty() =>
-            {
-                let rehearsed = results.split_off(keys.len().min(results.len()));
-                let mut reads = key_reads(&subject, keys, results, ReadSource::Position(position))?;
-                for (index, result) in hinted.into_iter().zip(rehearsed) {
-                    let StepResult::Rehearsed(pages) = result else {
-                        return subject.unexpected_reply();
-                    };
-                    reads[index].1.add_pages(pages.into_iter());
-                }
-                Ok(reads)
-            }
-            _ => subject.unexpected_reply(),
-        }
+        (batch, PendingFetch { subject, keys, hinted })
     }
 
     /// The steps for the keys that have hints, each with the index of its key.
@@ -204,32 +208,33 @@ async fn check(session: &Session, conditions: &[Condition]) -> Result<Option<Key
     }
 }
 
-/// Reads distinct keys atomically (rule 41).
-pub(super) async fn read_atomically(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
-    let batch = fetches(&keys);
-    let subject = ErrorContext::of_batch(&batch);
-    key_reads(&subject, &keys, session.engine().read_batch(batch).await?, ReadSource::AtomicRead)
+/// What is needed to decode the results of `KeyReader::fetches`.
+struct PendingFetch<'a> {
+    subject: ErrorContext,
+    keys: &'a [Key],
+    /// The index of the key of each rehearsal.
+    hinted: Vec<usize>,
 }
 
-fn fetches(keys: &[Key]) -> Batch {
-    let fetch = |key: &Key| Step { key: key.clone(), action: StepAction::Fetch };
-    Batch { conditions: Vec::new(), steps: keys.iter().map(fetch).collect() }
-}
-
-fn key_reads(
-    subject: &ErrorContext,
-    keys: &[Key],
-    results: Vec<StepResult>,
-    source: ReadSource,
-) -> Result<KeyReads> {
-    let read = |(key, result): (&Key, StepResult)| {
-        let (kind, ttl_ms, lease) = match &result {
-            StepResult::Found(_, metadata) => (metadata.kind, metadata.ttl_ms, metadata.lease),
-            _ => Default::default(),
+impl PendingFetch<'_> {
+    fn decode(self, mut results: Vec<StepResult>, source: ReadSource) -> Result<KeyReads> {
+        let rehearsed = results.split_off(self.keys.len().min(results.len()));
+        let read = |(key, result): (&Key, StepResult)| {
+            let (kind, ttl_ms, lease) = match &result {
+                StepResult::Found(_, metadata) => (metadata.kind, metadata.ttl_ms, metadata.lease),
+                _ => Default::default(),
+            };
+            let mut read = KeyRead::new(found_item(&self.subject, result)?, source);
+            read.kind = kind;
+            Ok((key.clone(), read.expiring(ttl_ms, lease)))
         };
-        let mut read = KeyRead::new(found_item(subject, result)?, source);
-        read.kind = kind;
-        Ok((key.clone(), read.expiring(ttl_ms, lease)))
-    };
-    keys.iter().zip(results).map(read).collect()
+        let mut reads = self.keys.iter().zip(results).map(read).collect::<Result<KeyReads>>()?;
+        for (index, result) in self.hinted.into_iter().zip(rehearsed) {
+            let StepResult::Rehearsed(pages) = result else {
+                return self.subject.unexpected_reply();
+            };
+            reads[index].1.add_pages(pages.into_iter());
+        }
+        Ok(reads)
+    }
 }

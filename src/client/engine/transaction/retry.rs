@@ -1,8 +1,8 @@
 //! Retries a transaction after conflicts, in a way that cannot starve it.
 //!
 //! A retry reserves all keys that it reads (rule 62). A client that may not write them cannot do
-//! that. If its last attempt wrote nothing, it reads the same keys atomically (rule 41), which
-//! needs no validation. Otherwise it waits for an exponential backoff with jitter.
+//! that, and waits for an exponential backoff with jitter. If its last attempt wrote nothing, it
+//! then reads the same keys atomically (rule 41), which needs no validation.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use tandem_session::session::{NotDoneReason, Waiting};
 use super::hints::PageHint;
 use super::reads::{KeyReader, ReadTally};
 use super::reservation::KeyReservation;
-use super::{Attempt, BufferedTransaction, Commit, CommitOutcome, reads};
+use super::{Attempt, BufferedTransaction, Commit, CommitOutcome};
 use crate::api::error::{Error, ErrorKind, describe};
 use crate::api::handle::Session;
 use crate::engine::{Engine, Result};
@@ -128,10 +128,11 @@ impl TransactionAttempts {
             return Ok(transaction);
         }
         // The client may not reserve its keys, or has read none.
-        let reader = KeyReader::plain(&self.session);
-        let tally = ReadTally::new(transaction.read_ahead_bytes_max);
+        let backoff = time::backoff(&mut self.jitter, BACKOFF_MIN, BACKOFF_MAX, self.conflicts - 1);
+        self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
         if is_read_only {
-            match reads::read_atomically(&self.session, read.clone()).await {
+            let hinted = KeyReader { session: &self.session, transaction: Some(&transaction) };
+            match hinted.read_atomically(&read).await {
                 Ok(reads) => {
                     transaction.read_ahead.extend(reads);
                     return Ok(transaction);
@@ -141,8 +142,8 @@ impl TransactionAttempts {
                 Err(error) => return Err(error),
             }
         }
-        let backoff = time::backoff(&mut self.jitter, BACKOFF_MIN, BACKOFF_MAX, self.conflicts - 1);
-        self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
+        let reader = KeyReader::plain(&self.session);
+        let tally = ReadTally::new(transaction.read_ahead_bytes_max);
         // Parallel reads shorten the time in which the attempt can conflict.
         transaction.read_ahead.extend(reader.read_in_parallel(read, &tally).await?);
         Ok(transaction)
@@ -168,10 +169,8 @@ impl TransactionAttempts {
         if let Some(key) = key {
             *self.conflicts_by_key.entry(key).or_default() += 1;
         }
-        self.last = Some(ConflictedAttempt {
-            read: transaction.used_keys().collect(),
-            is_read_only: is_read_only && !transaction.is_stale(),
-        });
+        self.last =
+            Some(ConflictedAttempt { read: transaction.used_keys().collect(), is_read_only });
         Ok(Commit::Conflict)
     }
 

@@ -120,6 +120,10 @@ impl BufferedTransaction {
             }
             Err(StepObstacle::Limits) => Err(MissingData::Limits),
             Err(StepObstacle::Pages(pages)) => {
+                // If the collection changes before its pages are read, a retry needs this hint.
+                if !step.is_write() {
+                    self.note_operation(step);
+                }
                 let mut hint = PageHint::default();
                 // An operation that lacks several pages reads a range, and has found its leaves.
                 if let (StepAction::Collection(operation), [_]) = (action, &pages[..]) {
@@ -130,12 +134,13 @@ impl BufferedTransaction {
         }
     }
 
-    pub(super) fn note_operation(&mut self, Step { key, action }: &Step) {
+    pub(super) fn note_operation(&mut self, step @ Step { key, action }: &Step) {
         if let StepAction::Collection(operation) = action
             && self.keys.len() <= HINTED_KEYS_MAX
             && let Some(buffered) = self.keys.get_mut(key)
             // The elements that are added to a small collection are not worth sending twice.
             && (operation.access() != OperationAccess::Store || buffered.has_pages())
+            && (step.is_write() || !buffered.hint.ends_with(operation))
         {
             buffered.hint.note(operation);
         }
@@ -219,10 +224,10 @@ impl BufferedTransaction {
     }
 
     /// Checks whether a key has changed since it was read, which makes the transaction `is_stale`.
-    /// The reservation of a retry makes that unnecessary.
+    /// The reservation of a retry makes that unnecessary, and so does an atomic read of all keys.
     pub async fn check_reads(&mut self) -> Result<()> {
         let is_reserved = self.reservation.as_ref().is_some_and(|it| !it.is_first_attempt());
-        if !is_reserved && !self.is_stale() {
+        if !is_reserved && !self.has_read_atomically() && !self.is_stale() {
             let condition = |(key, buffered): (&Key, &BufferedKey)| {
                 let only = buffered.condition(false).filter(|_| !self.has_guessed(key))?;
                 Some(Condition::new(key.clone(), only))
