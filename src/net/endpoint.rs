@@ -382,8 +382,11 @@ struct HandshakeFailureLog {
 
 impl HandshakeFailureLog {
     fn on_failed(&self, remote: SocketAddr, error: &HandshakeError) {
-        // Servers dial all metaservers, and every standby refuses them.
-        if let HandshakeError::Refused(HelloRefusal::NotReady | HelloRefusal::ActiveAt(_)) = error {
+        // Servers dial all metaservers, and every standby refuses them. A process that restarts
+        // finds the attempts that timed out meanwhile, which their diallers have logged.
+        if let HandshakeError::Refused(HelloRefusal::NotReady | HelloRefusal::ActiveAt(_))
+        | HandshakeError::Abandoned = error
+        {
             tracing::debug!(%remote, "handshake failed: {error}");
         } else if self.logged.get() < FAILURES_LOGGED_MAX {
             self.logged.set(self.logged.get() + 1);

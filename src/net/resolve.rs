@@ -77,6 +77,7 @@ fn relevance(error: &HandshakeError) -> u8 {
         | HandshakeError::OwnCertificate { .. }
         | HandshakeError::Refused(_)
         | HandshakeError::Wire(_)
+        | HandshakeError::Abandoned
         | HandshakeError::Ended(_) => 2,
         HandshakeError::Rejected => 3,
     }

@@ -146,6 +146,8 @@ pub enum HandshakeError {
     TimedOut,
     /// The peer's admission control rejected the attempt (QUIC's `CONNECTION_REFUSED`).
     Rejected,
+    /// The peer gave up before TLS was complete, usually because its own timeout expired.
+    Abandoned,
     /// The connection was closed during the handshake.
     Ended(CloseReason),
     /// The handshake could not start, because of the address or the configuration.
@@ -183,6 +185,7 @@ impl fmt::Display for HandshakeError {
                 "the peer is not accepting connections: it is starting, shutting down or \
                  overloaded",
             ),
+            HandshakeError::Abandoned => f.write_str("the peer gave up; see its log for the cause"),
             HandshakeError::Ended(reason) => fmt::Display::fmt(reason, f),
             HandshakeError::NotStarted(message) => write!(f, "cannot connect: {message}"),
         }

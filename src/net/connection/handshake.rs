@@ -227,6 +227,12 @@ impl Handshake<'_> {
             {
                 return HandshakeError::Rejected;
             }
+            // QUIC replaces the application's code and reason until the handshake is complete.
+            ConnectionError::ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::APPLICATION_ERROR =>
+            {
+                return HandshakeError::Abandoned;
+            }
             ConnectionError::ConnectionClosed(close) => {
                 u64::from(close.error_code).checked_sub(CRYPTO_ERROR_FIRST)
             }

@@ -78,6 +78,31 @@ fn a_server_that_shuts_down_does_not_signal_overload() {
 }
 
 #[test]
+fn a_dial_that_times_out_is_reported_as_abandoned() {
+    on_one_thread(async {
+        let authority = TestCa::new("demo");
+        let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
+        // This relay drops the server's replies.
+        let relay = tokio::net::UdpSocket::bind(loopback()).await.expect("a free port");
+        let (address, target) = (relay.local_addr().expect("a bound socket"), server.address);
+        tokio::task::spawn_local(async move {
+            let mut datagram = vec![0; 1 << 16];
+            while let Ok((length, from)) = relay.recv_from(&mut datagram).await {
+                if from != target {
+                    relay.send_to(&datagram[..length], target).await.expect("loopback works");
+                }
+            }
+        });
+        let handshake_timeout = Duration::from_millis(300);
+        let options = EndpointOptions { handshake_timeout, ..EndpointOptions::default() };
+        let dialler = dialler(authority.credentials(SERVER_2), options);
+        let error = dialler.dial(address, &identity(SERVER_1), hello()).await.err();
+        assert_eq!(error, Some(HandshakeError::TimedOut));
+        assert_eq!(server.failures.recv().await, Some(HandshakeError::Abandoned));
+    });
+}
+
+#[test]
 fn the_hybrid_key_exchange_is_negotiated() {
     let authority = TestCa::new("demo");
     let credentials = authority.credentials(SERVER_1);

@@ -290,6 +290,7 @@ fn name(error: &HandshakeError) -> String {
         HandshakeError::Ended(reason) => closed(reason),
         HandshakeError::Wire(error) => format!("wire: {error}"),
         HandshakeError::TimedOut => "timed out".to_owned(),
+        HandshakeError::Abandoned => "abandoned".to_owned(),
         HandshakeError::Rejected => "turned away".to_owned(),
         HandshakeError::NotStarted(text) => format!("not started: {text}"),
     }
