@@ -16,8 +16,8 @@ use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
 use crate::cluster::harness::{
-    TestCluster, busiest, client, fetch_status, finish_without_failures, run_batch, start_load,
-    until_healthy, until_progress, wait,
+    TestCluster, busiest, client, fetch_status, finish_without_failures, run_batch, until_healthy,
+    until_progress, wait,
 };
 
 const LARGEST: usize = 64 << 20;
@@ -53,7 +53,10 @@ impl Harness {
         let cluster = TestCluster::start(&plan);
         let (client, others) = (client(&cluster), client(&cluster));
         until_healthy(&client);
-        let load = start_load(&others, 2, 50);
+        // A small write waits for the large ones of its key set, so it needs their timeout.
+        let mut load = Load::new();
+        load.join_with_timeout(&others, "a", 2, TIMEOUT);
+        until_progress(&load, 50);
         let status = until_healthy(&client);
         let epochs = status.sets.iter().map(|it| Some(it.configuration.as_ref()?.epoch)).collect();
         let victim = busiest(&status);

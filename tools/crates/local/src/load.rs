@@ -82,15 +82,28 @@ impl Load {
 
     /// Adds `pairs` of a writer and a reader that use `client`; `name` is in their keys.
     pub fn join(&mut self, client: &Client, name: &str, pairs: usize) {
+        self.join_with_timeout(client, name, pairs, TIMEOUT);
+    }
+
+    /// Like `join`, with another timeout for each operation.
+    pub fn join_with_timeout(
+        &mut self,
+        client: &Client,
+        name: &str,
+        pairs: usize,
+        timeout: Duration,
+    ) {
+        // Sessions are not shared, so that a reader does not benefit from its writer's state.
+        let open = || client.session().with_timeout(timeout);
         for pair in 0..pairs {
-            let (session, shared) = (open(client), self.shared.clone());
+            let (session, shared) = (open(), self.shared.clone());
             let mut writer = Writer::new(&format!("{name}-{pair}"));
             self.workers.push(std::thread::spawn(move || {
                 while shared.is_running() {
                     writer.turn(&session, &shared);
                 }
             }));
-            let (session, shared) = (open(client), self.shared.clone());
+            let (session, shared) = (open(), self.shared.clone());
             self.workers.push(std::thread::spawn(move || {
                 for turn in pair.. {
                     if !shared.is_running() {
@@ -160,7 +173,7 @@ impl Load {
             worker.join().map_err(|_| anyhow!("a writer or reader panicked"))?;
         }
         self.check()?;
-        let session = open(client);
+        let session = client.session().with_timeout(TIMEOUT);
         for key in self.shared.ledger.keys() {
             match checked_read(&session, &self.shared.ledger, &key) {
                 Ok(()) => {}
@@ -203,12 +216,6 @@ impl LoadState {
         self.violation.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(violation);
         self.stop.store(true, Ordering::Relaxed);
     }
-}
-
-/// Opens a session for one writer or reader. Sessions are not shared, so that a reader does not
-/// benefit from its writer's session state.
-fn open(client: &Client) -> Session {
-    client.session().with_timeout(TIMEOUT)
 }
 
 /// A writer with its keys.
