@@ -25,7 +25,9 @@ class Undefined(Exception):
 
 def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
     words = [it.upper() for it in command]
-    if actual[0] == "-" and b"exceeds maximum allowed size" in actual[1] and expected[0] != "-":
+    is_too_long = actual[0] == "-" and b"exceeds maximum allowed size" in actual[1]
+    has_offset = not {b"SETRANGE", b"SETBIT", b"BITFIELD"}.isdisjoint(words)
+    if is_too_long and has_offset and expected[0] != "-":
         raise Undefined("size limit of a value")
     is_bound = actual[0] == "-" and b"min or max is not a float" in actual[1]
     if is_bound and any(b"\0" in it for it in words):
@@ -33,6 +35,9 @@ def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
     is_huge = any(re.fullmatch(rb"-?[0-9]{10,}", it) for it in words)
     if b"LSET" in words and is_huge and (expected[0], actual[0]) == ("+", "-"):
         raise Undefined("index of LSET beyond 32 bits")
+    is_unsortable = expected[0] == "-" and b"can't be converted into double" in expected[1]
+    if is_unsortable and isinstance(actual[1], list) and ("$", b"") in actual[1]:
+        raise Undefined("empty element in a numeric SORT")
     if (b"INCRBYFLOAT" in words or b"HINCRBYFLOAT" in words) and expected[0] == actual[0] == "$":
         one, other = expected[1], actual[1]
         assert isinstance(one, bytes) and isinstance(other, bytes)
@@ -81,6 +86,10 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
         unit = next((TTL_COMMANDS[it.upper()] for it in command if it.upper() in TTL_COMMANDS), 0)
         if min(int(one), int(other)) > 0 and abs(int(one) - int(other)) <= TTL_TOLERANCE * unit:
             return True
+    # A score of -0 is stored as 0.
+    is_sorted_set = any(it.upper().startswith((b"Z", b"BZ")) for it in command)
+    if is_sorted_set and kind == other_kind and (one, other) == (b"-0", b"0"):
+        return True
     is_position = any(it.upper() in (b"GEOPOS", b"WITHCOORD") for it in command)
     if is_position and kind == other_kind and isinstance(one, bytes) and isinstance(other, bytes):
         # Valkey prints more digits than a 64-bit float has.

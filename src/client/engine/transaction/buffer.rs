@@ -374,11 +374,11 @@ impl BufferedKey {
         action: &StepAction,
         limits: CollectionLimits,
     ) -> Result<StepResult, StepObstacle> {
+        // The evaluator cannot compare a paged string, because its row is only a header.
         if self.kind() == ValueKind::PagedString
-            && let StepAction::Update {
-                update: Update { only: Only::Value(expected), action },
-                operand,
-            } = action
+            && let StepAction::Update { update, operand }
+            | StepAction::UpdateString { update, operand } = action
+            && let Update { only: Only::Value(expected), action } = update
         {
             return match self.step(&StepAction::Get, limits)? {
                 StepResult::Found(value, _) if value == expected => {
