@@ -20,6 +20,7 @@ use std::sync::OnceLock;
 use std::task::{Context, Poll, ready};
 
 use rustix::process::{WaitOptions, wait};
+use tandem_os::persist::{self, FileReadPermission};
 use tandem_protocol::types::{Member, ServerId};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -333,7 +334,12 @@ fn spawn(launch: &ServerLaunchSpec) -> io::Result<WatchedProcess> {
 fn open_log(state: &Path) -> io::Result<File> {
     let path = state.join(LOG);
     match fs::metadata(&path) {
-        Ok(log) if log.len() > LOG_BYTES_MAX => fs::rename(&path, state.join(LOG_BEFORE))?,
+        Ok(log) if log.len() > LOG_BYTES_MAX => {
+            // The rotated log would look like a user's file (see `ownership`) if no server has run
+            // long enough to leave a marker.
+            persist::write_spare(&state.join(SPAWNED), b"", FileReadPermission::All)?;
+            fs::rename(&path, state.join(LOG_BEFORE))?;
+        }
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),

@@ -247,8 +247,13 @@ async fn no_second_process_starts_while_the_lock_is_held() {
 async fn start_errors_name_the_server_and_the_program() {
     let scratch = tempdir().expect("a temporary directory");
     let mut spawner = spawner(scratch.path(), "/does/not/exist", &[]);
-    let error = spawner.start(SERVER).expect_err("no such program").to_string();
-    assert!(error.contains("server 1") && error.contains("/does/not/exist"), "{error}");
+    // The first attempt rotates this log, which must not make the second one refuse the directory.
+    let log = fs::File::create(scratch.path().join("server.log"));
+    log.and_then(|file| file.set_len(LOG_BYTES_MAX + 1)).expect("writes");
+    for _ in 0..2 {
+        let error = spawner.start(SERVER).expect_err("no such program").to_string();
+        assert!(error.contains("server 1") && error.contains("/does/not/exist"), "{error}");
+    }
     let error = spawner.start(ServerId(9)).expect_err("not listed");
     assert!(matches!(error, SpawnError::Unlisted { server: ServerId(9) }), "{error}");
 }
