@@ -58,3 +58,46 @@ pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> Ev
     });
     body
 }
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a viewer can tell an unchanged status from a dead metaserver.
+    //! Method: a constant source. A real status changes with each write to its file system.
+
+    use std::sync::Arc;
+
+    use http_body_util::BodyExt;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::metrics::MetricsSnapshot;
+
+    struct ConstantSource;
+
+    impl MetricsSource for ConstantSource {
+        async fn snapshot(&self) -> MetricsSnapshot {
+            unreachable!("the stream has no metrics")
+        }
+
+        async fn readiness(&self) -> Result<(), String> {
+            Ok(())
+        }
+
+        async fn overview(&self) -> Option<String> {
+            Some("{}".to_owned())
+        }
+    }
+
+    #[test]
+    fn an_unchanged_status_is_followed_by_a_heartbeat() {
+        let viewer = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a free slot");
+        let stream = async {
+            let mut body = start(Rc::new(ConstantSource), viewer);
+            for expected in ["retry: 500\ndata: {}\n\n", "event: heartbeat\ndata:\n\n"] {
+                let Ok(frame) = body.frame().await.expect("the stream is open");
+                assert_eq!(frame.into_data().expect("an event"), expected);
+            }
+        };
+        tandem_net::run_on_thread(stream).expect("a runtime");
+    }
+}

@@ -72,8 +72,7 @@ fn the_console_is_served_and_events_reach_a_limited_number_of_viewers() {
         assert!(status == 200 && body.contains(expected), "{path}: {status} {body}");
     }
     assert_eq!(http(meta, "GET", "/console/../mod.rs").expect("a response").0, 404);
-    let mut viewers = vec![events(meta, "event: heartbeat\n").0];
-    viewers.extend((1..8).map(|_| events(meta, "\"name\":\"local\"").0));
+    let viewers = Vec::from_iter((0..8).map(|_| events(meta, "\"name\":\"local\"").0));
     let (_, refusal) = events(meta, "too many status pages are open");
     assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
     drop(viewers);
