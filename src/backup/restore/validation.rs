@@ -29,6 +29,8 @@ struct RestoreRequirements {
     largest_value: (Key, usize),
     /// The number of unselected keys whose names in a numbered database have one of the prefixes.
     omitted: BTreeMap<Database, u64>,
+    /// The number of keys that get another name, because theirs is reserved.
+    renamed: u64,
 }
 
 impl RestoreRequirements {
@@ -37,8 +39,9 @@ impl RestoreRequirements {
         self.unmatched.retain(|prefix| {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
-        for (key, version) in index {
-            let key = super::key::restored_name(key.clone());
+        for (stored, version) in index {
+            let key = super::key::restored_name(stored.clone());
+            self.renamed += u64::from(key != stored);
             if key.len() > self.longest_key.len() {
                 self.longest_key = key.clone();
             }
@@ -92,6 +95,13 @@ pub(super) fn check(
         let message = format!("the backup has no key {range}{at}; nothing was written");
         return Err(BackupError { kind: BackupErrorKind::NoMatch, message });
     }
+    if demand.renamed > 0 {
+        context.frontend.warn(&format!(
+            "warning: the backup has {} with a prefix that is now reserved; a restore renames each \
+             to {{recovered-0}}/KEY",
+            counted(demand.renamed, "key")
+        ));
+    }
     for (key, value_bytes) in [(demand.longest_key, 0), demand.largest_value] {
         if !key.is_empty() {
             probe(session, &key, value_bytes)?;
@@ -128,4 +138,31 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupE
          {setting} in cluster.toml, or exclude the key with --prefix; nothing was written"
     );
     Err(BackupError::refused(message))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a restore warns about exactly the keys that it renames.
+    //! Method: add an index with each kind of key.
+
+    use tandem_protocol::row::ValueKind;
+
+    use super::super::selection::LatestKeyVersion;
+    use super::*;
+    use crate::row::SavedExpiration;
+
+    #[test]
+    fn only_reserved_keys_count_as_renamed() {
+        let version = LatestKeyVersion {
+            block: 0,
+            kind: ValueKind::default(),
+            value_bytes: 1,
+            paged_header: None,
+            expiration: SavedExpiration::After(1),
+        };
+        let keys = ["plain", "\0tandem{db1}/key", "\0tandem{old"];
+        let mut demand = RestoreRequirements::default();
+        demand.add(&keys.into_iter().map(|key| (key.into(), version.clone())).collect());
+        assert_eq!((demand.keys, demand.renamed), (3, 1));
+    }
 }
