@@ -21,7 +21,6 @@ use tandem_protocol::types::ServerId;
 
 use crate::commits;
 use crate::failures::FailureLog;
-use crate::nemesis::disk_damage::is_damage_report;
 use crate::nodes::Node;
 use crate::threads::{self, lock};
 use crate::topology::Topology;
@@ -34,9 +33,6 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an admin request is retried while the metaserver is unavailable.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The most lines that are reported per log.
-const ERROR_LINES_MAX: usize = 5;
 
 /// The processes of a run. Clones share them.
 #[derive(Clone)]
@@ -397,49 +393,5 @@ fn name(role: Role) -> String {
         Role::Standby(id) => format!("metaserver {id}"),
         Role::Server(id) => Node::server(id).to_string(),
         Role::Client => "a client".to_owned(),
-    }
-}
-
-/// The panics and errors in the logs in `directory`, each with its file name. An error calls for an
-/// operator, and so fails the run: the cluster must recover from every injected fault unaided. If
-/// the run `has_damage`, reports of damaged files are expected.
-///
-/// # Errors
-/// A log cannot be read.
-pub fn log_errors(directory: &Path, has_damage: bool) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    let show = || format!("reading {}", directory.display());
-    for entry in std::fs::read_dir(directory).with_context(show)? {
-        let path = entry.with_context(show)?.path();
-        let text = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = String::from_utf8_lossy(&text);
-        let bad = text.lines().filter(|it| it.contains("panicked") || it.contains(" ERROR "));
-        let bad = bad.filter(|line| !(has_damage && is_damage_report(line)));
-        found.extend(bad.take(ERROR_LINES_MAX).map(|line| format!("{name}: {line}")));
-    }
-    Ok(found)
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: a panic or an error in any log is detected.
-    //! Method: a clean log and a log with both.
-
-    use super::*;
-
-    #[test]
-    fn panics_and_errors_in_logs_are_found() {
-        let name = format!("tandem-chaos-{}-panics", std::process::id());
-        let directory = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&directory).expect("a temporary directory");
-        std::fs::write(directory.join("meta.log"), "all is well\n").expect("a writable directory");
-        assert_eq!(log_errors(&directory, false).expect("logs"), Vec::<String>::new());
-        let bad = "fine\nthread 'worker-0' panicked at src/a.rs:1:1:\n0 ERROR a log is damaged\n";
-        std::fs::write(directory.join("server-1.log"), bad).expect("a writable directory");
-        let found = log_errors(&directory, false).expect("logs");
-        std::fs::remove_dir_all(&directory).expect("a writable directory");
-        let panicked = "server-1.log: thread 'worker-0' panicked at src/a.rs:1:1:";
-        assert_eq!(found, [panicked, "server-1.log: 0 ERROR a log is damaged"]);
     }
 }

@@ -14,6 +14,7 @@ mod disks;
 mod failures;
 mod key_count;
 mod load;
+mod log_errors;
 mod nemesis;
 mod nodes;
 mod observer;

@@ -18,13 +18,14 @@ use tandem_protocol::types::KeySet;
 use crate::analysis;
 use crate::apps::{self, Apps};
 use crate::audit::{self, LogConsumers, Recording};
-use crate::cluster::{ChaosCluster, log_errors};
+use crate::cluster::ChaosCluster;
 use crate::commits;
 use crate::disks::{self, Disks, SyncMode};
 use crate::failures::FailureLog;
 use crate::key_count;
 use crate::load::with_value_limits;
 use crate::load::{Load, OpSample};
+use crate::log_errors;
 use crate::nemesis::disk_damage::{DamageCoverage, DiskDamager};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
@@ -128,7 +129,7 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
     let has_damage = trace.faults.iter().any(|fault| fault.kind.is_damage());
-    for line in log_errors(&folder.join("logs"), has_damage)? {
+    for line in log_errors::find(&folder.join("logs"), has_damage)? {
         failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
     if arguments.hosts

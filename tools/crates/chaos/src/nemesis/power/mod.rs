@@ -29,6 +29,7 @@ use super::disk_damage::{self, DamageOccasion, DiskDamager};
 use super::kind::FaultKind;
 use crate::disks::{Disks, SyncMode};
 use crate::load::Load;
+use crate::log_errors::{self, DAMAGED_MARKER, REPAIRED_MARKER};
 use crate::nodes::Node;
 use crate::summary::seconds;
 use crate::timeline::FaultRecord;
@@ -139,8 +140,9 @@ impl PowerCutter<'_> {
         *cuts.crash_points.entry(crash_point).or_default() += 1;
         let late_ms = SYNC_DELAYS_MS[rng.below(SYNC_DELAYS_MS.len() as u64) as usize];
         baseline = self.cut(round, crash_point, late_ms, damage_seed)?;
-        if damage_seed.is_some() {
+        if let Some(seed) = damage_seed {
             disk_damage::await_repair(&self.nemesis.cluster, &self.nemesis.observer)?;
+            self.mark_log(self.damaged_server(seed), REPAIRED_MARKER)?;
         }
         Ok((crash_point, baseline))
     }
@@ -204,10 +206,20 @@ impl PowerCutter<'_> {
         Ok(baseline)
     }
 
+    fn damaged_server(&self, seed: u64) -> ServerId {
+        let servers = self.nemesis.cluster.config.servers();
+        servers[(seed % servers.len() as u64) as usize].id
+    }
+
+    fn mark_log(&self, server: ServerId, marker: &str) -> Result<()> {
+        log_errors::mark(&self.nemesis.cluster.root().join("logs"), server, marker)
+    }
+
     /// Damages a server, and the metaserver on its host if there is one.
     fn damage_one_host(&self, damager: &DiskDamager, seed: u64) -> Result<()> {
-        let servers = self.nemesis.cluster.config.servers();
-        let host = Node::server(servers[(seed % servers.len() as u64) as usize].id);
+        let server = self.damaged_server(seed);
+        self.mark_log(server, DAMAGED_MARKER)?;
+        let host = Node::server(server);
         for role in self.nemesis.cluster.roles_on(host) {
             let is_server = matches!(role, Role::Server(_));
             let kind = if is_server { FaultKind::Disk } else { FaultKind::MetaDisk };
