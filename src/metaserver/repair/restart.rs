@@ -63,7 +63,10 @@ impl Repair {
         // could open before the others have registered.
         let successor_waits = |&set: &KeySet| {
             let next = state.ledger.configuration(set).map(|it| it.primary);
-            !self.epoch(set).has_opened && next.is_some_and(|it| it != member && state.is_up(it))
+            let epoch = self.epoch(set);
+            !epoch.has_opened
+                && !epoch.has_reported_damage
+                && next.is_some_and(|it| it != member && state.is_up(it))
         };
         // `deposed` has the failovers of this process, and the recoveries those of earlier ones.
         let recoveries = state.ledger.open_recoveries().filter(|it| it.failed == member);

@@ -46,6 +46,8 @@ pub(super) struct EpochRepairState {
     pub(super) has_resigned: bool,
     /// The primary has reported that it is open, so every secondary follows its log.
     pub(super) has_opened: bool,
+    /// The primary has reported damage, which it does only once no earlier primary holds a lease.
+    pub(super) has_reported_damage: bool,
     /// The highest op that had been reported as committed when this epoch was installed.
     pub(super) committed_before: Op,
     /// The lowest prepared op that the primary has reported in this epoch.

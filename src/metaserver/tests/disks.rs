@@ -93,7 +93,7 @@ fn a_cloned_disk_waits_while_the_original_responds() {
 
 #[test]
 fn a_cloned_disk_waits_while_the_original_may_hold_a_lease() {
-    for restarts in [false, true] {
+    for (restarts, is_damaged) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut cluster = pair();
         let original = cluster.configuration(0).primary;
         let (first, second) = (original.server.0, 3 - original.server.0);
@@ -106,7 +106,12 @@ fn a_cloned_disk_waits_while_the_original_may_hold_a_lease() {
         enroll(&mut cluster, first, Some(original), (ELSEWHERE, 4), 0);
         cluster.run(Span::from_millis(3_000));
         assert!(!is_registered(&cluster, first), "two primaries would serve reads");
-        cluster.fake(second).serves = true;
+        if is_damaged {
+            // The new primary cannot open until the copy has repaired it.
+            cluster.send(second, ToMeta::RepairImpossible(KeySet(0)));
+        } else {
+            cluster.fake(second).serves = true;
+        }
         cluster.until("the copy is let in", |it| is_registered(it, first));
     }
 }

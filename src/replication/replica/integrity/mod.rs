@@ -138,7 +138,9 @@ impl Integrity {
                     self.retry_at = Some(ctx.now + REPAIR_RETRY_INTERVAL);
                     ctx.note(WorkerEvent::RepairImpossible { set: state.set });
                 }
-                if !std::mem::replace(&mut self.is_reported, true)
+                // The metaserver takes the report as proof that no earlier primary holds a lease.
+                if state.promises.bound_until(ctx.me, ctx.now).is_none()
+                    && !std::mem::replace(&mut self.is_reported, true)
                     && state.primary() == Some(ctx.me)
                 {
                     ctx.send_meta(ToMeta::RepairImpossible(state.set));

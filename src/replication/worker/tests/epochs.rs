@@ -1,6 +1,7 @@
 //! Goal: nothing of an earlier epoch or resync counts in a later one, except for its promises.
 //! Method: one worker. The test acts as its peers.
 
+use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
 use tandem_protocol::message::ReconfigurationKind;
 
 use super::*;
@@ -36,6 +37,22 @@ fn a_promise_has_a_margin_for_a_slower_clock() {
     harness.now = harness.now - Span(1);
     harness.settle();
     assert!(!harness.is_open(), "opened while a slower clock still reads a lease");
+}
+
+/// The report lets the metaserver declare the old primary dead, which would end the promise early.
+#[test]
+fn a_primary_reports_damage_only_after_its_promises() {
+    let mut harness = follower_of_2(&[1]);
+    harness.learn(configuration(2, 1, &[]), &[]);
+    let keys = KeyRange { after: None, through: None };
+    let mut ranges = DamagedRanges::default();
+    ranges.insert(DamagedRange { keys, newest: tandem_protocol::types::Revision::default() });
+    harness.input(WorkerInput::Damaged { set: SET, ranges });
+    harness.settle();
+    assert!(!harness.has_sent_to_meta(&ToMeta::RepairImpossible(SET)));
+    harness.now += Timing::default().grace + Span(1);
+    harness.settle();
+    assert!(harness.has_sent_to_meta(&ToMeta::RepairImpossible(SET)));
 }
 
 /// The older of two primaries holds the longer promise.
