@@ -13,17 +13,28 @@ use crate::source::{ShardClient, StreamHead, has_same_slots};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Returns the first checkpoint that includes all writes before the call and has no stale key,
-/// or that has ended.
+/// Which stale keys `catch_up` waits for.
+#[derive(Clone, Copy)]
+pub enum StaleKeys {
+    /// Those of the writes before the call. A busy source keeps causing new ones (rule 69).
+    Earlier,
+    All,
+}
+
+/// Returns the first checkpoint that includes all writes before the call and has none of the
+/// `awaited` stale keys, or that has ended.
 pub fn catch_up(
     session: &Session,
     shards: &mut [ShardClient],
+    awaited: StaleKeys,
     timeout: Duration,
 ) -> io::Result<FollowCheckpoint> {
     let started = clock::now();
     let heads = shards.iter_mut().map(ShardClient::head).collect::<io::Result<Vec<_>>>()?;
     let primaries = Vec::from_iter(shards.iter().map(|shard| shard.primary.clone()));
     let mut cause = "no time is left".to_owned();
+    // The first checkpoint that was seen to include the writes.
+    let mut reached = None;
     while let Some(left) = timeout.checked_sub(elapsed(started)) {
         cause = match block_on(FollowCheckpoint::read(&session.with_timeout(left))) {
             // The last read has had almost no time.
@@ -42,10 +53,15 @@ pub fn catch_up(
                          failed over: see the importer's output",
                         checkpoint.scope.source
                     ),
-                    Some(0) if checkpoint.stale_keys == 0 => {
-                        return Ok(checkpoint);
-                    }
                     Some(0) => {
+                        let reached = reached.get_or_insert_with(|| checkpoint.clone());
+                        let is_repaired = match awaited {
+                            StaleKeys::Earlier => checkpoint.has_repaired(reached),
+                            StaleKeys::All => checkpoint.stale_keys == 0,
+                        };
+                        if is_repaired {
+                            return Ok(checkpoint);
+                        }
                         format!("the import has {}", counted(checkpoint.stale_keys, "stale key"))
                     }
                     Some(bytes) => format!("the import is {bytes} bytes behind, or is not running"),

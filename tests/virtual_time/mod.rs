@@ -9,6 +9,7 @@
 mod batching;
 mod faults;
 mod hostile;
+mod import;
 mod load;
 mod network;
 mod panics;

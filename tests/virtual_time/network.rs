@@ -22,6 +22,9 @@ use tokio::sync::Notify;
 /// The first ephemeral port.
 const FREE_PORT_FIRST: u16 = 40_000;
 
+/// A link with a rate limit drops the packets that would wait longer than this.
+const QUEUE_DELAY_MAX: Span = Span::from_millis(100);
+
 /// Fault rates and delays of packets.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkProfile {
@@ -92,6 +95,12 @@ struct Bound {
     node: Node,
 }
 
+/// The outgoing link of a node that has a rate limit.
+struct LimitedLink {
+    bytes_per_second: u64,
+    busy_until: Time,
+}
+
 struct State {
     rng: Rng,
     link_profile: LinkProfile,
@@ -104,6 +113,7 @@ struct State {
     moves: u8,
     /// One-way cuts.
     cuts: BTreeSet<(Node, Node)>,
+    limited_links: BTreeMap<Node, LimitedLink>,
     /// Packets in flight by due time, then by the order of sending.
     in_flight: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
     sent: u64,
@@ -144,6 +154,7 @@ impl Net {
             moved: BTreeMap::new(),
             moves: 0,
             cuts: BTreeSet::new(),
+            limited_links: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             sent: 0,
             free_port_next: FREE_PORT_FIRST,
@@ -186,6 +197,12 @@ impl Net {
 
     pub fn set_link_profile(&self, link_profile: LinkProfile) {
         self.state().link_profile = link_profile;
+    }
+
+    /// Limits the rate at which `node` sends.
+    pub fn limit_rate(&self, node: Node, bytes_per_second: u64) {
+        let link = LimitedLink { bytes_per_second, busy_until: clock::now() };
+        self.state().limited_links.insert(node, link);
     }
 
     /// Drops the packets from `from` to `to`, until the link is restored.
@@ -273,6 +290,17 @@ impl State {
         std::ptr::eq(bound.port.as_ptr(), port).then_some((seen, bound.node))
     }
 
+    /// When a packet has left `sender`. None if its link's queue is full.
+    fn departure(&mut self, now: Time, sender: Node, bytes: usize) -> Option<Time> {
+        let Some(link) = self.limited_links.get_mut(&sender) else { return Some(now) };
+        if link.busy_until.since(now) > QUEUE_DELAY_MAX {
+            return None;
+        }
+        let duration = Span::from_millis(1_000).scaled(bytes as u64, link.bytes_per_second);
+        link.busy_until = link.busy_until.max(now) + duration;
+        Some(link.busy_until)
+    }
+
     /// When the next packet arrives.
     fn due(&mut self, now: Time) -> Time {
         let link_profile = self.link_profile;
@@ -331,8 +359,9 @@ impl InMemoryNetwork for Net {
         if state.cuts.contains(&(sender, receiver)) {
             return;
         }
+        let Some(departure) = state.departure(now, sender, packet.len()) else { return };
         for _ in 0..copies {
-            let due = state.due(now);
+            let due = state.due(departure);
             state.sent += 1;
             let key = (due, state.sent);
             state.in_flight.insert(key, (from, to, packet.clone()));

@@ -27,7 +27,7 @@ use tandem_redis::follow::{CutoverRecord, FollowCheckpoint, FollowPhase, FollowS
 use self::servers::SourceNode;
 use crate::elapsed;
 use crate::functions::FunctionLibraries;
-use crate::lag::{POLL_INTERVAL, catch_up};
+use crate::lag::{POLL_INTERVAL, StaleKeys, catch_up};
 use crate::source::{ShardClient, Source};
 
 pub use self::undo::undo;
@@ -184,7 +184,9 @@ impl<'a> Cutover<'a> {
         let mut has_warned = false;
         loop {
             self.check_may_continue()?;
-            match catch_up(&self.session, &mut self.shards, self.options.pause_max / 2) {
+            // Only the pause stops new stale keys.
+            let lag_max = self.options.pause_max / 2;
+            match catch_up(&self.session, &mut self.shards, StaleKeys::Earlier, lag_max) {
                 Err(error)
                     if error.kind() == io::ErrorKind::TimedOut
                         && elapsed(started) < self.context.timeout =>
@@ -238,7 +240,7 @@ impl<'a> Cutover<'a> {
             node.set_timeout(left())?;
             node.pause(pause_max + PAUSE_MARGIN)?;
         }
-        let scope = catch_up(&self.session, &mut self.shards, left())?.scope;
+        let scope = catch_up(&self.session, &mut self.shards, StaleKeys::All, left())?.scope;
         self.check_may_continue()?;
         for node in &mut self.nodes {
             node.set_timeout(left())?;
@@ -261,7 +263,7 @@ impl<'a> Cutover<'a> {
         loop {
             // After an error, the checkpoint shows whether the import has ended.
             let time = if unknown.is_some() { left().max(PAUSE_MARGIN) } else { left() };
-            let checkpoint = catch_up(&self.session, &mut self.shards, time);
+            let checkpoint = catch_up(&self.session, &mut self.shards, StaleKeys::All, time);
             let checkpoint = checkpoint.map_err(|error| unknown.take().unwrap_or(error))?;
             match checkpoint.phase {
                 FollowPhase::CutOver(_) => return Ok(differences),

@@ -72,6 +72,8 @@ pub enum FollowStatus {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct StreamStatus {
     pub is_disconnected: bool,
+    /// The source may be further ahead than the lag shows.
+    pub is_lag_unknown: bool,
     pub lag_bytes: u64,
     /// How long the oldest write that is not applied has waited in this process.
     pub lag: Duration,
@@ -377,6 +379,7 @@ impl Follower<'_> {
             is_busy |= shard.repair(applier, &self.source, &self.warnings);
             let lag = shard.lag();
             status.is_disconnected |= !lag.is_connected;
+            status.is_lag_unknown |= !lag.is_measured;
             (status.lag_bytes, status.lag) =
                 (status.lag_bytes + lag.bytes, status.lag.max(lag.time));
         }

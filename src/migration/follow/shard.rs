@@ -42,6 +42,8 @@ pub struct ShardFollower {
 /// How far a shard is behind its source.
 pub struct ShardLag {
     pub is_connected: bool,
+    /// Until the source has reported its offset, the lag covers only what has been received.
+    pub is_measured: bool,
     pub bytes: u64,
     pub time: Duration,
 }
@@ -128,6 +130,7 @@ impl ShardFollower {
         let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
         ShardLag {
             is_connected: link.is_connected,
+            is_measured: link.sample.is_some(),
             bytes: head.saturating_sub(self.applied_offset),
             time: Duration::from_millis(waited_ms.try_into().unwrap_or(0)),
         }

@@ -54,12 +54,12 @@ impl SnapshotSender {
         };
         let collection = match content {
             RdbContent::String(value) => {
-                let (bytes, content) = (value.len(), SnapshotContent::String(value));
-                return self.push(SnapshotPart { key, content, deadline_ms }, bytes);
+                let content = SnapshotContent::String(value);
+                return self.push(SnapshotPart { key, content, deadline_ms });
             }
             RdbContent::Unsupported => {
                 let content = SnapshotContent::Omitted;
-                return self.push(SnapshotPart { key, content, deadline_ms }, 0);
+                return self.push(SnapshotPart { key, content, deadline_ms });
             }
             RdbContent::Collection(collection) => collection,
         };
@@ -67,16 +67,15 @@ impl SnapshotSender {
         while let Some((view, from)) = collection.view().zip(cursor) {
             let chunk;
             (chunk, cursor) = view.chunk(from).map_err(|error| error.of_key(&key))?;
-            let bytes = chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum();
             let (key, content) = (key.clone(), SnapshotContent::Elements(chunk));
             let deadline_ms = deadline_ms.filter(|_| cursor.is_none());
-            self.push(SnapshotPart { key, content, deadline_ms }, bytes)?;
+            self.push(SnapshotPart { key, content, deadline_ms })?;
         }
         Ok(())
     }
 
-    fn push(&mut self, part: SnapshotPart, value_bytes: usize) -> Result<(), BackupError> {
-        let bytes = part.key.len() + value_bytes;
+    fn push(&mut self, part: SnapshotPart) -> Result<(), BackupError> {
+        let bytes = part.bytes();
         let is_full = self.batch.parts.len() == StreamApplier::LOAD_PARTS_MAX
             || self.bytes + bytes > StreamApplier::LOAD_BYTES_MAX;
         if is_full && !self.batch.parts.is_empty() {

@@ -20,7 +20,7 @@ use tandem_redis::follow::{FollowCheckpoint, FollowScope};
 
 use self::content::KeyContent;
 use crate::functions::FunctionLibraries;
-use crate::lag::catch_up;
+use crate::lag::{StaleKeys, catch_up};
 use crate::source::{ShardClient, Source};
 use crate::wall_ms;
 
@@ -119,7 +119,7 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
 impl Verifier<'_> {
     fn catch_up(&mut self) -> io::Result<()> {
         if self.is_followed {
-            catch_up(&self.session, &mut self.shards, self.context.timeout)?;
+            catch_up(&self.session, &mut self.shards, StaleKeys::Earlier, self.context.timeout)?;
         }
         Ok(())
     }

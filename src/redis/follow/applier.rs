@@ -12,16 +12,13 @@ use super::FollowEnd;
 use super::batch::BatchPlanner;
 use super::checkpoint::{FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, message_of};
 use super::index::KeyIndex;
-use super::stream::{ReplicatedCommand, ReplicationStream};
+use super::limit::BatchSize;
+use super::stream::{ReplicatedCommand, ReplicationStream, StreamUnit};
 use super::writer::{CheckpointWriter, CommitAttempt, FollowOptions};
 use crate::commands::errors::error_reply;
 use crate::commands::key_command::KeyOp;
 use crate::execution::keyspace::database_range::DatabaseRange;
 use crate::resp::reply::RespReply;
-
-/// The size of a batch, unless one unit is larger. A quarter of the limits of a request.
-const BATCH_COMMANDS_MAX: usize = 4_096;
-const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// With these commands, a node of a Redis Cluster receives or drops the keys of moving slots.
 const SLOT_COMMANDS: [&str; 5] = ["cluster", "flushslot", "restore-asking", "sflush", "trimslots"];
@@ -47,8 +44,6 @@ pub enum SnapshotContent {
 /// It must run in a `LocalSet`.
 pub struct StreamApplier {
     writer: CheckpointWriter,
-    /// Halves after a refusal, which also finds the unit that has caused it.
-    commands_max: usize,
     warned: BTreeSet<String>,
     /// The number of commands that this process has applied.
     pub applied: u64,
@@ -60,16 +55,31 @@ type KeyVisitor = fn(&mut BatchPlanner<'_>, &Bytes);
 #[derive(Default)]
 struct PlannedUnits<'a> {
     count: usize,
+    size: BatchSize,
     /// The origin of each command of the batch.
     sources: Vec<&'a ReplicatedCommand>,
     /// The commands that Tandem cannot apply, with their unit and the cause.
     unsupported: Vec<(usize, &'a ReplicatedCommand, String)>,
 }
 
+impl SnapshotPart {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let content = match &self.content {
+            SnapshotContent::String(value) => value.len(),
+            SnapshotContent::Elements(chunk) => {
+                chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum()
+            }
+            SnapshotContent::Omitted => 0,
+        };
+        self.key.len() + content
+    }
+}
+
 impl StreamApplier {
     /// The number of parts, and their size, that `load` should get at a time.
-    pub const LOAD_PARTS_MAX: usize = BATCH_COMMANDS_MAX;
-    pub const LOAD_BYTES_MAX: usize = BATCH_BYTES_MAX;
+    pub const LOAD_PARTS_MAX: usize = BatchSize::MAX.commands;
+    pub const LOAD_BYTES_MAX: usize = BatchSize::MAX.bytes;
 
     /// Starts an import, or continues that of the checkpoint `found` and fences its importer.
     ///
@@ -81,9 +91,7 @@ impl StreamApplier {
         found: Option<&FollowCheckpoint>,
     ) -> Result<StreamApplier, FollowEnd> {
         let writer = CheckpointWriter::take_over(client, options, found).await?;
-        let commands_max = BATCH_COMMANDS_MAX;
-        let warned = BTreeSet::new();
-        Ok(StreamApplier { writer, commands_max, warned, applied: 0 })
+        Ok(StreamApplier { writer, warned: BTreeSet::new(), applied: 0 })
     }
 
     /// The position of each shard. It is empty until a snapshot has been loaded.
@@ -101,7 +109,7 @@ impl StreamApplier {
         &self.writer.checkpoint
     }
 
-    /// The stored keys that need `ReplicationStream::insert_repair`.
+    /// The stored keys that need `ReplicationStream::insert_repair`, oldest first.
     pub fn stale_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
         self.writer.index.stale_keys()
     }
@@ -181,11 +189,11 @@ impl StreamApplier {
                 }
             }
         };
-        let add_all = |planner: &mut BatchPlanner<'_>| {
-            planner.batch.skipped = skipped;
-            parts.iter().for_each(|part| add(planner, part));
-        };
-        self.writer.write(&FollowPhase::Loading, add_all).await
+        if skipped > 0 {
+            let count = |planner: &mut BatchPlanner<'_>| planner.batch.skipped = skipped;
+            self.writer.write(&FollowPhase::Loading, count).await?;
+        }
+        self.writer.write_each(&FollowPhase::Loading, parts, SnapshotPart::bytes, add).await
     }
 
     /// Stores the positions of the snapshot that has been loaded, or new replication IDs.
@@ -231,7 +239,8 @@ impl StreamApplier {
                 return Err(unapplied(command, cause));
             }
             // The earlier units are applied first.
-            self.commands_max = stream.units.range(..unit).map(|it| it.commands.len().max(1)).sum();
+            let earlier = stream.units.range(..unit).map(|unit| unit.size().commands);
+            self.writer.limit.stop_after(earlier.sum());
             return Ok(());
         }
         let mut positions = self.positions().to_vec();
@@ -242,6 +251,7 @@ impl StreamApplier {
             last_writes[shard] = unit.end.offset;
         }
         batch.last_writes = Some(last_writes);
+        batch.size = Some(planned.size);
         batch.may_fail = !planned.sources.is_empty();
         let is_alone = planned.count == 1;
         let outcome =
@@ -249,8 +259,6 @@ impl StreamApplier {
         match outcome {
             CommitAttempt::Committed(errors) => {
                 self.applied += planned.sources.len() as u64;
-                self.commands_max =
-                    (self.commands_max + self.commands_max / 8 + 1).min(BATCH_COMMANDS_MAX);
                 planned
                     .unsupported
                     .iter()
@@ -267,9 +275,8 @@ impl StreamApplier {
                 let others = if others { "in its transaction, " } else { "" };
                 return Err(unapplied(command, &format!("{others}{cause}")));
             }
-            CommitAttempt::Refused(_) => {
-                self.commands_max = planned.sources.len().min(self.commands_max).div_ceil(2).max(1);
-            }
+            // Smaller batches find the unit that has caused the refusal.
+            CommitAttempt::Refused(_) => self.writer.limit.halve(planned.size),
         }
         Ok(())
     }
@@ -279,26 +286,23 @@ impl StreamApplier {
         planner: &mut BatchPlanner<'_>,
         stream: &'a ReplicationStream,
     ) -> PlannedUnits<'a> {
-        let mut planned = PlannedUnits::default();
-        let mut commands = 0;
-        let mut bytes = 0;
         let is_special = |command: &ReplicatedCommand| {
             command.is_flush() || SLOT_COMMANDS.iter().any(|name| command.is(name))
         };
-        for unit in &stream.units {
-            (commands, bytes) = (commands + unit.commands.len().max(1), bytes + unit.bytes);
-            let is_full = commands > self.commands_max || bytes > BATCH_BYTES_MAX;
-            if planned.count > 0 && (is_full || unit.commands.iter().any(is_special)) {
-                break;
-            }
+        // `apply` handles a special unit when that is the first one.
+        let later =
+            stream.units.iter().skip(1).take_while(|unit| !unit.commands.iter().any(is_special));
+        let candidates = stream.units.front().into_iter().chain(later);
+        let (count, size) = self.writer.limit.select(candidates.map(StreamUnit::size));
+        let mut planned = PlannedUnits { count, size, ..PlannedUnits::default() };
+        for (index, unit) in stream.units.range(..count).enumerate() {
             for command in &unit.commands {
                 if let Err(cause) = planner.add_replicated(command) {
                     planner.skip(command);
-                    planned.unsupported.push((planned.count, command, cause));
+                    planned.unsupported.push((index, command, cause));
                 }
                 planned.sources.resize(planner.batch.commands.len(), command);
             }
-            planned.count += 1;
         }
         planned
     }
@@ -382,13 +386,7 @@ impl StreamApplier {
 
     async fn write_for_each(&mut self, keys: &[Bytes], visit: KeyVisitor) -> Result<(), FollowEnd> {
         let phase = self.writer.checkpoint.phase.clone();
-        let longest = keys.iter().map(Bytes::len).max().unwrap_or(1);
-        for keys in keys.chunks((BATCH_BYTES_MAX / longest).clamp(1, BATCH_COMMANDS_MAX)) {
-            let plan =
-                |planner: &mut BatchPlanner<'_>| keys.iter().for_each(|key| visit(planner, key));
-            self.writer.write(&phase, plan).await?;
-        }
-        Ok(())
+        self.writer.write_each(&phase, keys, Bytes::len, visit).await
     }
 }
 

@@ -9,6 +9,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 
 use super::checkpoint::{FollowScope, ShardPosition, message_of};
 use super::index::{KeyHash, KeyIndex, TrackedChanges, TrackedState};
+use super::limit::BatchSize;
 use super::stream::ReplicatedCommand;
 use crate::commands::databases::DatabaseProcedure;
 use crate::commands::dump::DumpProcedure;
@@ -51,6 +52,8 @@ const KEEPING_COMMANDS: [&str; 24] = [
 #[derive(Default)]
 pub struct FollowBatch {
     pub commands: Vec<ParsedCommand>,
+    /// The size of the items that the `BatchLimit` has selected, if it has.
+    pub size: Option<BatchSize>,
     /// The keys whose values the commands need.
     pub read_keys: Vec<Bytes>,
     /// Those of them that the source had before the batch, which must still exist at the commit.

@@ -35,6 +35,7 @@ pub struct FollowScope {
 pub struct FollowCheckpoint {
     /// The random ID of the importer's process.
     pub(super) owner: u64,
+    /// Increases with each write, also across importers.
     pub(super) sequence: u64,
     pub scope: FollowScope,
     pub phase: FollowPhase,
@@ -59,6 +60,8 @@ pub(super) struct CheckpointDetails {
     pub last_writes: Vec<u64>,
     /// The last transaction has applied commands, whose errors only the next one can count.
     pub is_unconfirmed: bool,
+    /// No key has been stale since a checkpoint with a lower sequence number.
+    pub stale_since: u64,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -147,6 +150,14 @@ impl FollowCheckpoint {
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.details.as_ref().is_none_or(|details| !details.is_unconfirmed)
+    }
+
+    /// Whether each key that was stale at the `earlier` checkpoint has been replaced since. A later
+    /// write may have made it stale again.
+    #[must_use]
+    pub fn has_repaired(&self, earlier: &FollowCheckpoint) -> bool {
+        self.stale_keys == 0
+            || self.details.as_ref().is_some_and(|details| details.stale_since > earlier.sequence)
     }
 
     /// The points of the source's history that the stored data comes from. Only a snapshot that

@@ -40,6 +40,12 @@ pub struct KeyIndex {
     deadlines: BTreeMap<KeyHash, i64>,
     existing: BTreeSet<KeyHash>,
     stale: BTreeMap<KeyHash, Bytes>,
+    /// The sequence number of the checkpoint since which each key is stale, and the same pairs with
+    /// the oldest first. The journal does not have them, so a replay uses 0.
+    stale_since: BTreeMap<KeyHash, u64>,
+    stale_by_age: BTreeSet<(u64, KeyHash)>,
+    /// The sequence number of the last checkpoint that this process has written.
+    sequence: u64,
     omitted: BTreeMap<KeyHash, Bytes>,
     /// The corrections that the next write adds to the journal.
     unwritten: TrackedChanges,
@@ -64,6 +70,8 @@ pub struct JournalWrite {
     /// The number of elements to remove from the start.
     pub trimmed: usize,
     pub stale_keys: u64,
+    /// Since which checkpoint the oldest key is stale that this write does not replace.
+    pub stale_since: Option<u64>,
     pub omitted_keys: u64,
     changes: TrackedChanges,
     cycle: JournalCycle,
@@ -91,8 +99,9 @@ impl KeyIndex {
         self.omitted.values()
     }
 
+    /// Oldest first, so that new stale keys cannot delay a repair forever.
     pub fn stale_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.stale.values()
+        self.stale_by_age.iter().map(|(_, key)| &self.stale[key])
     }
 
     pub fn set_horizon(&mut self, horizon_ms: i64) {
@@ -110,10 +119,17 @@ impl KeyIndex {
         self.omitted.remove(&key);
         self.deadlines.remove(&key);
         self.stale.remove(&key);
+        if let Some(since) = self.stale_since.remove(&key) {
+            self.stale_by_age.remove(&(since, key));
+        }
         match state {
             TrackedState::Untracked => {}
             TrackedState::Expires(deadline) => drop(self.deadlines.insert(key, deadline)),
-            TrackedState::Stale(name) => drop(self.stale.insert(key, name)),
+            TrackedState::Stale(name) => {
+                self.stale.insert(key, name);
+                self.stale_since.insert(key, self.sequence);
+                self.stale_by_age.insert((self.sequence, key));
+            }
             TrackedState::Exists => drop(self.existing.insert(key)),
             TrackedState::Omitted(name) => drop(self.omitted.insert(key, name)),
         }
@@ -144,6 +160,9 @@ impl KeyIndex {
         };
         let stale_keys = count(&self.stale, |state| matches!(state, TrackedState::Stale(_)));
         let omitted_keys = count(&self.omitted, |state| matches!(state, TrackedState::Omitted(_)));
+        // A stale key has a change only if the batch replaces it, even if it ends up stale again.
+        let oldest = self.stale_by_age.iter().find(|(_, key)| !changes.contains_key(key));
+        let stale_since = oldest.map(|&(since, _)| since);
         let (mut cycle, mut trimmed, mut encoded) = (self.cycle, 0, Vec::new());
         let repeated = self.entries_after(cycle.after, changes.len());
         let is_complete = repeated.len() < changes.len();
@@ -167,10 +186,12 @@ impl KeyIndex {
             let length = cycle.length - trimmed;
             cycle = JournalCycle { after: None, earlier: length, length };
         }
-        JournalWrite { appended, trimmed, stale_keys, omitted_keys, changes, cycle }
+        JournalWrite { appended, trimmed, stale_keys, stale_since, omitted_keys, changes, cycle }
     }
 
-    pub fn on_committed(&mut self, write: JournalWrite) {
+    /// The checkpoint with this `sequence` number has committed together with `write`.
+    pub fn on_committed(&mut self, write: JournalWrite, sequence: u64) {
+        self.sequence = sequence;
         write.changes.into_iter().for_each(|(key, state)| self.set(key, state));
         self.cycle = write.cycle;
         self.unwritten.clear();
@@ -194,12 +215,30 @@ fn encode(out: Vec<u8>, key: &KeyHash, state: &TrackedState) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the journal always restores the index, and its size follows that of the index.
+    //! Goal: the journal always restores the index, and its size follows that of the index. Stale
+    //! keys are ordered by age.
     //! Method: seeded random changes, with a replay after each and a restart now and then.
 
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
+
+    #[test]
+    fn a_stale_key_keeps_its_age_until_it_is_replaced() {
+        let mut index = KeyIndex::default();
+        let mut mark_stale = |name: &'static str, sequence| {
+            let change = (KeyHash::of(name.as_bytes()), TrackedState::Stale(name.into()));
+            let write = index.prepare([change].into(), 50);
+            let stale_since = write.stale_since;
+            index.on_committed(write, sequence);
+            stale_since
+        };
+        assert_eq!(mark_stale("a", 1), None);
+        assert_eq!(mark_stale("b", 2), Some(1));
+        assert_eq!(mark_stale("c", 3), Some(1));
+        assert_eq!(mark_stale("a", 4), Some(2));
+        assert_eq!(Vec::from_iter(index.stale_keys()), ["b", "c", "a"]);
+    }
 
     #[test]
     fn the_journal_restores_the_index_and_stays_small() {
@@ -227,7 +266,7 @@ mod tests {
             journal.extend(write.appended.clone());
             journal.drain(..write.trimmed);
             let counts = (write.stale_keys, write.omitted_keys);
-            index.on_committed(write);
+            index.on_committed(write, round as u64);
             assert_eq!((index.stale.len() as u64, index.omitted.len() as u64), counts);
 
             let (mut restored, mut rest) = (KeyIndex::default(), Vec::new());
@@ -243,7 +282,7 @@ mod tests {
         index.set_horizon(1_000);
         for _ in 0..100 {
             let changes = [(KeyHash::of(b"other"), TrackedState::Untracked)];
-            index.on_committed(index.prepare(changes.into(), 50));
+            index.on_committed(index.prepare(changes.into(), 50), 1_000);
         }
         assert!(index.deadlines.is_empty() && !index.stale.is_empty());
     }

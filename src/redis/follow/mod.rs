@@ -11,6 +11,7 @@ mod applier;
 mod batch;
 mod checkpoint;
 mod index;
+mod limit;
 mod rewrite;
 mod stream;
 mod writer;

@@ -10,6 +10,7 @@ use tandem_protocol::text;
 
 use super::FollowEnd;
 use super::checkpoint::StreamPosition;
+use super::limit::BatchSize;
 use super::rewrite::rewrite;
 use crate::commands::is_keyword;
 use crate::resp::number::integer;
@@ -87,6 +88,13 @@ impl ReplicatedCommand {
 
     fn bytes(&self) -> usize {
         self.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum()
+    }
+}
+
+impl StreamUnit {
+    /// A unit without commands, such as a ping, counts as one command.
+    pub fn size(&self) -> BatchSize {
+        BatchSize { commands: self.commands.len().max(1), bytes: self.bytes }
     }
 }
 

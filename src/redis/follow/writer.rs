@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tandem_client::{Client, Commit, Only, Session};
+use tandem_os::clock;
 use tandem_protocol::database::Database;
+use tandem_protocol::limits::INTENT_TIMEOUT_MIN;
 use tandem_protocol::message::{Command, Condition, Reply, Step, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
 
@@ -19,6 +21,7 @@ use super::checkpoint::{
     message_of, swap,
 };
 use super::index::{JournalWrite, KeyHash, KeyIndex, TrackedState};
+use super::limit::{BatchLimit, BatchSize};
 use crate::commands::CommandCall;
 use crate::commands::errors::{error_reply, is_unavailable};
 use crate::commands::key_command::{KeyCommand, KeyOp};
@@ -42,7 +45,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How much earlier than this machine a primary may see a TTL end.
 const CLOCK_TOLERANCE_MS: i64 = 5_000;
 
-/// After a conflict, keys that are about to expire count as expired, with a margin that doubles.
+/// A key that expires before the commit would fail its whole batch, so it counts as expired. The
+/// margin is the duration of the last commit, and doubles after a conflict.
 const MARGIN_MS_MIN: i64 = 20;
 const MARGIN_MS_MAX: i64 = 30_000;
 
@@ -86,6 +90,10 @@ pub struct CheckpointWriter {
     /// The stored value.
     pub checkpoint: FollowCheckpoint,
     pub index: KeyIndex,
+    pub limit: BatchLimit,
+    /// Set by a timeout, until a commit is fast again. Recovery aborts a slow two-phase commit
+    /// whatever its timeout, unless it is staged (rules 39 and 61).
+    stages_batches: bool,
     margin_ms: i64,
 }
 
@@ -106,15 +114,22 @@ impl CheckpointWriter {
         let continued = found.filter(|found| !found.phase.has_ended());
         let checkpoint = FollowCheckpoint {
             owner: random_number(),
-            sequence: 0,
+            sequence: found.map_or(0, |found| found.sequence + 1),
             scope: options.scope.clone(),
             phase: continued.map_or(FollowPhase::Loading, |found| found.phase.clone()),
             stale_keys: continued.map_or(0, |found| found.stale_keys),
             skipped: continued.map_or(0, |found| found.skipped),
             details: Some(continued.and_then(|found| found.details.clone()).unwrap_or_default()),
         };
-        let index = KeyIndex::default();
-        let mut writer = CheckpointWriter { runner, options, checkpoint, index, margin_ms: 0 };
+        let mut writer = CheckpointWriter {
+            runner,
+            options,
+            checkpoint,
+            index: KeyIndex::default(),
+            limit: BatchLimit::default(),
+            stages_batches: false,
+            margin_ms: 0,
+        };
         writer.retry(async || cluster.partitioner().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
         // The swap may have lost to another importer, so the checkpoint is read back.
@@ -151,14 +166,47 @@ impl CheckpointWriter {
     ) -> Result<(), FollowEnd> {
         loop {
             let (batch, ()) = self.plan(&build);
-            match self.commit(batch, phase.clone(), true).await? {
-                CommitAttempt::Retry => {}
-                CommitAttempt::Refused(cause) => return Err(FollowEnd::Failed(cause)),
-                CommitAttempt::Committed(errors) => {
-                    let cause = errors.first().map(|(_, error)| message_of(error));
-                    return cause.map_or(Ok(()), |cause| Err(FollowEnd::Failed(cause)));
-                }
+            if self.try_write(batch, phase).await? {
+                return Ok(());
             }
+        }
+    }
+
+    /// Commits what `add` plans for each item, in as many batches as the limit requires.
+    pub async fn write_each<T>(
+        &mut self,
+        phase: &FollowPhase,
+        mut items: &[T],
+        bytes_of: impl Fn(&T) -> usize,
+        add: impl Fn(&mut BatchPlanner<'_>, &T),
+    ) -> Result<(), FollowEnd> {
+        while !items.is_empty() {
+            let (count, size) =
+                self.limit.select(items.iter().map(|item| BatchSize::of_command(bytes_of(item))));
+            let (selected, rest) = items.split_at(count);
+            let (mut batch, ()) =
+                self.plan(|planner| selected.iter().for_each(|item| add(planner, item)));
+            batch.size = Some(size);
+            if self.try_write(batch, phase).await? {
+                items = rest;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the batch must be planned again. None of its commands may fail.
+    async fn try_write(
+        &mut self,
+        batch: FollowBatch,
+        phase: &FollowPhase,
+    ) -> Result<bool, FollowEnd> {
+        match self.commit(batch, phase.clone(), true).await? {
+            CommitAttempt::Retry => Ok(false),
+            CommitAttempt::Refused(cause) => Err(FollowEnd::Failed(cause)),
+            CommitAttempt::Committed(errors) => match errors.first() {
+                Some((_, error)) => Err(FollowEnd::Failed(message_of(error))),
+                None => Ok(true),
+            },
         }
     }
 
@@ -171,6 +219,8 @@ impl CheckpointWriter {
         may_be_large: bool,
     ) -> LocalBoxFuture<'_, Result<CommitAttempt, FollowEnd>> {
         Box::pin(async move {
+            let started = clock::now();
+            let size = batch.size;
             let first_probe = batch.commands.len();
             let probes = self.add_probes(&mut batch);
             let if_successful = self.assume_failures(&mut batch);
@@ -195,7 +245,13 @@ impl CheckpointWriter {
 
             let required = Vec::from_iter(batch.required.iter().cloned());
             let replies = match self.execute(batch, may_be_large).await {
-                Ok(Some(replies)) => replies,
+                Ok(Some(replies)) => {
+                    let duration = clock::now().since(started);
+                    self.stages_batches &= duration >= INTENT_TIMEOUT_MIN;
+                    self.margin_ms = (duration.as_millis() as i64).min(MARGIN_MS_MAX);
+                    self.limit.grow();
+                    replies
+                }
                 Ok(None) => {
                     self.check_ownership().await?;
                     self.find_missing(required).await?;
@@ -206,6 +262,11 @@ impl CheckpointWriter {
                     return Ok(CommitAttempt::Refused(message_of(&error)));
                 }
                 Err(error) => {
+                    // An outage and a batch that is too slow cause the same error.
+                    self.stages_batches = true;
+                    if let Some(size) = size {
+                        self.limit.halve(size);
+                    }
                     self.back_off(&error).await?;
                     let is_unknown = matches!(error, RespReply::Error(Failure::Unknown(_)));
                     if !(is_unknown && self.is_committed(&next).await?) {
@@ -215,7 +276,7 @@ impl CheckpointWriter {
                     Vec::new()
                 }
             };
-            self.index.on_committed(journal);
+            self.index.on_committed(journal, next.sequence);
             // The caller marks the keys of failed commands in the write that has these corrections.
             if !replies.is_empty() {
                 if_successful.into_iter().for_each(|(key, state)| self.index.correct(key, state));
@@ -223,7 +284,7 @@ impl CheckpointWriter {
             for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {
                 self.on_probed(probe, reply);
             }
-            (self.checkpoint, self.margin_ms) = (next, 0);
+            self.checkpoint = next;
             let errors = replies.into_iter().enumerate();
             let errors = errors.filter(|(_, reply)| matches!(reply, RespReply::Error(_)));
             Ok(CommitAttempt::Committed(errors.collect()))
@@ -250,6 +311,7 @@ impl CheckpointWriter {
         details.is_unconfirmed = batch.may_fail;
         details.tracks_all_keys |= batch.completes_index;
         details.omitted_keys = journal.omitted_keys;
+        details.stale_since = journal.stale_since.unwrap_or(next.sequence);
         next.stale_keys = journal.stale_keys;
         next.skipped += batch.skipped;
         next
@@ -361,7 +423,7 @@ impl CheckpointWriter {
         batch: FollowBatch,
         may_be_large: bool,
     ) -> Result<Option<Vec<RespReply>>, RespReply> {
-        if batch.commands.iter().all(ParsedCommand::consists_of_steps) {
+        if !self.stages_batches && batch.commands.iter().all(ParsedCommand::consists_of_steps) {
             let exists =
                 batch.required.iter().map(|key| Condition::new(key.clone(), Only::Present));
             // This condition fences a replaced importer, and a late attempt of this one (rule 69).
@@ -405,7 +467,11 @@ impl CheckpointWriter {
                 Err(Abort::Failed(error)) => return Err(error),
                 Err(abort) => unreachable!("no script has run: {abort:?}"),
             };
-        let outcome = transaction.commit().await.map_err(|error| error_reply(&error))?;
+        let outcome = match self.stages_batches {
+            true => transaction.commit_staged().await,
+            false => transaction.commit().await,
+        };
+        let outcome = outcome.map_err(|error| error_reply(&error))?;
         Ok((outcome != Commit::Conflict).then_some(replies))
     }
 

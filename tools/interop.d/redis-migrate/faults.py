@@ -1,7 +1,9 @@
 """Interruptions of a migration, commands that stop it, and cutovers that fail."""
 
 import signal
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from threading import Event
 
 from launcher import until
 from resp import Connection
@@ -160,6 +162,44 @@ def an_attempt_that_fails_late_is_undone(migration: Migration) -> None:
     migration.cut_over(importer, url)
 
 
+def new_stale_keys_prevent_no_cutover(migration: Migration) -> None:
+    """A rate limiter's counters expire during the lag, and the result of each `SORT` is stale."""
+    migration.server()
+    ask(SOURCE_PORT, "RPUSH list 2 1")
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    limiter = b"if redis.call('INCR', KEYS[1]) == 1 then redis.call('PEXPIRE', KEYS[1], 300) end"
+    has_ended = Event()
+
+    def write() -> None:
+        # Each pipeline makes more keys stale than the importer repairs at a time.
+        commands = [[b"SORT", b"list", b"STORE", b"sorted:%d" % number] for number in range(1_500)]
+        commands += [[b"EVAL", limiter, b"1", b"rate:%d" % number] for number in range(20)]
+        rounds = 0
+        while not has_ended.wait(0.001):
+            # The lag stays below two pipelines, however slow the importer is.
+            if int(text_of(PORT, "GET round") or 0) < rounds - 1:
+                continue
+            rounds += 1
+            # Valkey 9.1 can leave the rest of a pipeline unanswered once it refuses a paused write.
+            with closing(Connection(SOURCE_PORT, 2)) as connection, suppress(TimeoutError):
+                connection.send([[b"SET", b"round", b"%d" % rounds], *commands])
+                for _ in range(len(commands) + 1):
+                    connection.read()
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            until_copied("EXISTS sorted:99", "1")
+            expect(migration.json("verify", SOURCE_URL, "--timeout", "3m")["different"], 0, "the different keys")
+            migration.tandem("cutover", SOURCE_URL, "--max-pause", "20s", "--timeout", "3m")
+        finally:
+            has_ended.set()
+        writer.result()
+    until("the counters' expiry", 60, lambda: text_of(SOURCE_PORT, "KEYS rate:*") == "")
+    migration.cut_over(importer)
+
+
 def held_writes_wait(migration: Migration) -> None:
     """Also: an importer whose snapshot arrives after the cutover deletes nothing."""
     migration.server()
@@ -231,6 +271,7 @@ SCENARIOS = [
     unsupported_commands_stop,
     failed_cutovers_change_nothing,
     an_attempt_that_fails_late_is_undone,
+    new_stale_keys_prevent_no_cutover,
     held_writes_wait,
     undo_names_missing_servers,
     verify_evicts_nothing,

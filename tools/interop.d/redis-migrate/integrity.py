@@ -235,7 +235,9 @@ def a_cutover_waits_for_the_errors_of_a_batch(migration: Migration) -> None:
     importer.kill()
     importer.wait()
     stored = read_checkpoint()
-    send(PORT, [b"SELECT", b"15"], [b"SET", b"tandem:import", stored[:-1] + b"\1"])
+    # The record ends with `is_unconfirmed`, and with `stale_since`, which is still one byte.
+    expect(stored[-2], 0, "is_unconfirmed")
+    send(PORT, [b"SELECT", b"15"], [b"SET", b"tandem:import", stored[:-2] + b"\1" + stored[-1:]])
     migration.tandem("cutover", SOURCE_URL, "--timeout", "2s", code=3)
     migration.cut_over(follow(migration))
 

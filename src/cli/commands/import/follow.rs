@@ -65,6 +65,7 @@ fn state_of(status: FollowStatus) -> &'static str {
         FollowStatus::Receiving => "receiving",
         FollowStatus::Loading { .. } => "loading",
         FollowStatus::Streaming(it) if it.is_disconnected => "disconnected",
+        FollowStatus::Streaming(it) if it.is_lag_unknown => "catching up",
         FollowStatus::Streaming(it) if it.lag < IN_SYNC_LAG && it.lag_bytes < IN_SYNC_BYTES => {
             "in sync"
         }

@@ -319,7 +319,17 @@ impl BufferedTransaction {
 
     /// See `Transaction::commit`.
     pub async fn commit(self) -> Result<Commit> {
-        Ok(match self.try_commit(Attempt::Manual, &mut false).await? {
+        self.commit_manually(false).await
+    }
+
+    /// Like `commit`, but stages a transaction on several key sets whatever its size. Its intents
+    /// are kept alive, so it commits however long its transfer takes (rule 61).
+    pub async fn commit_staged(self) -> Result<Commit> {
+        self.commit_manually(true).await
+    }
+
+    async fn commit_manually(&self, mut is_large: bool) -> Result<Commit> {
+        Ok(match self.try_commit(Attempt::Manual, &mut is_large).await? {
             CommitOutcome::Done { position } => Commit::Done { position },
             CommitOutcome::Conflict { .. } => Commit::Conflict,
         })
