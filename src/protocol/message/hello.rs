@@ -68,6 +68,15 @@ pub const FEATURE_SCRUB: u64 = 1 << 48;
 /// raises a lower one itself (rule 35).
 pub const FEATURE_AUTOMATIC_FORMAT: u64 = 1 << 49;
 
+/// A server that accepts the messages of resumable resyncs (rule 5).
+pub const FEATURE_RESUMABLE_RESYNCS: u64 = 1 << 50;
+
+/// A metaserver that moves a key set on request, and reports what a repair waits for.
+pub const FEATURE_OBSTACLES: u64 = 1 << 51;
+
+/// A process that tells clients, or a client that learns, where the metaservers are.
+pub const FEATURE_DISCOVERY: u64 = 1 << 52;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -75,7 +84,10 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_LARGE_TRANSACTIONS
     | FEATURE_DAMAGED_LOGS
     | FEATURE_SCRUB
-    | FEATURE_AUTOMATIC_FORMAT;
+    | FEATURE_AUTOMATIC_FORMAT
+    | FEATURE_RESUMABLE_RESYNCS
+    | FEATURE_OBSTACLES
+    | FEATURE_DISCOVERY;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.
