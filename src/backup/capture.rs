@@ -393,6 +393,10 @@ impl<'a> Capture<'a> {
     }
 
     fn on_page(&mut self, set: KeySet, reply: Reply) -> Result<(), CaptureError> {
+        if let Reply::Skipped { through, .. } = reply {
+            self.continue_scan(set, Some(through));
+            return Ok(());
+        }
         let Reply::Rows { position, rows, more, ttl_clock } = reply else {
             return Err(CaptureError::of_read(set, unexpected_reply()));
         };
@@ -430,7 +434,7 @@ impl<'a> Capture<'a> {
 }
 
 fn page_after(set: KeySet, after: Option<Key>) -> Command {
-    Command::ScanRows { set, after, items_max: ITEMS_MAX, bytes_max: BYTES_MAX }
+    Command::ScanRows { set, after, items_max: ITEMS_MAX, bytes_max: BYTES_MAX, may_skip: true }
 }
 
 fn elapsed_ms(since: Option<Time>) -> u64 {

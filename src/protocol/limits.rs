@@ -71,6 +71,8 @@ pub struct ServerLimits {
     /// Maximum number of deduplication records per key set. Evicting the oldest record raises the
     /// horizon.
     pub dedup_records_max: usize,
+    /// The same while all records are recent, because that many sessions write to one key set.
+    pub recent_dedup_records_max: usize,
     /// Maximum size of a key set's expiry index, in bytes. A copy run sends the index in one burst,
     /// as do all runs that start with it.
     pub expiries_bytes_max: u32,
@@ -167,6 +169,7 @@ impl Default for ServerLimits {
             queue_requests_max: 4_096,
             queue_bytes_max: 16 << 20,
             dedup_records_max: 4_096,
+            recent_dedup_records_max: 16_384,
             expiries_bytes_max: 512 << 10,
             learner_lag_ops_max: 65_536,
             learner_lag_bytes_max: 10 << 20,
@@ -182,7 +185,7 @@ impl Default for ServerLimits {
             page_bytes_max: 256 << 10,
             primary_only_ops_max: 128,
             watch_history_bytes_max: 64 << 20,
-            recent_deletes_max: 65_536,
+            recent_deletes_max: 1 << 20,
             intents_max: 1_024,
             intents_bytes_max: 16 << 20,
             intent_part_rows_max: 4_096,

@@ -143,6 +143,10 @@ mutants! {
         "a learner takes what was never committed for a part of its base";
     BaseByOpAlone "base-by-op-alone"
         "a learner's base is looked up by its op, whatever the epoch";
+    ReturningReplicaErased "returning-replica-erased"
+        "a replica that has missed a few writes is erased, and copied in full";
+    ResyncStartsOver "resync-starts-over"
+        "an interrupted resync starts again from the first key";
     ChangesWithoutDeletes "changes-without-deletes"
         "what changed since a learner's base is sent without the deletes";
     ConditionOnUncommitted "condition-on-uncommitted"

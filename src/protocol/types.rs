@@ -350,6 +350,14 @@ pub struct ChangedKeys {
     pub through: Op,
 }
 
+impl ChangedKeys {
+    /// The highest key, whether it exists or not.
+    #[must_use]
+    pub fn last_key(&self) -> Option<&Key> {
+        self.records.iter().map(|row| &row.key).chain(&self.deleted).max()
+    }
+}
+
 /// A key with its committed value and revision, as returned by scans and snapshots.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Record {

@@ -13,12 +13,31 @@ use std::hash::{Hash, Hasher};
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
     LossEpoch, Op, Origin, Position, ReplicationLogEntry, RequestNumber, SessionId, Written,
 };
 use xxhash_rust::xxh3::xxh3_64;
+
+/// A record is recent for this many ops, which is several seconds of a busy key set.
+const RECENT_OPS: u64 = 32_768;
+
+/// The most records of a table, as in `ServerLimits`.
+#[derive(Clone, Copy, Debug)]
+pub struct DedupCapacity {
+    records: usize,
+    recent_records: usize,
+}
+
+impl From<&ServerLimits> for DedupCapacity {
+    #[inline]
+    fn from(limits: &ServerLimits) -> DedupCapacity {
+        let records = limits.dedup_records_max;
+        DedupCapacity { records, recent_records: limits.recent_dedup_records_max }
+    }
+}
 
 /// The reply to one write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -180,14 +199,19 @@ impl DedupTable {
         &mut self,
         entry: &ReplicationLogEntry,
         loss_epoch: LossEpoch,
-        records_max: usize,
+        capacity: DedupCapacity,
     ) {
         let Some(origin) = entry.origin else { return };
         let position = Position { loss_epoch, epoch: entry.first_epoch, op: entry.op };
         let record = StoredReply { number: origin.number, position, written: entry.written };
         self.insert(origin.session, origin.answered_below, origin.number, record);
-        while self.records > records_max {
-            self.evict_oldest();
+        while self.records > capacity.records {
+            let oldest = self.oldest_record();
+            let is_recent = oldest.op.0 + RECENT_OPS > entry.op.0;
+            if is_recent && self.records <= capacity.recent_records {
+                break;
+            }
+            self.evict(oldest);
         }
     }
 
@@ -225,19 +249,18 @@ impl DedupTable {
         }
     }
 
-    fn evict_oldest(&mut self) {
-        while self.records > 0 {
-            match self.oldest.pop_front() {
-                None => self.find_oldest(),
-                Some(oldest) => {
-                    if self.evict(oldest) {
-                        if !planted(Mutant::HorizonForgotten) {
-                            self.horizon = self.horizon.max(oldest.op);
-                        }
-                        return;
-                    }
-                }
+    /// The table must not be empty.
+    fn oldest_record(&mut self) -> DedupEvictionEntry {
+        loop {
+            let Some(&candidate) = self.oldest.front() else {
+                self.find_oldest();
+                continue;
+            };
+            let record = self.session(candidate.session).and_then(|it| it.record(candidate.number));
+            if record.is_some_and(|record| record.position.op == candidate.op) {
+                return candidate;
             }
+            self.oldest.pop_front();
         }
     }
 
@@ -263,14 +286,14 @@ impl DedupTable {
         }
     }
 
-    /// Drops one record, if it is still there.
-    fn evict(&mut self, DedupEvictionEntry { op, session, number }: DedupEvictionEntry) -> bool {
-        let found = self.sessions.find_entry(hash(session), |it| it.id == session);
-        let Ok(mut slot) = found else { return false };
-        let session = slot.get_mut();
-        if session.record(number).is_none_or(|it| it.position.op != op) {
-            return false;
+    /// Drops the record that `oldest_record` has returned.
+    fn evict(&mut self, DedupEvictionEntry { op, session, number }: DedupEvictionEntry) {
+        if !planted(Mutant::HorizonForgotten) {
+            self.horizon = self.horizon.max(op);
         }
+        let found = self.sessions.find_entry(hash(session), |it| it.id == session);
+        let mut slot = found.expect("the record exists");
+        let session = slot.get_mut();
         self.records -= 1;
         if session.first.number != number {
             session.rest.retain(|it| it.number != number);
@@ -278,10 +301,9 @@ impl DedupTable {
             session.first = next;
         } else {
             slot.remove();
-            return true;
+            return;
         }
         session.release_memory();
-        true
     }
 
     /// The sessions, ordered by id.
@@ -382,11 +404,26 @@ mod tests {
         }
     }
 
+    fn at_most(records: usize) -> DedupCapacity {
+        DedupCapacity { records, recent_records: records }
+    }
+
+    #[test]
+    fn a_table_grows_only_while_its_records_are_recent() {
+        let capacity = DedupCapacity { records: 2, recent_records: 4 };
+        let mut dedup = DedupTable::default();
+        let mut write = |op: u64| {
+            dedup.record(&entry(op, origin(op.into(), 1, 1, 0)), LossEpoch(0), capacity);
+            dedup.records
+        };
+        assert_eq!([1, 2, 3, 4, 5, RECENT_OPS + 5].map(&mut write), [1, 2, 3, 4, 4, 2]);
+    }
+
     #[test]
     fn a_retry_is_answered_from_its_record() {
         let mut dedup = DedupTable::default();
         assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::New);
-        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
+        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), at_most(10));
         assert!(matches!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::Done(..)));
         assert_eq!(dedup.look_up(&origin(2, 1, 1, 0), LossEpoch(0)), DedupLookup::New);
     }
@@ -394,8 +431,8 @@ mod tests {
     #[test]
     fn a_duplicate_of_an_answered_write_is_forgotten_not_new() {
         let mut dedup = DedupTable::default();
-        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
-        dedup.record(&entry(2, origin(1, 2, 2, 0)), LossEpoch(0), 10);
+        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), at_most(10));
+        dedup.record(&entry(2, origin(1, 2, 2, 0)), LossEpoch(0), at_most(10));
         assert_eq!(dedup.len(), 1);
         assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::Forgotten);
     }
@@ -404,7 +441,7 @@ mod tests {
     fn a_full_table_raises_the_horizon() {
         let mut dedup = DedupTable::default();
         for op in 1..=5 {
-            dedup.record(&entry(op, origin(u128::from(op), 1, 1, 0)), LossEpoch(0), 3);
+            dedup.record(&entry(op, origin(u128::from(op), 1, 1, 0)), LossEpoch(0), at_most(3));
         }
         assert_eq!(dedup.len(), 3);
         assert_eq!(dedup.look_up(&origin(1, 1, 1, 1), LossEpoch(0)), DedupLookup::Forgotten);
@@ -428,7 +465,7 @@ mod tests {
             if listed.iter().any(|&(_, of, nth)| (of, nth) == (session, number)) {
                 continue;
             }
-            dedup.record(&entry(op, origin(session, number, 1, 0)), LossEpoch(0), 64);
+            dedup.record(&entry(op, origin(session, number, 1, 0)), LossEpoch(0), at_most(64));
             listed.push((op, session, number));
             if listed.len() > 64 {
                 listed.remove(0);
@@ -453,7 +490,11 @@ mod tests {
         // Both remaining records are below `answered_below`, because number 5 arrived before 4.
         let mut dedup = DedupTable::default();
         for (op, number, answered_below) in [(1, 3, 1), (2, 5, 9), (3, 4, 9)] {
-            dedup.record(&entry(op, origin(1, number, answered_below, 0)), LossEpoch(0), 10);
+            dedup.record(
+                &entry(op, origin(1, number, answered_below, 0)),
+                LossEpoch(0),
+                at_most(10),
+            );
         }
         assert_eq!(dedup.len(), 2);
         assert_eq!(DedupTable::from_snapshot(dedup.snapshot()), dedup);
@@ -463,7 +504,11 @@ mod tests {
     fn a_snapshot_round_trips() {
         let mut dedup = DedupTable::default();
         for op in 1..=5 {
-            dedup.record(&entry(op, origin(u128::from(op % 2), op, 2, 0)), LossEpoch(0), 3);
+            dedup.record(
+                &entry(op, origin(u128::from(op % 2), op, 2, 0)),
+                LossEpoch(0),
+                at_most(3),
+            );
         }
         assert_eq!(DedupTable::from_snapshot(dedup.snapshot()), dedup);
     }
@@ -478,7 +523,7 @@ mod tests {
             for number in 1..=last {
                 op += 1;
                 let origin = origin(session, number, if number == last { last } else { 1 }, 0);
-                dedup.record(&entry(op, origin), LossEpoch(0), 4_096);
+                dedup.record(&entry(op, origin), LossEpoch(0), at_most(4_096));
             }
         }
         let rest: usize = dedup.sessions.iter().map(|it| it.rest.capacity()).sum();

@@ -367,9 +367,17 @@ pub enum StoreRead {
     /// tombstones. Completes as `RangeDone`.
     Range { set: KeySet, token: ReadToken, prefix: Key, after: Option<Key>, size: PageLimits },
     /// Read the current state of the keys that the ops `span.0 + 1 ..= span.1` changed. The read
-    /// ends before it exceeds a limit, but returns at least one key if there is any. Completes as
-    /// `ChangesDone`.
-    Changes { set: KeySet, token: ReadToken, span: (Op, Op), items_max: u32, bytes_max: u32 },
+    /// ends before it exceeds a limit, but returns at least one key if there is any. If the first
+    /// op is too large for a message, the result has its lowest keys and ends at `span.0`, and the
+    /// next read names the last of them as `after_key`. Completes as `ChangesDone`.
+    Changes {
+        set: KeySet,
+        token: ReadToken,
+        span: (Op, Op),
+        after_key: Option<Key>,
+        items_max: u32,
+        bytes_max: u32,
+    },
     /// Count the records, after exactly the store effects that precede this read, even if the read
     /// completes later. Completes as `CountDone`.
     Count { set: KeySet, token: ReadToken },

@@ -10,6 +10,7 @@ pub mod lease;
 mod links;
 pub mod members;
 pub mod outcomes;
+pub mod partial_copy;
 pub mod recovered_replica;
 pub mod replica;
 pub mod space_claims;

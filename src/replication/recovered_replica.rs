@@ -10,6 +10,7 @@ use tandem_protocol::types::{
 
 use super::history::EpochHistory;
 use super::lease::PersistedPromise;
+use super::partial_copy::PartialCopy;
 
 /// The replica's durable metadata, which is stored next to its log and records.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -53,6 +54,9 @@ pub struct RecoveredReplica {
     /// The outcomes that clients may still need. They are encoded after the history.
     #[serde(skip)]
     pub outcomes: Vec<RecordedOutcome>,
+    /// The content of an incomplete copy. It is stored in a separate row.
+    #[serde(skip)]
+    pub partial: PartialCopy,
 }
 
 impl RecoveredReplica {
@@ -144,6 +148,7 @@ mod tests {
             expiries: Vec::new(),
             history: EpochHistory::default(),
             outcomes: Vec::new(),
+            partial: PartialCopy::default(),
         };
         let is_complete = |loss| replica.stored_after(member.server, loss).end.is_some();
         assert!(is_complete(None));

@@ -246,7 +246,7 @@ mod tests {
     use tandem_protocol::types::{ChangedKeys, Revision, Value};
 
     use super::*;
-    use crate::changed_keys::read_changed_keys;
+    use crate::changed_keys::{ChangesQuery, read_changed_keys};
 
     fn once(key: &[u8]) -> impl Iterator<Item = (&[u8], bool)> + Clone {
         std::iter::once((key, false))
@@ -256,7 +256,8 @@ mod tests {
         let none = |_: &[u8]| Ok::<_, Infallible>(None);
         let span = (Op(after), Op(through));
         let changes = change_log.changed(span.0, span.1)?;
-        read_changed_keys(changes, span, items, u32::MAX, none).unwrap_or_default()
+        let query = ChangesQuery { span, after_key: None, items_max: items, bytes_max: u32::MAX };
+        read_changed_keys(changes, query, none).ok()
     }
 
     /// Counts the lookups that the log can and cannot answer.
@@ -307,9 +308,9 @@ mod tests {
         let keys: Vec<[u8; 1]> = (0..100).map(|key| [key]).collect();
         let mut change_log = ChangeLog::default();
         change_log.push(Op(1), once(&b"single"[..]));
-        change_log.push(Op(2), keys.iter().map(|key| (&key[..], false)));
+        change_log.push(Op(2), keys.iter().rev().map(|key| (&key[..], false)));
         change_log.push(Op(3), once(&b"later"[..]));
-        let read = |after, value_bytes| {
+        let read_after = |after, after_key, value_bytes| {
             let (value, revision) = (Value::from(vec![0; value_bytes]), Revision::default());
             let found = StoredValue {
                 value,
@@ -319,13 +320,17 @@ mod tests {
             };
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
             let changes = change_log.changed(Op(after), Op(3))?;
-            let Ok(changes) = read_changed_keys(changes, (Op(after), Op(3)), 64, 256 << 10, read);
-            changes.map(|it| (it.through, it.records.len()))
+            let span = (Op(after), Op(3));
+            let query = ChangesQuery { span, after_key, items_max: 64, bytes_max: 256 << 10 };
+            let Ok(changes) = read_changed_keys(changes, query, read);
+            Some((changes.through, changes.records.len()))
         };
+        let read = |after, value_bytes| read_after(after, None, value_bytes);
         assert_eq!(read(0, 1), Some((Op(1), 64)), "a partial transaction is read again");
         assert_eq!(read(1, 1), Some((Op(2), 100)), "more keys than the limit");
         assert_eq!(read(1, 5_000), Some((Op(2), 100)), "more bytes than the limit");
-        assert_eq!(read(1, 6_000), None, "more bytes than a message holds");
+        assert_eq!(read(1, 6_000), Some((Op(1), 88)), "more bytes than a message holds");
+        assert_eq!(read_after(1, Some(&[87]), 6_000), Some((Op(3), 13)), "the rest follows");
         assert_eq!(read(2, 1 << 20), Some((Op(3), 1)), "one large value");
     }
 

@@ -43,7 +43,7 @@ use self::record::StoredRecord;
 use self::sorted_index::{SlotKeyLookup, SortedIndex};
 use super::{ChunkRange, RangeReadPage};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
-use crate::changed_keys::read_changed_keys;
+use crate::changed_keys::{ChangesQuery, read_changed_keys};
 use crate::screen::screen;
 
 /// Records of key sets `0..count`, in memory.
@@ -184,8 +184,10 @@ impl MemoryEngine {
                 let applied = self.contents(set).change_log.newest();
                 WorkerInput::RangeDone { set, token, applied, records, through }
             }
-            StoreRead::Changes { set, token, span, items_max, bytes_max } => {
-                let found = self.changes(set, span, items_max, bytes_max);
+            StoreRead::Changes { set, token, span, after_key, items_max, bytes_max } => {
+                let after_key = after_key.as_deref();
+                let found =
+                    self.changes(set, ChangesQuery { span, after_key, items_max, bytes_max });
                 WorkerInput::ChangesDone { set, token, found }
             }
             StoreRead::Count { set, token } => {
@@ -281,22 +283,12 @@ impl MemoryEngine {
         page
     }
 
-    /// The current state of the keys that were changed by writes in the op range `(after,
-    /// through]`, given as `span`. The result stays within `items_max` keys and `bytes_max` bytes,
-    /// but includes at least one key if any changed. `None` if the change log does not cover the
-    /// range.
-    #[must_use]
-    pub fn changes(
-        &self,
-        set: KeySet,
-        span: (Op, Op),
-        items_max: u32,
-        bytes_max: u32,
-    ) -> Option<ChangedKeys> {
+    /// As `read_changed_keys`. `None` if the change log does not cover the query's span.
+    fn changes(&self, set: KeySet, query: ChangesQuery<'_>) -> Option<ChangedKeys> {
         let read = |key: &[u8]| Ok::<_, Infallible>(self.get(set, key));
-        let changes = self.contents(set).change_log.changed(span.0, span.1)?;
-        let Ok(found) = read_changed_keys(changes, span, items_max, bytes_max, read);
-        found
+        let changes = self.contents(set).change_log.changed(query.span.0, query.span.1)?;
+        let Ok(found) = read_changed_keys(changes, query, read);
+        Some(found)
     }
 
     /// Applies a committed entry to its keys.
@@ -347,7 +339,7 @@ impl MemoryEngine {
     }
 
     /// Stores `records` and deletes the keys in `deleted`, except where a record or tombstone is
-    /// newer than `read_at`.
+    /// newer than `read_at`. Older tombstones are dropped, as by `store_chunk`.
     pub fn store_changes(
         &mut self,
         set: KeySet,
@@ -357,6 +349,7 @@ impl MemoryEngine {
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
+        contents.tombstones.retain(|_, revision| *revision > read_at);
         records.iter().for_each(|record| contents.put_unless_newer(record, read_at));
         for key in deleted {
             if contents.is_outdated(key, read_at) {

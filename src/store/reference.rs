@@ -5,6 +5,7 @@
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::KeySet;
+use tandem_replication::dedup::DedupCapacity;
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
 
@@ -16,7 +17,7 @@ use crate::stored_replica::StoredReplica;
 pub struct ReferenceStore {
     replicas: Vec<StoredReplica>,
     records: MemoryEngine,
-    dedup_records_max: usize,
+    dedup_capacity: DedupCapacity,
 }
 
 impl ReferenceStore {
@@ -31,7 +32,7 @@ impl ReferenceStore {
         ReferenceStore {
             replicas: vec![StoredReplica::default(); usize::from(key_sets)],
             records: MemoryEngine::with_change_log(key_sets, change_log_bytes_max),
-            dedup_records_max: limits.dedup_records_max,
+            dedup_capacity: limits.into(),
         }
     }
 
@@ -43,10 +44,19 @@ impl ReferenceStore {
             StoreEffect::Append { set, entries } => replicas[index(set)].append(entries.clone()),
             StoreEffect::Cut { set, through } => replicas[index(set)].cut(*through),
             StoreEffect::Apply { set, revision, entry, .. } => {
-                replicas[index(set)].commit(entry, *revision, self.dedup_records_max);
+                replicas[index(set)].commit(entry, *revision, self.dedup_capacity);
             }
-            StoreEffect::Clear { set, at, dedup } | StoreEffect::Rebase { set, at, dedup } => {
+            StoreEffect::Clear { set, at, dedup } => {
                 replicas[index(set)].restart(*at, dedup.clone());
+            }
+            StoreEffect::Rebase { set, at, dedup } => {
+                replicas[index(set)].rebase(*at, dedup.clone());
+            }
+            StoreEffect::StoreChunk { set, through, read_at, records, .. } => {
+                replicas[index(set)].on_range(through.clone(), *read_at, records);
+            }
+            StoreEffect::StoreChanges { set, read_at, records, .. } => {
+                replicas[index(set)].on_changes(*read_at, records);
             }
             StoreEffect::StoreOutcomes { set, outcomes } => {
                 replicas[index(set)].add_outcomes(outcomes.clone());
@@ -55,9 +65,7 @@ impl ReferenceStore {
             StoreEffect::Persist { set, persistent_state, .. } => {
                 replicas[index(set)].remember(persistent_state.clone());
             }
-            StoreEffect::StoreChunk { .. }
-            | StoreEffect::StoreChanges { .. }
-            | StoreEffect::MarkDamaged { .. }
+            StoreEffect::MarkDamaged { .. }
             | StoreEffect::Repair { .. }
             | StoreEffect::DropTombstones { .. }
             | StoreEffect::Settle => {}

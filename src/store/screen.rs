@@ -35,9 +35,14 @@ pub fn screen<'a, I: Iterator<Item = LoggedChange<'a>>>(
         {
             failed(None, None)
         }
-        (StoreRead::Changes { span, .. }, WorkerInput::ChangesDone { found: Some(found), .. })
-            if hides_changes(damage, span.0, &found) =>
-        {
+        (
+            StoreRead::Changes { span, after_key, .. },
+            WorkerInput::ChangesDone { set, token, found: Some(found) },
+        ) if hides_changes(damage, span.0, &found) => {
+            // Only the changes of whole ops can be compared with the remaining rows.
+            if after_key.is_some() || found.through == span.0 {
+                return WorkerInput::ChangesDone { set, token, found: None };
+            }
             let changes = changes(span.0, found.through);
             failed(None, Some(screen_changes(damage, found, changes)))
         }

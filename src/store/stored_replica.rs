@@ -10,12 +10,16 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Row;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision};
-use tandem_replication::dedup::DedupTable;
+use tandem_protocol::types::{
+    Epoch, Expiry, Key, KeySet, LogEntryId, Op, ReplicationLogEntry, Revision,
+};
+use tandem_replication::dedup::{DedupCapacity, DedupTable};
 use tandem_replication::expiries::ExpiryIndex;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::outcomes::OutcomeTable;
+use tandem_replication::partial_copy::{PartialCopy, newest_op};
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
 /// The stored state of one key set's replica.
@@ -29,6 +33,7 @@ pub struct StoredReplica {
     outcomes: OutcomeTable,
     expiries: ExpiryIndex,
     history: EpochHistory,
+    partial: PartialCopy,
     /// Entries above the commit point.
     log: BTreeMap<Op, Rc<ReplicationLogEntry>>,
 }
@@ -41,6 +46,7 @@ impl StoredReplica {
         StoredReplica {
             expiries,
             history: recovered_replica.history,
+            partial: recovered_replica.partial,
             persistent_state: recovered_replica.persistent_state,
             committed: recovered_replica.committed,
             committed_epoch: recovered_replica.committed_epoch,
@@ -75,9 +81,9 @@ impl StoredReplica {
         &mut self,
         entry: &ReplicationLogEntry,
         revision: Revision,
-        dedup_records_max: usize,
+        dedup_capacity: DedupCapacity,
     ) {
-        self.dedup.record(entry, revision.loss_epoch, dedup_records_max);
+        self.dedup.record(entry, revision.loss_epoch, dedup_capacity);
         self.outcomes.record(entry, revision.loss_epoch, Time(0));
         self.expiries.record(entry);
         self.history.record(entry.id());
@@ -101,6 +107,25 @@ impl StoredReplica {
         };
     }
 
+    /// As `restart`, for a resync that keeps the records as its base.
+    pub fn rebase(&mut self, at: Op, dedup: DedupSnapshot) {
+        let op = self.committed;
+        let last = self.history.epoch_of(op).map(|epoch| LogEntryId { epoch, op });
+        let base = self.partial.base(op, last);
+        self.restart(at, dedup);
+        self.partial = PartialCopy::of_base(base);
+    }
+
+    /// Records that a resync has replaced the range up to `through`.
+    pub fn on_range(&mut self, through: Option<Key>, read_at: Revision, rows: &[Row]) {
+        self.partial.on_range(through, newest_op(read_at, rows));
+    }
+
+    /// Records that a resync has stored changed keys.
+    pub fn on_changes(&mut self, read_at: Revision, rows: &[Row]) {
+        self.partial.on_changes(None, newest_op(read_at, rows));
+    }
+
     /// Adds expiry times that the primary sent during a copy.
     pub fn expire(&mut self, keys: &[(Key, Expiry)]) {
         self.expiries.extend(keys);
@@ -112,6 +137,11 @@ impl StoredReplica {
     }
 
     pub fn remember(&mut self, persistent_state: PersistentState) {
+        match (self.persistent_state.complete_at, persistent_state.complete_at) {
+            (_, Some(_)) => self.partial = PartialCopy::default(),
+            (Some(complete_at), None) => self.partial = PartialCopy::of_complete(complete_at),
+            (None, None) => {}
+        }
         self.persistent_state = persistent_state;
     }
 
@@ -149,6 +179,7 @@ impl StoredReplica {
             expiries: self.expiries.snapshot(),
             history: self.history.clone(),
             outcomes: self.outcomes.snapshot(),
+            partial: self.partial.clone(),
         }
     }
 }

@@ -16,6 +16,7 @@ mod prepares;
 mod primary;
 mod repairs;
 mod requests;
+mod resyncs;
 mod scenarios;
 mod simulation;
 mod transactions;

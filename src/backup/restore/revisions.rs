@@ -35,6 +35,7 @@ impl Restore<'_> {
             items_max: 1,
             bytes_max: 1,
             keys_only: true,
+            may_skip: false,
         };
         let scans = (0..revisions.len()).map(first_key).collect();
         let pages = block_on(self.context.session().engine().execute_all(scans));

@@ -222,6 +222,7 @@ impl Scan {
             items_max: self.options.page_items_max,
             bytes_max: PAGE_BYTES_MAX,
             keys_only: self.keys_only,
+            may_skip: true,
         }
     }
 
@@ -284,13 +285,17 @@ impl KeySetScanCursor {
         (self.after, self.more) = (before, true);
     }
 
-    /// Moves past a damaged range, and returns it.
+    /// Moves past a damaged or empty range, and returns it.
     fn skip_through(&mut self, through: Option<Key>) -> KeyRange {
         (self.more, self.next) = (through.is_some(), None);
         KeyRange { after: std::mem::replace(&mut self.after, through.clone()), through }
     }
 
     fn take(&mut self, page: Reply, prefix: &[u8]) -> Result<()> {
+        if let Reply::Skipped { through, .. } = page {
+            self.skip_through(Some(through));
+            return Ok(());
+        }
         let Reply::Page { records, more, .. } = page else {
             let what = describe("scan", prefix);
             return Err(Error::NotDone { what, why: NotDone::Misfit });

@@ -83,6 +83,7 @@ impl Snapshot {
             items_max,
             bytes_max,
             keys_only: false,
+            may_skip: false,
         };
         let watch = |after| Command::Watch { set, prefix: Key::new(), after, bytes_max };
         let command = match read {

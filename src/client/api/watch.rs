@@ -358,8 +358,15 @@ impl Watch {
             return scan.next_row().await;
         }
         let set = self.session.engine().spread().await?.key_set(&prefix);
-        let scan =
-            Command::Scan { set, prefix, after, items_max: 1, bytes_max: 1, keys_only: false };
+        let scan = Command::Scan {
+            set,
+            prefix,
+            after,
+            items_max: 1,
+            bytes_max: 1,
+            keys_only: false,
+            may_skip: false,
+        };
         match self.session.engine().execute(scan).await? {
             Reply::Page { records, .. } => Ok(records.into_iter().next()),
             _ => Err(self.malformed()),

@@ -41,7 +41,13 @@ async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option
     let mut after = None;
     let mut has_more = true;
     while has_more {
-        let scan = Command::ScanRows { set, after, items_max: PAGE_MAX, bytes_max: PAGE_MAX };
+        let scan = Command::ScanRows {
+            set,
+            after,
+            items_max: PAGE_MAX,
+            bytes_max: PAGE_MAX,
+            may_skip: false,
+        };
         let Reply::Rows { rows, more, .. } = session.engine().execute(scan).await? else {
             return Ok(None);
         };

@@ -255,6 +255,8 @@ impl Transport for QuicTransport {
             self.events.report(refused(Refusal::Busy));
             return Ok(());
         }
+        let older = wire::compat::request_for_server(connection.ack().features, request);
+        let request = older.as_ref().unwrap_or(request);
         let sent = if self.options.features & FEATURE_COMMANDS == 0 {
             send_legacy(connection, id, &wire::compat::downgrade_request(request)?)
         } else if wire::is_large_command(request) {

@@ -21,6 +21,7 @@ mod memory;
 mod oversized;
 pub(crate) mod pipeline;
 mod removals;
+pub(crate) mod reservation_clock;
 mod staged;
 mod transaction;
 

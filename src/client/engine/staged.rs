@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use tandem_os::clock;
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Decision, Outcome, Refusal, Reply,
     SetRevision, TransactionId,
@@ -34,8 +35,8 @@ use crate::engine::{Engine, Result};
 const PARALLEL_LIMITS: SegmentLimits =
     SegmentLimits { operations: 65_536, bytes: 16 << 20, ..SegmentLimits::USUAL };
 
-/// How long a request may take while its primary responds: a segment can be a whole collection, or
-/// wait for another large transaction.
+/// How long a request may take while its primary reports progress: a segment can be a whole
+/// collection, or be queued behind other large transactions.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(600);
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -120,13 +121,7 @@ impl Engine<'_> {
                         self.sleep(BACKOFF * attempts).await;
                         continue;
                     }
-                    Err(AttemptFailure::Aborted) => {
-                        let refusal = Some(Refusal::Busy);
-                        Some(TransactionOutcome::NotDone(NotDoneReason::Deadline {
-                            waiting: Waiting::Turn,
-                            refusal,
-                        }))
-                    }
+                    Err(AttemptFailure::Aborted) => Some(TransactionOutcome::NotDone(busy())),
                     Err(AttemptFailure::NotDone(reason)) => {
                         Some(TransactionOutcome::NotDone(reason))
                     }
@@ -162,11 +157,11 @@ impl StagedAttempt<'_> {
         // 37).
         for (&set, segments) in segments {
             self.claims.add(set);
-            // A stage has a long timeout, so probes with the session's timeout detect an outage.
+            // A stage has a long timeout, so probes detect an outage or a blocked wait.
             let revision = tokio::select! {
                 biased;
                 revision = self.stage(id, set, segments) => revision?,
-                failure = self.until_unavailable(set) => return Err(failure),
+                failure = self.until_stalled(set) => return Err(failure),
             };
             intents.push(SetRevision { set, revision });
         }
@@ -193,11 +188,18 @@ impl StagedAttempt<'_> {
         )
     }
 
-    async fn until_unavailable(&self, set: KeySet) -> AttemptFailure {
+    /// Returns once a key set has been unavailable or blocked for the session's timeout.
+    async fn until_stalled(&self, set: KeySet) -> AttemptFailure {
+        let mut last_progress = clock::now();
         loop {
             self.session.sleep(LIVENESS_INTERVAL).await;
-            if let Err(failure) = self.probe(set).await {
-                return failure;
+            match self.probe(set).await {
+                Ok((Outcome::Alive { is_blocked: true, .. }, _)) => {}
+                Ok(_) => last_progress = clock::now(),
+                Err(failure) => return failure,
+            }
+            if Duration::from(clock::now().since(last_progress)) >= self.session.timeout() {
+                return AttemptFailure::NotDone(busy());
             }
         }
     }
@@ -289,6 +291,10 @@ impl StagedAttempt<'_> {
             delay = (2 * delay).min(BACKOFF);
         }
     }
+}
+
+fn busy() -> NotDoneReason {
+    NotDoneReason::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) }
 }
 
 fn batch_command(batch: Batch, role: BatchRole) -> Command {

@@ -248,6 +248,7 @@ mod tests {
             items_max: 1,
             bytes_max: 1,
             keys_only: false,
+            may_skip: false,
         };
         (0..100).for_each(|_| batcher.on_begin(SessionSlot(1), &page));
         batcher.release_ready(at(0), CONGESTED, [submit(SessionSlot(1))].into_iter(), &mut ready);

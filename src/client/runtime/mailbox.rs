@@ -20,6 +20,7 @@ use crate::api::handle::{ReadFrom, WriteTo};
 use crate::connect::pool::SessionSlot;
 use crate::engine::MemoryPool;
 use crate::engine::pipeline::PipelineBatch;
+use crate::engine::reservation_clock::ReservationClock;
 use crate::runtime::cluster_requests::ClusterAnswerSender;
 use crate::runtime::slots::{SlotAllocator, VacantSlot};
 
@@ -158,8 +159,7 @@ pub(crate) struct EventLoopMailbox {
     pub(crate) partitioner: OnceLock<Partitioner>,
     /// See `Client::share_memory`.
     pub(crate) memory: OnceLock<Arc<MemoryPool>>,
-    /// No later reservation of this client is older (rule 62).
-    pub(crate) newest_reservation_us: AtomicU64,
+    pub(crate) reservation_clock: ReservationClock,
     /// See `Client::take_two_phase_commits`.
     pub(crate) two_phase_commits: AtomicU64,
     /// From the options, until a metaserver reports them.
@@ -184,7 +184,7 @@ impl Default for EventLoopMailbox {
             key_bytes_max: AtomicU32::new(0),
             value_bytes_max: AtomicU32::new(0),
             paged_bytes_max: AtomicU32::new(0),
-            newest_reservation_us: AtomicU64::new(0),
+            reservation_clock: ReservationClock::default(),
             two_phase_commits: AtomicU64::new(0),
         }
     }

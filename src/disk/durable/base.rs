@@ -1,5 +1,6 @@
 //! The interface of the base store, which holds the records as of the last checkpoint.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Incarnation, KeySet, Op, Record};
+use tandem_replication::partial_copy::PartialCopy;
 use tandem_store::RangeReadPage;
 
 use super::overlay::Overlay;
@@ -60,6 +62,8 @@ pub struct CheckpointMeta {
     pub sets: Vec<(KeySet, Vec<u8>)>,
     /// `None` if the version that wrote the checkpoint did not count keys.
     pub counts: Option<StoredCounts>,
+    /// The progress of unfinished resyncs. Without it, they start again.
+    pub partial_copies: BTreeMap<KeySet, PartialCopy>,
 }
 
 /// The key counts of a checkpoint, or `None` for a key set whose counts are unknown. Key sets
@@ -184,6 +188,11 @@ pub trait BaseStore: Send + Sync {
 
     /// The approximate number of records.
     fn count(&self) -> u64;
+
+    /// The number of tombstones, which scans have to skip.
+    fn tombstones(&self) -> u64 {
+        0
+    }
 
     /// The store's size on disk. This does not wait for the disk.
     fn bytes(&self) -> u64;

@@ -10,7 +10,7 @@ use std::ops::{Index, IndexMut};
 use tandem_protocol::types::{KeySet, Op};
 use tandem_replication::effect::{StoreRead, WorkerInput};
 use tandem_store::change_log::{ChangeLog, LoggedChange};
-use tandem_store::changed_keys::read_changed_keys;
+use tandem_store::changed_keys::{ChangesQuery, read_changed_keys};
 use tandem_store::screen::screen;
 
 use super::base::{BaseStoreError, ChangeBlock, RowSource};
@@ -82,7 +82,14 @@ impl LayeredStore {
         rows: &dyn RowSource,
         read: &StoreRead,
     ) -> Result<WorkerInput, BaseStoreError> {
-        let &StoreRead::Changes { set, token, span: (after, through), items_max, bytes_max } = read
+        let &StoreRead::Changes {
+            set,
+            token,
+            span: (after, through),
+            ref after_key,
+            items_max,
+            bytes_max,
+        } = read
         else {
             unreachable!("{read:?} reads no changes");
         };
@@ -91,7 +98,9 @@ impl LayeredStore {
         };
         let (changes, get) =
             (source.changed(after, through), |key: &_| self.get_from(rows, set, key));
-        let found = read_changed_keys(changes, (after, through), items_max, bytes_max, get)?;
+        let after_key = after_key.as_deref();
+        let query = ChangesQuery { span: (after, through), after_key, items_max, bytes_max };
+        let found = Some(read_changed_keys(changes, query, get)?);
         let done = WorkerInput::ChangesDone { set, token, found };
         Ok(screen(self.damage(set), read, done, |after, through| source.changed(after, through)))
     }

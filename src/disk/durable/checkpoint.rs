@@ -170,6 +170,9 @@ impl DurableEngine {
         let encode = |it: RecoveredReplica| {
             (it.set, encode_row(&it, layers.tombstones(it.set), layers.damage(it.set)))
         };
+        let partial = sets.iter().filter(|replica| !replica.partial.is_empty());
+        let partial_copies =
+            partial.map(|replica| (replica.set, replica.partial.clone())).collect();
         let sets = sets.into_iter().map(encode).collect();
         self.since_checkpoint = 0;
         self.is_checkpoint_requested = false;
@@ -177,7 +180,13 @@ impl DurableEngine {
         if reclaim.is_some() {
             self.pending_deletes = UnreclaimedDeletes::default();
         }
-        let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets, counts: None };
+        let meta = CheckpointMeta {
+            log_from: 0,
+            identity: self.identity,
+            sets,
+            counts: None,
+            partial_copies,
+        };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
         let miscounted = std::mem::take(&mut self.damage.miscounted);
         let counts = self.counter.seal(&mut self.layers, changes.clone(), miscounted);

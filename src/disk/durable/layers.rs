@@ -25,7 +25,7 @@ use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
 use super::changes::ChangeLogs;
 use super::counts::tally::MemtableTally;
 use super::damage::KeySetDamage;
-use super::overlay::{ChangeRange, KeyVersion, Overlay};
+use super::overlay::{ChangeRange, KeySetChanges, KeyVersion, Overlay};
 use super::sizes::KeySetSizeEstimator;
 use crate::durable::store::rows::KEY_MAX;
 
@@ -62,6 +62,8 @@ pub struct LayeredStore {
     pub(super) tallies: Vec<MemtableTally>,
     /// By key set.
     pub(super) damage: Vec<KeySetDamage>,
+    /// The log is being replayed, so `KeySetDamage::newest_in_base` is not known yet.
+    pub(super) is_replaying: bool,
 }
 
 impl LayeredStore {
@@ -81,6 +83,7 @@ impl LayeredStore {
             sizes,
             tallies: vec![MemtableTally::default(); count],
             damage: vec![KeySetDamage::default(); count],
+            is_replaying: false,
         }
     }
 
@@ -263,9 +266,7 @@ impl LayeredStore {
     ) -> Result<(), BaseStoreError> {
         self.change_logs[set].record(revision.op, entry);
         for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
-            if keep_tombstone
-                && self.revision(set, key)?.is_some_and(|existing| revision <= existing)
-            {
+            if keep_tombstone && self.revision_from(set, key, revision)?.is_some() {
                 continue;
             }
             let tombstones = &mut self.tombstones[usize::from(set.0)];
@@ -349,11 +350,12 @@ impl LayeredStore {
         deleted: &[Key],
     ) -> Result<(), BaseStoreError> {
         self.change_logs[set].forget(read_at.op);
+        self.tombstones[usize::from(set.0)].retain(|_, revision| *revision > read_at);
+        let later = Revision { op: Op(read_at.op.0.saturating_add(1)), ..read_at };
         let puts = records.iter().map(|it| (&it.key, version_of(it)));
         let deletes = deleted.iter().map(|key| (key, KeyVersion::plain(None, read_at)));
         for (key, version) in puts.chain(deletes) {
-            if self.revision(set, key)?.is_none_or(|existing| existing <= read_at) {
-                self.tombstones[usize::from(set.0)].remove(&key[..]);
+            if self.revision_from(set, key, later)?.is_none() {
                 self.write(set, key, version);
             }
         }
@@ -390,12 +392,23 @@ impl LayeredStore {
         self.recent.set_mut(set).has_restarted = true;
     }
 
-    /// The revision of the key's record or tombstone.
-    fn revision(&self, set: KeySet, key: &[u8]) -> Result<Option<Revision>, BaseStoreError> {
-        if let Some(&revision) = self.tombstones[usize::from(set.0)].get(key) {
-            return Ok(Some(revision));
-        }
-        Ok(self.get(set, key)?.map(|it| it.revision))
+    /// The revision of the key's record or tombstone, if it is at least `oldest`.
+    fn revision_from(
+        &self,
+        set: KeySet,
+        key: &[u8],
+        oldest: Revision,
+    ) -> Result<Option<Revision>, BaseStoreError> {
+        let index = usize::from(set.0);
+        let revision = if let Some(&revision) = self.tombstones[index].get(key) {
+            Some(revision)
+        } else if !self.is_replaying && self.damage[index].newest_in_base < oldest {
+            // The usual case, in which the worker need not wait for the disk.
+            self.recent.set(set).get(key).filter(|it| it.value.is_some()).map(|it| it.revision)
+        } else {
+            self.get(set, key)?.map(|it| it.revision)
+        };
+        Ok(revision.filter(|&revision| revision >= oldest))
     }
 
     /// The keys of `range` that have a record or a tombstone, with its revision.
@@ -436,7 +449,7 @@ impl LayeredStore {
         let cleared = recent.cleared || frozen.is_some_and(|it| it.cleared);
         let over = std::iter::once(recent).chain(frozen);
         MergeIterator {
-            overlays: over.map(|changes| changes.range(from).peekable()).collect(),
+            overlays: over.map(|changes| (changes, changes.lasting(from).peekable())).collect(),
             base: (!cleared).then(|| BaseCursor {
                 base: source,
                 set,
@@ -476,8 +489,8 @@ impl ScanItem {
 
 /// A k-way merge over all layers.
 struct MergeIterator<'a> {
-    /// Newest first.
-    overlays: Vec<Peekable<ChangeRange<'a>>>,
+    /// Newest first, each with its remaining keys.
+    overlays: Vec<(&'a KeySetChanges, Peekable<ChangeRange<'a>>)>,
     base: Option<BaseCursor<'a>>,
 }
 
@@ -519,7 +532,7 @@ impl MergeIterator<'_> {
             Some(base) => base.peek()?.map(|item| item.key().clone()),
             None => None,
         };
-        for overlay in &mut self.overlays {
+        for (_, overlay) in &mut self.overlays {
             if let Some((key, _)) = overlay.peek()
                 && least.as_ref().is_none_or(|least| key[..] < least[..])
             {
@@ -528,16 +541,19 @@ impl MergeIterator<'_> {
         }
         let Some(key) = least else { return Ok(None) };
         let mut newest = None;
-        for overlay in &mut self.overlays {
+        for (changes, overlay) in &mut self.overlays {
             if let Some((_, changed)) = overlay.next_if(|(it, _)| it[..] == key[..]) {
-                newest.get_or_insert(changed);
+                newest.get_or_insert_with(|| changed.stored());
+            } else if newest.is_none() && changes.is_transient(&key) {
+                newest = Some(None);
             }
         }
         let below = self.base.as_mut().and_then(|base| base.found.next_if(|it| *it.key() == key));
         let Some(newest) = newest else { return Ok(below) };
-        Ok(Some(match newest.stored() {
-            Some(stored) => ScanItem::Record(Row::new(key, stored)),
-            None => ScanItem::Deleted { key, rows: 1 },
+        Ok(Some(match (newest, below) {
+            (Some(stored), _) => ScanItem::Record(Row::new(key, stored)),
+            (None, Some(deleted @ ScanItem::Deleted { .. })) => deleted,
+            (None, _) => ScanItem::Deleted { key, rows: 1 },
         }))
     }
 }

@@ -62,6 +62,7 @@ use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, ServerLimits};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Revision};
 use tandem_protocol::wire::VectoredBuffer;
+use tandem_replication::dedup::DedupCapacity;
 use tandem_replication::effect::{ResyncCapacity, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::ChunkRange;
@@ -205,11 +206,13 @@ impl DurableEngine {
             layers: LayeredStore::new(key_sets, base),
             stored: vec![StoredReplica::default(); usize::from(key_sets)],
             identity: meta.identity,
-            dedup_records_max: limits.dedup_records_max,
+            dedup_capacity: limits.into(),
         };
+        replay.layers.is_replaying = true;
         replay.layers.restore_oversized()?;
+        let mut partial_copies = meta.partial_copies;
         for (set, encoded) in meta.sets {
-            let (recovered_replica, tombstones, damage) =
+            let (mut recovered_replica, tombstones, damage) =
                 decode_row(&encoded).map_err(|detail| {
                     BaseStoreError::UnsupportedFormat(format!(
                         "from another version (the metadata of key set {set} {detail})"
@@ -224,6 +227,7 @@ impl DurableEngine {
                 }
                 return Err(EngineOpenError::KeySets { found: set, configured: key_sets });
             };
+            recovered_replica.partial = partial_copies.remove(&set).unwrap_or_default();
             *stored = StoredReplica::from_recovered(recovered_replica);
             replay.layers.restore_tombstones(set, tombstones);
             replay.layers.damage[usize::from(set.0)].ranges = damage;
@@ -267,6 +271,7 @@ impl DurableEngine {
             known.newest_in_base = known.newest;
             damage.unreported.extend((!known.ranges.is_empty()).then_some(replica.set));
         }
+        layers.is_replaying = false;
         let mut engine = DurableEngine {
             layers,
             reads: DiskReadQueue::new(limits.allow_large(), IoProbe::SYSTEM),
@@ -474,8 +479,8 @@ impl DurableEngine {
     }
 }
 
-/// A revision that no stored row of `replica` exceeds. An incomplete copy may have newer rows, but
-/// is cleared before it is used.
+/// A revision that no stored row of `replica` exceeds. An incomplete copy of version 0.2.0 may have
+/// newer rows, but is cleared before it is used.
 fn newest_stored(replica: &RecoveredReplica) -> Revision {
     let state = &replica.persistent_state;
     let loss_epoch = state.configuration.as_ref().map_or(LossEpoch(0), |it| it.loss_epoch);
@@ -487,7 +492,7 @@ struct LogReplay {
     layers: LayeredStore,
     stored: Vec<StoredReplica>,
     identity: Option<Incarnation>,
-    dedup_records_max: usize,
+    dedup_capacity: DedupCapacity,
 }
 
 impl LogReplay {
@@ -516,15 +521,16 @@ impl LogReplay {
                 let mut entry = (**entry).clone();
                 entry.epoch = epoch;
                 layers.apply(set, revision, &entry, keep_tombstone)?;
-                stored.commit(&entry, revision, self.dedup_records_max);
+                stored.commit(&entry, revision, self.dedup_capacity);
             }
             LogRecord::Chunk { set, after, through, read_at, records } => {
-                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
-                layers.store_chunk(set, range, read_at, &Row::from_records(records))?;
+                let rows = Row::from_records(records);
+                self.take(LogRecord::RowChunk { set, after, through, read_at, rows })?;
             }
             LogRecord::RowChunk { set, after, through, read_at, rows } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                 layers.store_chunk(set, range, read_at, &rows)?;
+                sets[index(set)].on_range(through, read_at, &rows);
             }
             LogRecord::Damaged { set, range } => layers.damage[index(set)].ranges.insert(range),
             LogRecord::Repair { set, keys, as_of, rows } => {
@@ -537,13 +543,15 @@ impl LogReplay {
             }
             LogRecord::Rebase { set, at, dedup } => {
                 layers.rebase(set, at);
-                sets[index(set)].restart(at, dedup);
+                sets[index(set)].rebase(at, dedup);
             }
             LogRecord::Changes { set, read_at, records, deleted } => {
-                layers.store_changes(set, read_at, &Row::from_records(records), &deleted)?;
+                let rows = Row::from_records(records);
+                self.take(LogRecord::RowChanges { set, read_at, rows, deleted })?;
             }
             LogRecord::RowChanges { set, read_at, rows, deleted } => {
                 layers.store_changes(set, read_at, &rows, &deleted)?;
+                sets[index(set)].on_changes(read_at, &rows);
             }
             LogRecord::Expire { set, keys } => sets[index(set)].expire(&keys),
             LogRecord::Outcomes { set, outcomes } => sets[index(set)].add_outcomes(outcomes),

@@ -1,4 +1,7 @@
 //! The memtable: an in-memory layer of writes and deletes that shadows older layers.
+//!
+//! A queue deletes most keys soon after it has written them. Their tombstones usually shadow
+//! nothing, so they are kept apart: a scan does not visit them, and a checkpoint can omit them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -44,6 +47,8 @@ pub struct KeySetChanges {
     /// In a checkpoint, the part of the change log that no earlier checkpoint has saved.
     pub change_log: Option<ChangeLog>,
     keys: BTreeMap<Box<[u8]>, KeyVersion>,
+    /// The tombstones of keys that had a value in this layer. No key is in both maps.
+    transient: BTreeMap<Box<[u8]>, KeyVersion>,
 }
 
 /// The changes of all key sets.
@@ -60,20 +65,60 @@ pub type ChangeRange<'a> = btree_map::Range<'a, Box<[u8]>, KeyVersion>;
 impl KeySetChanges {
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&KeyVersion> {
-        self.keys.get(key)
+        self.keys.get(key).or_else(|| self.transient.get(key))
     }
 
-    pub fn range(&self, from: Bound<&[u8]>) -> ChangeRange<'_> {
+    /// Whether `key` was written and then deleted in this layer.
+    #[must_use]
+    pub fn is_transient(&self, key: &[u8]) -> bool {
+        self.transient.contains_key(key)
+    }
+
+    /// The changes from `from` on, without the transient keys.
+    pub fn lasting(&self, from: Bound<&[u8]>) -> ChangeRange<'_> {
         self.keys.range::<[u8], _>((from, Bound::Unbounded))
     }
 
+    /// All changes from `from` on, in key order.
+    pub fn range<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a KeyVersion)> + use<'a> {
+        let mut lasting = self.lasting(from).peekable();
+        let mut transient = self.transient.range::<[u8], _>((from, Bound::Unbounded)).peekable();
+        std::iter::from_fn(move || {
+            let first = lasting.peek().map(|&(key, _)| key);
+            let earlier = transient.next_if(|&(key, _)| first.is_none_or(|first| key < first));
+            earlier.or_else(|| lasting.next()).map(|(key, changed)| (&key[..], changed))
+        })
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &KeyVersion)> {
-        self.keys.iter().map(|(key, changed)| (&key[..], changed))
+        self.range(Bound::Unbounded)
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && !self.cleared
+        self.keys.is_empty() && self.transient.is_empty() && !self.cleared
+    }
+
+    fn insert(&mut self, key: &[u8], changed: KeyVersion) -> Option<KeyVersion> {
+        let is_delete = changed.value.is_none();
+        let (replaced, is_transient) = match self.keys.get_mut(key) {
+            Some(existing) if !is_delete || existing.value.is_none() => {
+                return Some(std::mem::replace(existing, changed));
+            }
+            Some(_) => (self.keys.remove_entry(key), true),
+            None => {
+                let deleted = self.transient.remove_entry(key);
+                let stays_deleted = is_delete && deleted.is_some();
+                (deleted, stays_deleted)
+            }
+        };
+        let (owned_key, replaced) = replaced.unzip();
+        let changes = if is_transient { &mut self.transient } else { &mut self.keys };
+        changes.insert(owned_key.unwrap_or_else(|| Box::from(key)), changed);
+        replaced
     }
 }
 
@@ -117,12 +162,7 @@ impl Overlay {
     /// Records a new version of a key, and returns the version that it replaces in this overlay.
     pub fn insert(&mut self, set: KeySet, key: &[u8], changed: KeyVersion) -> Option<KeyVersion> {
         self.key_bytes = self.key_bytes.max(key.len());
-        let changes = &mut self.sets[usize::from(set.0)].keys;
-        if let Some(existing) = changes.get_mut(key) {
-            Some(std::mem::replace(existing, changed))
-        } else {
-            changes.insert(Box::from(key), changed)
-        }
+        self.sets[usize::from(set.0)].insert(key, changed)
     }
 
     /// Drops the changes of `set`, and hides its records in older layers.

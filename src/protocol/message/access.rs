@@ -221,6 +221,7 @@ mod tests {
                 items_max: 1,
                 bytes_max: 1,
                 keys_only: false,
+                may_skip: false,
             };
             assert_eq!(allows(Command::Get { key: key.clone() }), reads, "{key:?}");
             assert_eq!(allows(scan(key.clone())), reads, "{key:?}");

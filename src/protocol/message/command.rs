@@ -42,7 +42,8 @@ pub enum Command {
     /// Atomically applies updates to distinct keys, if all of their conditions hold (rule 22).
     Transaction { updates: Vec<KeyUpdate> },
     /// Reads one page of the keys that start with `prefix`, in key order, starting after the key
-    /// `after`. With `keys_only`, the records have empty values.
+    /// `after`. With `keys_only`, the records have empty values. With `may_skip`, the reply is
+    /// `Reply::Skipped` if no key follows soon.
     Scan {
         set: KeySet,
         prefix: Key,
@@ -50,6 +51,7 @@ pub enum Command {
         items_max: u32,
         bytes_max: u32,
         keys_only: bool,
+        may_skip: bool,
     },
     /// Reads the current state of the keys that changed after revision `after`, in the order of
     /// their first change.
@@ -79,7 +81,7 @@ pub enum Command {
     Count { set: KeySet, database: Option<Database> },
     /// For backups: like a `Scan` of all keys, but includes expirations and resident system rows,
     /// and ignores locks (rule 42).
-    ScanRows { set: KeySet, after: Option<Key>, items_max: u32, bytes_max: u32 },
+    ScanRows { set: KeySet, after: Option<Key>, items_max: u32, bytes_max: u32, may_skip: bool },
     /// For backups: like a `Watch` of all keys, but includes resident system rows.
     WatchRows { set: KeySet, after: Option<Position>, bytes_max: u32 },
     /// For backups: returns the commit point, and commits nothing more for at most `hold_ms`. Zero
@@ -317,6 +319,11 @@ impl Command {
             Command::Update(_) => is_update_result(),
             Command::Transaction { .. } => {
                 is_update_result() || matches!(reply, Reply::Records { .. })
+            }
+            Command::Scan { may_skip, .. } | Command::ScanRows { may_skip, .. }
+                if matches!(reply, Reply::Skipped { .. }) =>
+            {
+                *may_skip
             }
             Command::Scan { .. } | Command::LeaseKeys { .. } => matches!(reply, Reply::Page { .. }),
             Command::Changes { .. } => matches!(reply, Reply::Changes { .. } | Rejected { .. }),

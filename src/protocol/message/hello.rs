@@ -77,6 +77,9 @@ pub const FEATURE_OBSTACLES: u64 = 1 << 51;
 /// A process that tells clients, or a client that learns, where the metaservers are.
 pub const FEATURE_DISCOVERY: u64 = 1 << 52;
 
+/// A server that accepts scans with `may_skip`; a client that accepts `Outcome::Alive`.
+pub const FEATURE_BOUNDED_WAITS: u64 = 1 << 53;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -87,7 +90,8 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_AUTOMATIC_FORMAT
     | FEATURE_RESUMABLE_RESYNCS
     | FEATURE_OBSTACLES
-    | FEATURE_DISCOVERY;
+    | FEATURE_DISCOVERY
+    | FEATURE_BOUNDED_WAITS;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

@@ -69,8 +69,8 @@ pub use elastic::{
 };
 pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
-    FEATURE_AUTOMATIC_FORMAT, FEATURE_COMMANDS, FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY,
-    FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_KEY_RULES,
+    FEATURE_AUTOMATIC_FORMAT, FEATURE_BOUNDED_WAITS, FEATURE_COMMANDS, FEATURE_DAMAGED_LOGS,
+    FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_KEY_RULES,
     FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR,
     FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FEATURES, FEATURES_OF_0_2_0, Hello, HelloAck,
     LinkPurpose,
@@ -88,7 +88,9 @@ pub use meta::{
 pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};
 pub use overview::{Overview, UnknownSection};
-pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
+pub use peer::{
+    DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncBase, ResyncFlowState,
+};
 pub use process::{CLOCK_SKEW_MS_MAX, ClockOwner, ClockSkew, ProcessNonce, ProcessReport};
 pub use repair::{RangeContent, RangeDetail, RangeReply, RangeRequest, RepairMessage, RowDigest};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{LeaseInfo, ScriptResult, StepResult, bounded};
-use crate::types::{Key, KeySet, Position, RequestNumber, Revision, SessionId, Value};
+use crate::types::{Expiry, Key, KeySet, Position, RequestNumber, Revision, SessionId, Value};
 
 /// The most request numbers in one `OutcomeRelease`.
 pub const RELEASED_OUTCOMES_MAX: usize = 1_024;
@@ -38,6 +38,9 @@ pub enum Outcome {
     /// A script has ended (rule 68). Unless `is_logged`, it has changed nothing, and another
     /// attempt could still run.
     Script { result: ScriptResult, is_logged: bool },
+    /// The reply to a `KeepAlive` before its transaction is applied. `is_blocked` means that the
+    /// transaction waits, and nothing that it may be waiting for makes progress (rule 61).
+    Alive { ttl_clock: Expiry, is_blocked: bool },
 }
 
 /// The reply to a write, which replicas keep until its session has received it (rule 49).
@@ -93,6 +96,7 @@ impl Outcome {
             | Outcome::Released
             | Outcome::Staged { .. }
             | Outcome::Applied { .. }
+            | Outcome::Alive { .. }
             | Outcome::Lease(None)
             | Outcome::LeaseKeysDeleted { resume_after: None } => 0,
         };

@@ -182,6 +182,29 @@ pub enum PeerMessage {
     /// The space that a follower's server has for further intents (rule 79). Like `Space`, it
     /// precedes the acknowledgements, and is resent after each change.
     FreeSpace { set: KeySet, free: FreeSpace },
+    /// The learner has more than `RunHolds` can state: the progress of an interrupted resync.
+    /// Sent before the learner's first acknowledgement.
+    ResyncProgress { set: KeySet, run: CopyRunId, base: Box<ResyncBase> },
+}
+
+/// The data that a learner has at the start of a resync (rule 5).
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ResyncBase {
+    /// The rows up to `through` lack only changes after this op.
+    pub after: Op,
+    /// `None` is an open end.
+    pub through: Option<Key>,
+    /// No row is newer than the last of these writes, which ascend. The base is valid only in a
+    /// history that has all of them.
+    pub writes: Vec<LogEntryId>,
+}
+
+impl ResyncBase {
+    /// The base that `RunHolds` describes: all rows as of the first write.
+    #[must_use]
+    pub fn of_writes(writes: Vec<LogEntryId>) -> Option<ResyncBase> {
+        Some(ResyncBase { after: writes.first()?.op, through: None, writes })
+    }
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -230,6 +253,7 @@ impl PeerMessage {
             | PeerMessage::Repair { set, .. }
             | PeerMessage::Behind { set, .. }
             | PeerMessage::RunHolds { set, .. }
+            | PeerMessage::ResyncProgress { set, .. }
             | PeerMessage::History { set, .. }
             | PeerMessage::Watched { set, .. }
             | PeerMessage::LegacyBackfill { set, .. }
@@ -274,6 +298,7 @@ impl PeerMessage {
             | PeerMessage::FreeSpace { .. }
             | PeerMessage::Behind { .. }
             | PeerMessage::RunHolds { .. }
+            | PeerMessage::ResyncProgress { .. }
             | PeerMessage::History { .. }
             | PeerMessage::Watched { .. }
             | PeerMessage::LegacyBackfill { .. }

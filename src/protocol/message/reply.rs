@@ -61,6 +61,8 @@ pub enum Reply {
     /// One page of `Command::ScanRows`: each row as the event that would create it. Intents and
     /// lease records contain deadlines, which refer to `ttl_clock`, the primary's current reading.
     Rows { position: Position, ttl_clock: Expiry, rows: Vec<ChangeEvent>, more: bool },
+    /// A scan has found no record up to the key `through`, and continues after it.
+    Skipped { position: Position, through: Key },
     /// The number of keys at `position`.
     Count { position: Position, keys: u64 },
     /// The server refused this attempt.
@@ -197,6 +199,7 @@ impl Reply {
             | Reply::Page { .. }
             | Reply::Changes { .. }
             | Reply::Rows { .. }
+            | Reply::Skipped { .. }
             | Reply::Count { .. }
             | Reply::Events { .. } => 0,
             Reply::Absent { .. } | Reply::Executed { outcome: Outcome::Lease(None), .. } => 1,
@@ -245,6 +248,7 @@ impl Reply {
             | Reply::Events { position, .. }
             | Reply::Executed { position, .. }
             | Reply::Rows { position, .. }
+            | Reply::Skipped { position, .. }
             | Reply::Count { position, .. }
             | Reply::Forgotten { position } => Some(*position),
             Reply::Refused(_) | Reply::Moved { .. } => None,
@@ -269,6 +273,7 @@ impl Reply {
                 outcome.values().next().map(|_| Reply::Moved { configuration: None })
             }
             Reply::Stat { .. }
+            | Reply::Skipped { .. }
             | Reply::Count { .. }
             | Reply::Absent { .. }
             | Reply::Written { .. }

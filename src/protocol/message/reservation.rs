@@ -7,7 +7,8 @@ use super::TransactionNonce;
 /// Identifies the reservations of one transaction. The lower one takes precedence.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Reservation {
-    /// When the transaction first reserved a key, in Unix microseconds on its client's clock.
+    /// When the transaction first reserved a key, in microseconds on the TTL clock, as its client
+    /// estimates it.
     pub since_us: u64,
     pub nonce: TransactionNonce,
     /// The transaction has not had a conflict yet, so it yields to two-phase commits.

@@ -105,6 +105,10 @@ enum ReplyHeader<'a> {
         events: Vec<ChangeEventHeader<'a>>,
         continued: Vec<Op>,
     },
+    Skipped {
+        position: Position,
+        through: BorrowedBytes<'a>,
+    },
 }
 
 /// Appends the frame of the reply to request `id`.
@@ -213,6 +217,9 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
             rows: rows.iter().map(ChangeEventHeader::of).collect(),
             more,
         },
+        Reply::Skipped { position, ref through } => {
+            Header::Skipped { position, through: BorrowedBytes(through) }
+        }
         Reply::Count { position, keys } => Header::Count { position, keys },
         Reply::Refused(ref refusal) => Header::Refused(refusal.clone()),
         Reply::Forgotten { position } => Header::Forgotten { position },
@@ -274,6 +281,9 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
             rows: rows.into_iter().map(|it| it.share(frame)).collect(),
             more,
         },
+        Header::Skipped { position, through } => {
+            Reply::Skipped { position, through: through.share(frame) }
+        }
         Header::Count { position, keys } => Reply::Count { position, keys },
         Header::Refused(refusal) => Reply::Refused(refusal),
         Header::Forgotten { position } => Reply::Forgotten { position },

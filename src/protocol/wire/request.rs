@@ -150,6 +150,22 @@ enum CommandHeader<'a> {
         set: KeySet,
         nonce: TransactionNonce,
     },
+    /// A `Scan` with `may_skip`.
+    SkippingScan {
+        set: KeySet,
+        prefix: BorrowedBytes<'a>,
+        after: Option<BorrowedBytes<'a>>,
+        items_max: u32,
+        bytes_max: u32,
+        keys_only: bool,
+    },
+    /// A `ScanRows` with `may_skip`.
+    SkippingScanRows {
+        set: KeySet,
+        after: Option<BorrowedBytes<'a>>,
+        items_max: u32,
+        bytes_max: u32,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -226,9 +242,13 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::Transaction { ref updates } => {
             (Header::Transaction { updates: TransactionUpdates(Cow::Borrowed(updates)) }, None)
         }
-        Command::Scan { set, ref prefix, ref after, items_max, bytes_max, keys_only } => {
+        Command::Scan { set, ref prefix, ref after, items_max, bytes_max, keys_only, may_skip } => {
             let (prefix, after) = (BorrowedBytes(prefix), after.as_deref().map(BorrowedBytes));
-            (Header::Scan { set, prefix, after, items_max, bytes_max, keys_only }, None)
+            if may_skip {
+                (Header::SkippingScan { set, prefix, after, items_max, bytes_max, keys_only }, None)
+            } else {
+                (Header::Scan { set, prefix, after, items_max, bytes_max, keys_only }, None)
+            }
         }
         Command::Changes { set, after, items_max, bytes_max } => {
             (Header::Changes { set, after, items_max, bytes_max }, None)
@@ -251,9 +271,13 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::LeaseKeys { set, lease, ref after } => {
             (Header::LeaseKeys { set, lease, after: after.as_deref().map(BorrowedBytes) }, None)
         }
-        Command::ScanRows { set, ref after, items_max, bytes_max } => {
+        Command::ScanRows { set, ref after, items_max, bytes_max, may_skip } => {
             let after = after.as_deref().map(BorrowedBytes);
-            (Header::ScanRows { set, after, items_max, bytes_max }, None)
+            if may_skip {
+                (Header::SkippingScanRows { set, after, items_max, bytes_max }, None)
+            } else {
+                (Header::ScanRows { set, after, items_max, bytes_max }, None)
+            }
         }
         Command::HoldCommits { set, hold_ms } => (Header::HoldCommits { set, hold_ms }, None),
         Command::KeepAlive { set, nonce } => (Header::KeepAlive { set, nonce }, None),
@@ -283,6 +307,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
     let RequestHeader { command, origin, consistency, ack_level } = header;
     let share = |bytes: BorrowedBytes<'_>| bytes.share(frame);
     let mut value = || frame.share(std::mem::take(&mut tail));
+    let may_skip = matches!(command, Header::SkippingScan { .. } | Header::SkippingScanRows { .. });
     let command = match command {
         Header::Get { key } => Command::Get { key: share(key) },
         Header::GetWithTtl { key } => Command::GetWithTtl { key: share(key) },
@@ -303,9 +328,10 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::Incr { key, by } => Command::Incr { key: share(key), by },
         Header::Update { key, update } => Command::update(share(key), update.into_owned(), value()),
         Header::Transaction { updates } => Command::Transaction { updates: updates.0.into_owned() },
-        Header::Scan { set, prefix, after, items_max, bytes_max, keys_only } => {
+        Header::Scan { set, prefix, after, items_max, bytes_max, keys_only }
+        | Header::SkippingScan { set, prefix, after, items_max, bytes_max, keys_only } => {
             let (prefix, after) = (share(prefix), after.map(share));
-            Command::Scan { set, prefix, after, items_max, bytes_max, keys_only }
+            Command::Scan { set, prefix, after, items_max, bytes_max, keys_only, may_skip }
         }
         Header::Changes { set, after, items_max, bytes_max } => {
             Command::Changes { set, after, items_max, bytes_max }
@@ -326,8 +352,9 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::LeaseKeys { set, lease, after } => {
             Command::LeaseKeys { set, lease, after: after.map(share) }
         }
-        Header::ScanRows { set, after, items_max, bytes_max } => {
-            Command::ScanRows { set, after: after.map(share), items_max, bytes_max }
+        Header::ScanRows { set, after, items_max, bytes_max }
+        | Header::SkippingScanRows { set, after, items_max, bytes_max } => {
+            Command::ScanRows { set, after: after.map(share), items_max, bytes_max, may_skip }
         }
         Header::HoldCommits { set, hold_ms } => Command::HoldCommits { set, hold_ms },
         Header::KeepAlive { set, nonce } => Command::KeepAlive { set, nonce },

@@ -6,6 +6,7 @@
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
+    ResyncBase,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Row, StoredValue};
@@ -116,8 +117,14 @@ impl Replica {
                 }
             }
             (ReplicaRole::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
+                let chunks = primary.running_resync(state, sender, run);
+                if let Some((chunks, base)) = chunks.zip(ResyncBase::of_writes(writes)) {
+                    chunks.on_base(base);
+                }
+            }
+            (ReplicaRole::Primary(primary), PeerMessage::ResyncProgress { run, base, .. }) => {
                 if let Some(chunks) = primary.running_resync(state, sender, run) {
-                    chunks.on_base(&writes);
+                    chunks.on_base(*base);
                 }
             }
             (ReplicaRole::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
@@ -218,6 +225,7 @@ impl Replica {
                 | PeerMessage::Exhausted { .. }
                 | PeerMessage::FreeSpace { .. }
                 | PeerMessage::RunHolds { .. }
+                | PeerMessage::ResyncProgress { .. }
                 | PeerMessage::ChunkStored { .. }
                 | PeerMessage::OutcomesCopied { .. }
                 | PeerMessage::RunLost { .. }

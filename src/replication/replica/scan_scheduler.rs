@@ -10,6 +10,9 @@
 //!   others:            | 8 x (time slice + average timer lag)  |           ...
 //! ```
 //!
+//! That is the cycle under a heavy load. With fewer other requests, the pauses are shorter and the
+//! pages larger, down to a pause that is as long as the time slice.
+//!
 //! A small page with no other page behind it costs about as much as a point read, and causes no
 //! pause. Redis clients iterate in this way, with ten keys per page.
 //!
@@ -25,12 +28,15 @@ use tandem_protocol::types::KeySet;
 /// requests more than their share.
 const TIME_SLICE: Span = Span::from_micros(200);
 
-/// The pause, as a multiple of the time that the pages took. With a factor of 1, reads take up to
-/// four times as long during a scan on two cores.
+/// The longest pause, as a multiple of the time that the pages took and of the timer lag. With a
+/// factor of 1, reads at full speed take up to four times as long during a scan on two cores.
 const PAUSE_FACTOR: u64 = 8;
 
-/// The pause grows by this multiple of the timer lag.
-const LAG_FACTOR: u64 = 8;
+/// The factor grows by one for this many other requests a second.
+const REQUESTS_PER_FACTOR: u64 = 2_000;
+
+/// The shortest period over which that rate is measured.
+const LOAD_INTERVAL: Span = Span::from_millis(100);
 
 const PAUSE_MAX: Span = Span::from_millis(50);
 
@@ -46,7 +52,7 @@ const IDLE_TIMER_LAG: Span = Span::from_micros(1_200);
 /// After this many consecutive pages without another request, scans are no longer throttled.
 const UNTHROTTLED_AFTER: u32 = 64;
 
-/// The page size while scans are throttled: other requests wait while a page is read and sent.
+/// The page size under a heavy load: other requests wait while a page is read and sent.
 const THROTTLED_PAGE_BYTES: u32 = 48 << 10;
 
 /// The limits of a small page.
@@ -70,6 +76,10 @@ pub struct ScanScheduler {
     /// An exponentially weighted moving average.
     timer_lag: Span,
     consecutive_pages: u32,
+    /// The other requests since this time. `None` before the first page.
+    load: Option<(Time, u64)>,
+    /// How far the pause factor is below `PAUSE_FACTOR`.
+    relief: u64,
 }
 
 impl ScanScheduler {
@@ -84,10 +94,21 @@ impl ScanScheduler {
 
     /// The size limit of the next page, given the configured `limit`.
     pub fn page_bytes(&self, limit: u32) -> u32 {
-        if self.is_throttled() { limit.min(THROTTLED_PAGE_BYTES) } else { limit }
+        let bytes = u64::from(THROTTLED_PAGE_BYTES) * PAUSE_FACTOR / self.pause_factor();
+        if self.is_throttled() { limit.min(bytes as u32) } else { limit }
+    }
+
+    fn pause_factor(&self) -> u64 {
+        PAUSE_FACTOR - self.relief
     }
 
     pub fn on_page_started(&mut self, now: Time) {
+        let (since, requests) = *self.load.get_or_insert((now, 0));
+        if now.since(since) >= LOAD_INTERVAL {
+            let per_second = requests * 1_000 / now.since(since).as_millis();
+            self.relief = PAUSE_FACTOR - (per_second / REQUESTS_PER_FACTOR).clamp(1, PAUSE_FACTOR);
+            self.load = Some((now, 0));
+        }
         self.page_started = Some(now);
         self.is_page_small = false;
         self.consecutive_pages = (self.consecutive_pages + 1).min(UNTHROTTLED_AFTER);
@@ -102,6 +123,9 @@ impl ScanScheduler {
     #[inline]
     pub fn on_other_request(&mut self) {
         self.consecutive_pages = 0;
+        if let Some((_, requests)) = &mut self.load {
+            *requests += 1;
+        }
     }
 
     /// Gives `set` a turn for one page.
@@ -117,9 +141,9 @@ impl ScanScheduler {
             } else {
                 self.spent + now.since(started).min(PAGE_COST_MAX)
             };
-            if self.spent >= TIME_SLICE && self.is_throttled() {
-                let pause =
-                    self.spent.scaled(PAUSE_FACTOR, 1) + self.timer_lag.scaled(LAG_FACTOR, 1);
+            let factor = self.pause_factor();
+            if self.spent >= TIME_SLICE.scaled(PAUSE_FACTOR, factor) && self.is_throttled() {
+                let pause = self.spent.scaled(factor, 1) + self.timer_lag.scaled(factor, 1);
                 self.resume_at = now + pause.min(PAUSE_MAX);
                 self.spent = Span::ZERO;
                 self.is_paused = true;
@@ -191,7 +215,7 @@ mod tests {
             pauses.push(due.since(now));
             now = due + Span::from_millis(4);
             assert_eq!(scans.next(now), Some(KeySet(0)));
-            scans.on_other_request();
+            (0..1_000).for_each(|_| scans.on_other_request());
         }
         assert_eq!(pauses[0], Span::from_millis(8), "no lag has been measured yet");
         assert!(pauses[19] > Span::from_millis(25), "{pauses:?}");
@@ -201,6 +225,26 @@ mod tests {
     fn throttled_scans_use_a_ninth_of_the_time() {
         let count = run(&mut ScanScheduler::default(), MS / 10, 90 * MS, true);
         assert!((90..=110).contains(&count), "{count}");
+    }
+
+    #[test]
+    fn the_share_of_scans_follows_the_rate_of_other_requests() {
+        let pages_per_second = |requests_per_ms: u64| {
+            let (mut scans, mut pages) = (ScanScheduler::default(), 0);
+            for now in (0..2_000).map(|ms| Time(ms * MS)) {
+                (0..requests_per_ms).for_each(|_| scans.on_other_request());
+                if scans.queue.is_empty() {
+                    scans.enqueue(KeySet(0));
+                }
+                // A page takes one millisecond.
+                if scans.next(now).is_some() {
+                    scans.on_page_started(now);
+                    pages += u64::from(now.0 >= 1_000 * MS);
+                }
+            }
+            (pages, scans.page_bytes(256 << 10) >> 10)
+        };
+        assert_eq!([2, 8, 50].map(pages_per_second), [(500, 256), (200, 96), (111, 48)]);
     }
 
     #[test]

@@ -177,7 +177,7 @@ impl Replica {
                 && learner.is_superseded_by(sender.member, start.id)
             {
                 self.role = ReplicaRole::Unassigned;
-                self.state.complete_at = None;
+                self.state.keep_as_resync_base();
                 self.state.persist(ctx);
             }
             reject_resync(ctx, self.state.set, sender.link, start.id);

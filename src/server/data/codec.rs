@@ -3,8 +3,8 @@
 
 use tandem_net::{QuicConnection, SendError, StreamLane};
 use tandem_protocol::message::{
-    FEATURE_COMMANDS, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS, FEATURE_REPAIR, Refusal,
-    Rejection, Reply, Request,
+    FEATURE_BOUNDED_WAITS, FEATURE_COMMANDS, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS,
+    FEATURE_REPAIR, Refusal, Rejection, Reply, Request,
 };
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
@@ -32,6 +32,11 @@ pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result
     let (lane, features) = (StreamLane::Control, connection.hello().features);
     if features & FEATURE_LARGE_TRANSACTIONS == 0
         && let Some(reply) = compat::reply_without_continued_ops(reply)
+    {
+        return send_reply(connection, id, &reply);
+    }
+    if features & FEATURE_BOUNDED_WAITS == 0
+        && let Some(reply) = compat::reply_without_progress(reply)
     {
         return send_reply(connection, id, &reply);
     }

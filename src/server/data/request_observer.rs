@@ -121,6 +121,7 @@ fn data_bytes(reply: &Reply) -> usize {
         Reply::Executed { outcome, .. } => outcome.bytes(),
         Reply::Stat { .. }
         | Reply::Count { .. }
+        | Reply::Skipped { .. }
         | Reply::Absent { .. }
         | Reply::Written { .. }
         | Reply::Unchanged { .. }

@@ -74,7 +74,8 @@ fn abandon_after(session: &Session, keys: &[Key], requests: usize) -> (Option<Co
 }
 
 fn stored_intent(session: &Session, set: KeySet) -> Option<Intent> {
-    let scan = Command::ScanRows { set, after: None, items_max: 100, bytes_max: 100_000 };
+    let scan =
+        Command::ScanRows { set, after: None, items_max: 100, bytes_max: 100_000, may_skip: false };
     let reply = block_on(session.engine().execute(scan));
     let Ok(Reply::Rows { rows, .. }) = reply else { panic!("no rows: {reply:?}") };
     rows.iter().find_map(|row| {

@@ -1,5 +1,5 @@
-//! Goal: a staged transaction is invisible until its commit, admits its requests only in order, and
-//! leaves nothing behind (rule 61).
+//! Goal: a staged transaction is invisible until its commit, admits its requests only in order, does
+//! not wait for transactions on other keys, and leaves nothing behind (rule 61).
 //! Method: the test plays the coordinator, with parts of two rows.
 
 use std::ops::Range;
@@ -58,19 +58,55 @@ fn a_request_out_of_order_aborts() {
     assert_eq!(node.worker.transaction_stats(node.now).intents, 0);
 }
 
+fn is_blocked(node: &mut Node, id: TransactionId) -> bool {
+    matches!(outcome(node.call(keep_alive(id.nonce))), Outcome::Alive { is_blocked: true, .. })
+}
+
+/// The record key set of the first transaction never answers.
 #[test]
-fn a_key_set_admits_one_transaction_at_a_time() {
+fn an_undecided_transaction_delays_only_the_writes_of_its_keys() {
+    let mut node = node();
+    let undecided = TransactionId { record_set: KeySet(1), ..node.begin() };
+    node.call(stage(undecided, 0, 0, appends(0..3)));
+    let waiting = Vec::from_iter((0..8).map(|_| node.begin()));
+    for (index, &id) in waiting.iter().enumerate() {
+        node.send(stage(id, 0, 0, appends(index % 3..3)));
+    }
+    assert!(!is_blocked(&mut node, waiting[0]), "the first coordinator may be alive");
+    node.run_for(1_500);
+    assert!(waiting.iter().all(|&id| is_blocked(&mut node, id)));
+
+    let other = node.begin();
+    assert_eq!(outcome(node.call(stage(other, 0, 0, appends(4..7)))), Outcome::Staged { parts: 2 });
+    assert!(!is_blocked(&mut node, other));
+    node.call(commit(other, last_part(&node)));
+    node.run_until(|node| stored_keys(node) == 3);
+}
+
+#[test]
+fn transactions_are_admitted_in_order() {
+    let mut node = node();
+    let ids = Vec::from_iter((0..8).map(|_| node.begin()));
+    let send = |(index, &id)| node.send(upload(id, 0, appends(index..index + 1)));
+    let uploads = Vec::from_iter(ids.iter().enumerate().map(send));
+    for (index, &id) in ids.iter().enumerate().take(4) {
+        let admitted = uploads.iter().map(|&upload| node.is_answered(upload));
+        assert!(admitted.eq((0..8).map(|other| other < index + 4)), "after {index} stages");
+        node.call(stage(id, 0, 1, Batch::default()));
+    }
+}
+
+#[test]
+fn two_transactions_that_need_each_others_keys_do_not_deadlock() {
     let mut node = node();
     let (first, second) = (node.begin(), node.begin());
-    node.call(stage(first, 0, 0, appends(0..3)));
-    assert_eq!(node.call(stage(second, 0, 0, appends(4..5))), Reply::Refused(Refusal::Busy));
-    node.call(resolve(first.nonce, Decision::Abort));
-    node.run_until(|node| held_bytes(node) == 0);
-    assert_eq!(
-        outcome(node.call(stage(second, 0, 0, appends(4..5)))),
-        Outcome::Staged { parts: 1 }
-    );
-    assert_eq!(stored_keys(&node), 0);
+    node.call(stage(first, 0, 0, appends(0..1)));
+    node.call(stage(second, 0, 0, appends(1..2)));
+    let waiting = node.send(stage(first, 1, 0, appends(1..2)));
+    assert_eq!(outcome(node.call(stage(second, 1, 0, appends(0..1)))), Outcome::Aborted);
+    node.call(resolve(second.nonce, Decision::Abort));
+    node.run_until(|node| node.is_answered(waiting));
+    assert_eq!(node.reply(waiting).map(outcome), Some(Outcome::Staged { parts: 2 }));
 }
 
 #[test]

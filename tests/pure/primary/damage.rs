@@ -35,9 +35,10 @@ fn a_refused_range_read_does_not_reveal_an_index_row() {
         items_max,
         bytes_max,
         keys_only: false,
+        may_skip: false,
     };
     assert_eq!(resume_after(scan), Some(Key::from_static(SYSTEM_END)));
     assert_eq!(resume_after(Command::LeaseKeys { set, lease, after: None }), None);
-    let rows = Command::ScanRows { set, after: None, items_max, bytes_max };
+    let rows = Command::ScanRows { set, after: None, items_max, bytes_max, may_skip: false };
     assert_eq!(resume_after(rows), Some(row.row_key()), "a backup may read all keys");
 }

@@ -33,8 +33,15 @@ fn scans_skip_any_number_of_system_rows() {
     let (mut listed, mut has_more) = (Vec::new(), true);
     while has_more {
         let (set, prefix, after) = (KeySet(0), Key::new(), listed.last().cloned());
-        let scan =
-            Command::Scan { set, prefix, after, items_max: 3, bytes_max: 999, keys_only: true };
+        let scan = Command::Scan {
+            set,
+            prefix,
+            after,
+            items_max: 3,
+            bytes_max: 999,
+            keys_only: true,
+            may_skip: false,
+        };
         let Reply::Page { records, more, .. } = node.call(scan) else { panic!("not a page") };
         assert!(!records.is_empty() || !more, "a client takes an empty page for the last");
         listed.extend(records.into_iter().map(|it| it.key));

@@ -9,7 +9,15 @@ use super::*;
 
 fn scan(set: u16) -> Command {
     let (set, prefix) = (KeySet(set), Key::new());
-    Command::Scan { set, prefix, after: None, items_max: 2, bytes_max: 999, keys_only: false }
+    Command::Scan {
+        set,
+        prefix,
+        after: None,
+        items_max: 2,
+        bytes_max: 999,
+        keys_only: false,
+        may_skip: false,
+    }
 }
 
 #[test]

@@ -226,6 +226,10 @@ impl Node {
         self.input(WorkerInput::FromExecutor { run, message });
     }
 
+    pub fn is_answered(&self, sent: Sent) -> bool {
+        self.replies.contains_key(&sent)
+    }
+
     pub fn reply(&mut self, sent: Sent) -> Option<Reply> {
         self.replies.remove(&sent)
     }
@@ -233,7 +237,7 @@ impl Node {
     /// Sends a request, and lets time pass until it is answered.
     pub fn call(&mut self, command: Command) -> Reply {
         let sent = self.send(command);
-        self.run_until(|node| node.replies.contains_key(&sent));
+        self.run_until(|node| node.is_answered(sent));
         self.reply(sent).expect("it has arrived")
     }
 

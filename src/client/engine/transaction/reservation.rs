@@ -14,8 +14,8 @@ use tandem_protocol::placement::Partitioner;
 use crate::api::answers::ErrorContext;
 use crate::api::error::ErrorKind;
 use crate::api::handle::Session;
-use crate::engine::Result;
 use crate::engine::claims::Claims;
+use crate::engine::{Result, reservation_clock};
 
 /// Dropping the last clone releases the keys.
 #[derive(Clone)]
@@ -30,10 +30,7 @@ impl KeyReservation {
     pub(super) async fn new(session: &Session, is_first_attempt: bool) -> Result<KeyReservation> {
         let partitioner = session.engine().spread().await?;
         let claims = Claims::new(session);
-        // The transactions of one client are as old as their order, so that they wound no other.
-        let newest = &session.mailbox().newest_reservation_us;
-        newest.fetch_max(1_000 * clock::wall_ahead_ms() + clock::now().0 / 1_000, Relaxed);
-        let since_us = newest.fetch_add(1, Relaxed);
+        let since_us = session.mailbox().reservation_clock.issue(clock::now());
         Ok(KeyReservation {
             reservation: Reservation { since_us, nonce: claims.nonce, is_first_attempt },
             partitioner,
@@ -109,7 +106,9 @@ pub(super) async fn read(
     };
     let first_key = batch.keys().next().cloned();
     if let Some((own, key)) = reservation.zip(first_key) {
-        own.claims.add(own.partitioner.key_set(&key));
+        let set = own.partitioner.key_set(&key);
+        own.claims.add(set);
+        reservation_clock::refresh(session, set);
         let requires = Requirement::Reserved(own.reservation, ReservationUse::Extend);
         batch.conditions.insert(0, Condition { key, requires });
         match send(batch.clone()).await {

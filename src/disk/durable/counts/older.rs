@@ -60,7 +60,7 @@ impl OlderLayers<'_> {
         let live = changed
             .take_while(|(key, _)| page.through.as_ref().is_none_or(|last| key[..] <= last[..]))
             .filter(|(key, it)| it.value.is_some() && key.len() <= KEY_MAX);
-        let counts = unchanged.chain(live.map(|(key, _)| &key[..])).collect();
+        let counts = unchanged.chain(live.map(|(key, _)| key)).collect();
         Ok(ScanStep { counts, next: page.through.map(Bound::Excluded) })
     }
 

@@ -22,6 +22,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tandem_os::persist::{self, is_unreadable};
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, Op};
 use tandem_store::change_log::{ChangeLog, LoggedChange};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
@@ -37,16 +38,55 @@ const TRAILER_BYTES: u64 = 12;
 /// A block ends with the op that reaches this size.
 const BLOCK_BYTES: usize = 16 << 10;
 
-/// A start reads the index of each file.
-const FILES_MAX: usize = 128;
+/// A replica may be away for ten minutes, and then needs time to catch up.
+const RECENT: Span = Span::from_millis(15 * 60_000);
+
+/// A start reads the index of each file, and the place of each block stays in memory.
+const FILES_MAX: usize = 2_048;
+const BLOCKS_MAX: usize = 512 << 10;
 
 /// The files may take this much space, or a sixteenth of the store if that is more: a longer list
 /// of changes would be no faster to copy than the store.
 const BUDGET_MIN: u64 = 32 << 20;
 const STORE_DIVISOR: u64 = 16;
 
+/// The recent files may take this much, because a full resync would erase the replica. It is enough
+/// for 5,000 writes a second, each with 200 bytes of keys.
+const RECENT_BUDGET_MIN: u64 = 1 << 30;
+
 /// They never take more than one part in this many of the disk, or of four times its free space.
-const DISK_DIVISOR: u64 = 100;
+const DISK_DIVISOR: u64 = 25;
+
+/// The space that the change files of a store may take.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ChangeBudget {
+    /// Up to the oldest file that is `RECENT`.
+    pub recent_bytes: u64,
+    /// Up to any older file.
+    pub bytes: u64,
+}
+
+impl ChangeBudget {
+    pub fn of(store_bytes: u64, disk: DiskSpaceUsage) -> ChangeBudget {
+        let free = disk.capacity.saturating_sub(disk.used);
+        let share = disk.capacity.min(free.saturating_mul(4)) / DISK_DIVISOR;
+        let at_least = |bytes: u64| bytes.max(store_bytes / STORE_DIVISOR).min(share);
+        ChangeBudget { recent_bytes: at_least(RECENT_BUDGET_MIN), bytes: at_least(BUDGET_MIN) }
+    }
+
+    /// The newest of `files` that exceeds this budget, together with the files after it.
+    fn first_surplus(self, files: &VecDeque<ChangeFile>, now: Time) -> Option<u64> {
+        let (mut bytes, mut blocks) = (0, 0);
+        let mut newest_first = files.iter().rev().enumerate();
+        let surplus = newest_first.find(|&(newer, file)| {
+            (bytes, blocks) = (bytes + file.bytes, blocks + file.blocks);
+            let is_recent = now.since(file.added) < RECENT;
+            let bytes_max = if is_recent { self.recent_bytes } else { self.bytes };
+            bytes > bytes_max || blocks > BLOCKS_MAX || newer >= FILES_MAX
+        });
+        surplus.map(|(_, file)| file.number)
+    }
+}
 
 /// The changes of one key set in the ops up to `through`.
 #[derive(Clone, Debug)]
@@ -90,17 +130,25 @@ struct BlockPlace {
     checksum: u64,
 }
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+struct ChangeFile {
+    number: u64,
+    bytes: u64,
+    blocks: usize,
+    /// When it was written, or found by a start.
+    added: Time,
+}
+
 /// The usable files and blocks, oldest first.
 #[derive(Default)]
 struct Catalog {
-    /// The number and the size of each file.
-    files: VecDeque<(u64, u64)>,
+    files: VecDeque<ChangeFile>,
     blocks: BTreeMap<KeySet, VecDeque<BlockPlace>>,
 }
 
 impl Catalog {
-    fn add(&mut self, number: u64, bytes: u64, index: FileIndex) {
-        self.files.push_back((number, bytes));
+    fn add(&mut self, number: u64, bytes: u64, index: FileIndex, now: Time) {
+        self.files.push_back(ChangeFile { number, bytes, blocks: index.blocks.len(), added: now });
         self.blocks.retain(|set, _| !index.restarted.contains(set));
         for (set, place) in index.blocks {
             self.blocks.entry(set).or_default().push_back(place);
@@ -122,7 +170,7 @@ impl ChangeFiles {
     }
 
     /// Uses the files that lead up to the checkpoint `meta`, and removes all others.
-    pub fn load(&self, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+    pub fn load(&self, meta: &CheckpointMeta, now: Time) -> Result<(), BaseStoreError> {
         let mut chain = Vec::new();
         let mut next = Some(meta.log_from);
         while let Some(number) = next
@@ -137,7 +185,7 @@ impl ChangeFiles {
         found.map(|it| it.path()).filter(|it| !used.contains(it)).for_each(|it| remove(&it));
         let mut catalog = Catalog::default();
         for (number, bytes, index) in chain.into_iter().rev() {
-            catalog.add(number, bytes, index);
+            catalog.add(number, bytes, index, now);
         }
         *self.catalog() = catalog;
         Ok(())
@@ -145,27 +193,22 @@ impl ChangeFiles {
 
     /// Saves the change logs of a checkpoint that is about to be written, and removes the files
     /// that exceed the budget. A repeated call has no effect.
-    pub fn save(&self, changes: &Overlay, meta: &CheckpointMeta, budget: u64) {
+    pub fn save(&self, changes: &Overlay, meta: &CheckpointMeta, budget: ChangeBudget, now: Time) {
         let number = meta.log_from;
-        let previous = self.catalog().files.back().map(|it| it.0);
+        let previous = self.catalog().files.back().map(|file| file.number);
         if previous >= Some(number) {
             return;
         }
         match self.write(changes, meta, previous) {
-            Ok((bytes, index)) => self.catalog().add(number, bytes, index),
+            Ok((bytes, index)) => self.catalog().add(number, bytes, index, now),
             Err(error) => {
                 tracing::warn!("cannot save the change log: {error}; resyncs may take longer");
                 remove(&self.path(number));
                 return self.remove_through(u64::MAX);
             }
         }
-        let mut total = 0;
-        let files = self.catalog().files.clone();
-        let surplus = files.into_iter().rev().enumerate().find(|&(newer, (_, bytes))| {
-            total += bytes;
-            total > budget || newer >= FILES_MAX
-        });
-        if let Some((_, (number, _))) = surplus {
+        let surplus = budget.first_surplus(&self.catalog().files, now);
+        if let Some(number) = surplus {
             self.remove_through(number);
         }
     }
@@ -187,11 +230,11 @@ impl ChangeFiles {
     /// path. `pace` is called with the size of each file.
     pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Result<Option<PathBuf>, BaseStoreError> {
         let files = self.catalog().files.clone();
-        for (number, bytes) in files.into_iter().rev() {
+        for file @ ChangeFile { number, bytes, .. } in files.into_iter().rev() {
             pace(bytes);
             persist::evict(&self.path(number));
             // A checkpoint may have removed the file meanwhile.
-            if !self.is_intact(number)? && self.catalog().files.contains(&(number, bytes)) {
+            if !self.is_intact(number)? && self.catalog().files.contains(&file) {
                 self.remove_through(number);
                 return Ok(Some(self.path(number)));
             }
@@ -223,10 +266,10 @@ impl ChangeFiles {
         for places in catalog.blocks.values_mut() {
             places.drain(..places.partition_point(|it| it.file <= last));
         }
-        let count = catalog.files.partition_point(|it| it.0 <= last);
+        let count = catalog.files.partition_point(|file| file.number <= last);
         let removed: Vec<_> = catalog.files.drain(..count).collect();
         drop(catalog);
-        removed.into_iter().for_each(|(number, _)| remove(&self.path(number)));
+        removed.into_iter().for_each(|file| remove(&self.path(file.number)));
     }
 
     /// Returns the size and the index of the new file.
@@ -311,13 +354,6 @@ impl ChangeFiles {
     }
 }
 
-/// The space that the change files of a store of this size may take.
-pub fn budget(store_bytes: u64, disk: DiskSpaceUsage) -> u64 {
-    let free = disk.capacity.saturating_sub(disk.used);
-    let share = disk.capacity.min(free.saturating_mul(4)) / DISK_DIVISOR;
-    (store_bytes / STORE_DIVISOR).max(BUDGET_MIN).min(share)
-}
-
 /// The blocks that cover `log`, with the last change of each key.
 fn encode_blocks(log: &ChangeLog) -> Vec<ChangeBlock> {
     let changes = || log.changed(log.known_from(), log.newest()).into_iter().flatten();
@@ -357,5 +393,39 @@ fn damaged() -> io::Error {
 fn remove(path: &Path) {
     if let Err(error) = optional(fs::remove_file(path)) {
         tracing::warn!("cannot remove {}: {error}", path.display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the files of ten busy minutes are kept, and older ones only within the small budget.
+    //! Method: a list of files with their sizes and times.
+
+    use super::*;
+
+    const DISK: DiskSpaceUsage = DiskSpaceUsage { used: 0, capacity: 1_000 << 30 };
+
+    #[test]
+    fn the_budget_follows_the_store_and_yields_to_a_full_disk() {
+        let budget = |store_bytes, used| {
+            let budget = ChangeBudget::of(store_bytes, DiskSpaceUsage { used, ..DISK });
+            (budget.recent_bytes, budget.bytes)
+        };
+        assert_eq!(budget(0, 0), (1 << 30, 32 << 20));
+        assert_eq!(budget(32 << 30, 0), (2 << 30, 2 << 30));
+        assert_eq!(budget(700 << 30, 700 << 30), (40 << 30, 40 << 30));
+        assert_eq!(budget(700 << 30, 1_000 << 30), (0, 0));
+    }
+
+    #[test]
+    fn only_recent_files_exceed_the_small_budget() {
+        let minute = |number: u64| Time(0) + Span::from_millis(number * 60_000);
+        // A minute of 5,000 writes a second, with 200 bytes of keys each.
+        let file =
+            |number| ChangeFile { number, bytes: 60_000_000, blocks: 4_000, added: minute(number) };
+        let files = (1..=30).map(file).collect();
+        let budget = ChangeBudget::of(0, DISK);
+        assert_eq!(budget.first_surplus(&files, minute(30)), Some(15));
+        assert_eq!(budget.first_surplus(&files, minute(60)), Some(30));
     }
 }

@@ -97,7 +97,7 @@ impl FjallStore {
         meta: &CheckpointMeta,
         oversized: Vec<(KeySet, Record)>,
     ) -> Result<(), BaseStoreError> {
-        let CheckpointMeta { log_from, identity, sets, counts: _ } = meta.clone();
+        let CheckpointMeta { log_from, identity, sets, .. } = meta.clone();
         let copy = StatesCopy { log_from, identity, sets, oversized };
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.path.join(STATES_NAME);
@@ -121,7 +121,8 @@ impl FjallStore {
             Some(copy) if copy.log_from > meta.log_from && self.salvages.has_lost_metadata() => {
                 tracing::warn!("a table has lost the replica states; using their copy");
                 let StatesCopy { log_from, identity, sets, oversized } = copy;
-                return Ok((CheckpointMeta { log_from, identity, sets, counts: None }, oversized));
+                let meta = CheckpointMeta { log_from, identity, sets, ..CheckpointMeta::default() };
+                return Ok((meta, oversized));
             }
             Some(copy) if copy.log_from == meta.log_from => {}
             None if meta.log_from == 0 => {}

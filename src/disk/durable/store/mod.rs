@@ -3,6 +3,7 @@
 //! ```text
 //!   key set (u16, big-endian), key                loss epoch, op, value
 //!   fffe                                          first log file to replay, key counts
+//!   fffe 01                                       the same file, the progress of resyncs
 //!   ffff 00                                       format, first log file to replay, incarnation
 //!   ffff 01, key set                              replica state of a key set
 //!   ffff 02                                       records with oversized keys
@@ -39,6 +40,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 
+use tandem_os::clock;
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{KeySet, Op, Record};
 use tandem_store::RangeReadPage;
@@ -48,7 +50,7 @@ use super::base::{
 };
 use super::files;
 use super::overlay::Overlay;
-use crate::durable::store::change_files::{ChangeBlock, ChangeFiles};
+use crate::durable::store::change_files::{ChangeBlock, ChangeBudget, ChangeFiles};
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
 use crate::durable::store::damage::SalvageState;
 use crate::durable::store::error::{from_fjall, io};
@@ -298,7 +300,7 @@ impl BaseStore for FjallStore {
 
     fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
         let disk = files::usage(&self.path).map_err(io)?;
-        self.change_files.save(changes, meta, change_files::budget(self.bytes(), disk));
+        self.change_files.save(changes, meta, ChangeBudget::of(self.bytes(), disk), clock::now());
         self.despite_damage(None, || self.write_checkpoint(changes, meta))
     }
 
@@ -307,11 +309,15 @@ impl BaseStore for FjallStore {
     }
 
     fn load_changes(&self, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
-        self.change_files.load(meta)
+        self.change_files.load(meta, clock::now())
     }
 
     fn count(&self) -> u64 {
         self.read(|view| Ok(view.count())).unwrap_or_default()
+    }
+
+    fn tombstones(&self) -> u64 {
+        self.read(|view| Ok(view.tombstones())).unwrap_or_default()
     }
 
     fn bytes(&self) -> u64 {

@@ -59,6 +59,9 @@ pub fn ingest(
                 encode(&mut encoded, value, *revision, *expiration, *kind);
                 write(row_key(set, key), Some(&encoded))?;
             }
+            // The lookup of a key that never reached the store ends at the tables' filters.
+            None if changes.is_transient(key)
+                && matches!(before.get(&row_key(set, key)), Ok(None)) => {}
             None => write(row_key(set, key), None)?,
         }
     }
@@ -341,6 +344,29 @@ mod tests {
         assert!((8..=12).contains(&pages), "{pages} pages");
         let keys: Vec<_> = found.records.iter().map(|it| &it.key[..]).collect();
         assert_eq!((keys, found.through), (vec![&DELETED.to_be_bytes()[..]], None));
+    }
+
+    #[test]
+    fn short_lived_keys_cost_no_scan_and_leave_no_tombstones() {
+        let directory = tempdir().expect("a temporary directory");
+        let mut layers = open(&directory);
+        layers.recent.put(SET, &7_u32.to_be_bytes(), Some(b"old"), revision(1));
+        checkpoint(&mut layers);
+        for value in [Some(&b"v"[..]), None] {
+            for number in 0..10_000_u32 {
+                layers.recent.put(SET, &number.to_be_bytes(), value, revision(2));
+            }
+        }
+        layers.recent.put(SET, b"last", Some(b"v"), revision(3));
+        for _ in 0..2 {
+            let page = layers.range(SET, b"", None, PageLimits::new(9, 99)).expect("a page");
+            let keys: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
+            assert_eq!((keys, page.through), (vec![&b"last"[..]], None));
+            checkpoint(&mut layers);
+        }
+        assert_eq!(layers.base.tombstones(), 1, "only one key had reached the store");
+        layers.base.reclaim(Default::default()).expect("the disk has space");
+        assert_eq!(layers.base.tombstones(), 0);
     }
 
     #[test]

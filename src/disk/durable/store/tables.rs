@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use fjall::compaction::filter::Factory;
 use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, SeqNo};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
@@ -13,7 +14,7 @@ use tandem_protocol::types::{Incarnation, KeySet, Record};
 use super::rows::{KEY_MAX, ingest, row_key};
 use super::verify::{SmallFiles, check_closed_store};
 use super::view::KeyspaceSnapshot;
-use crate::durable::base::{BaseStoreError, CheckpointMeta, StoredCounts};
+use crate::durable::base::{BaseStoreError, CheckpointMeta};
 use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
@@ -25,6 +26,7 @@ const FORMAT: u8 = 1;
 
 /// Outside the prefix `ffff`, in which older versions refuse unknown rows.
 const COUNTS_KEY: [u8; 2] = [0xff, 0xfe];
+const PARTIAL_COPIES_KEY: [u8; 3] = [0xff, 0xfe, 1];
 const HEAD_KEY: [u8; 3] = [0xff, 0xff, 0];
 const SET_STATE_PREFIX: [u8; 3] = [0xff, 0xff, 1];
 const OVERSIZED_KEY: [u8; 3] = [0xff, 0xff, 2];
@@ -32,8 +34,8 @@ const OVERSIZED_KEY: [u8; 3] = [0xff, 0xff, 2];
 /// The rows from this key on are the metadata of a checkpoint.
 pub const METADATA_START: [u8; 2] = COUNTS_KEY;
 
-/// An ingestion aborts the process unless keys ascend. The order is: records, key counts, the head
-/// row, key set states, and oversized records.
+/// An ingestion aborts the process unless keys ascend. The order is: records, key counts, partial
+/// copies, the head row, key set states, and oversized records.
 const _: () = assert!(KEY_SETS_MAX < 0xfffe && HEAD_KEY[2] < SET_STATE_PREFIX[2]);
 const _: () = assert!(SET_STATE_PREFIX[2] < OVERSIZED_KEY[2]);
 
@@ -43,12 +45,13 @@ struct CheckpointHeaderRow {
     identity: Option<Incarnation>,
 }
 
+/// A row of a checkpoint that older versions ignore.
 #[derive(Serialize, Deserialize)]
-struct KeyCountsRow {
-    /// That of the checkpoint. Versions that do not count keys leave this row unchanged, so after
-    /// their checkpoints it differs from the head row.
+struct OptionalRow<T> {
+    /// That of the checkpoint. Older versions leave this row unchanged, so after their checkpoints
+    /// it differs from the head row.
     log_from: u64,
-    counts: StoredCounts,
+    content: T,
 }
 
 /// The memory and file descriptors that a store may use.
@@ -189,15 +192,21 @@ impl FjallDatabase {
             };
             sets.push((set, state.to_vec()));
         }
-        Ok(CheckpointMeta { log_from, identity, sets, counts: self.counts(log_from)? })
+        let counts = self.optional_row(&COUNTS_KEY, log_from)?;
+        let partial_copies = self.optional_row(&PARTIAL_COPIES_KEY, log_from)?.unwrap_or_default();
+        Ok(CheckpointMeta { log_from, identity, sets, counts, partial_copies })
     }
 
-    /// The key counts, if they belong to the checkpoint at `log_from`. Counts in the encoding of a
-    /// later version are ignored too, because a scan rebuilds them.
-    fn counts(&self, log_from: u64) -> Result<Option<StoredCounts>, BaseStoreError> {
-        let Some(stored) = self.rows.get(COUNTS_KEY).map_err(from_fjall)? else { return Ok(None) };
-        Ok(match postcard::take_from_bytes::<KeyCountsRow>(&stored) {
-            Ok((row, [])) if row.log_from == log_from => Some(row.counts),
+    /// The content of an `OptionalRow`, if it belongs to the checkpoint at `log_from`. The encoding
+    /// of a later version is ignored too, because a scan or a resync makes up for the row.
+    fn optional_row<T: DeserializeOwned>(
+        &self,
+        key: &[u8],
+        log_from: u64,
+    ) -> Result<Option<T>, BaseStoreError> {
+        let Some(stored) = self.rows.get(key).map_err(from_fjall)? else { return Ok(None) };
+        Ok(match postcard::take_from_bytes::<OptionalRow<T>>(&stored) {
+            Ok((row, [])) if row.log_from == log_from => Some(row.content),
             Ok(_) | Err(_) => None,
         })
     }
@@ -222,11 +231,20 @@ impl FjallDatabase {
         for (set, changes) in changes.sets().filter(|(_, changes)| !changes.is_empty()) {
             ingest(&before, &mut write, set, changes)?;
         }
-        if let Some(counts) = meta.counts.clone() {
-            let encoded = postcard::to_stdvec(&KeyCountsRow { log_from: meta.log_from, counts });
+        let log_from = meta.log_from;
+        if let Some(content) = &meta.counts {
+            let encoded = postcard::to_stdvec(&OptionalRow { log_from, content });
             rows.write(COUNTS_KEY, encoded.expect("counts always encode")).map_err(from_fjall)?;
         }
-        let head = CheckpointHeaderRow { log_from: meta.log_from, identity: meta.identity };
+        if !meta.partial_copies.is_empty() {
+            let encoded =
+                postcard::to_stdvec(&OptionalRow { log_from, content: &meta.partial_copies });
+            rows.write(PARTIAL_COPIES_KEY, encoded.expect("keys always encode"))
+                .map_err(from_fjall)?;
+        } else if before.get(&PARTIAL_COPIES_KEY).map_err(storage)?.is_some() {
+            rows.write_tombstone(PARTIAL_COPIES_KEY).map_err(from_fjall)?;
+        }
+        let head = CheckpointHeaderRow { log_from, identity: meta.identity };
         let encoded = postcard::to_extend(&head, vec![FORMAT]);
         let encoded = encoded.expect("encoding the head row into memory cannot fail");
         rows.write(HEAD_KEY, encoded).map_err(from_fjall)?;

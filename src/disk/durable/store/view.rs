@@ -33,6 +33,7 @@ pub struct KeyspaceSnapshot {
     tables: Vec<(ManifestTable, KeyRange)>,
     count: u64,
     bytes: u64,
+    tombstones: u64,
 }
 
 impl KeyspaceSnapshot {
@@ -46,6 +47,7 @@ impl KeyspaceSnapshot {
             (ManifestTable { id: table.id(), checksum }, table.metadata.key_range.clone())
         };
         let listed = version.iter_tables().map(describe).collect();
+        let tombstones = version.iter_tables().map(lsm_tree::Table::tombstone_count).sum();
         let tables = version.clone();
         let point = move |key: &[u8]| {
             let hash = BloomFilter::get_hash(key);
@@ -76,7 +78,7 @@ impl KeyspaceSnapshot {
         };
         let (count, bytes) = (rows.approximate_len() as u64, rows.disk_space());
         let (point, span) = (Box::new(point), Box::new(span));
-        Some(KeyspaceSnapshot { point, span, tables: listed, count, bytes })
+        Some(KeyspaceSnapshot { point, span, tables: listed, count, bytes, tombstones })
     }
 
     /// The tables that may have any of `keys`.
@@ -105,6 +107,11 @@ impl KeyspaceSnapshot {
     /// The approximate number of rows.
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// The number of tombstones in all tables.
+    pub fn tombstones(&self) -> u64 {
+        self.tombstones
     }
 
     /// The size of the tables.

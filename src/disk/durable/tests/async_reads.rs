@@ -177,7 +177,14 @@ fn long_reads_need_few_disk_reads() {
     let size = PageLimits::new(10_000, 1 << 20);
     for read in [
         StoreRead::Range { set, token, prefix: Key::new(), after: None, size },
-        StoreRead::Changes { set, token, span, items_max: 1_000, bytes_max: 1 << 20 },
+        StoreRead::Changes {
+            set,
+            token,
+            span,
+            after_key: None,
+            items_max: 1_000,
+            bytes_max: 1 << 20,
+        },
     ] {
         let expected = engine.layers.answer(&engine.layers.base, &read).expect("an answer");
         assert!(engine.reads.begin(&engine.layers, read).expect("a read").is_none());

@@ -15,8 +15,6 @@ use tandem_store::reference::ReferenceStore;
 
 use super::damaged_tables::Fixture;
 use super::*;
-use crate::durable::files::DiskSpaceUsage;
-use crate::durable::store::change_files::budget;
 
 const SET: KeySet = KeySet(0);
 const OPS_PER_CHECKPOINT: u64 = 600;
@@ -56,7 +54,14 @@ fn knows_changes(fixture: &mut Fixture, after: u64, last: u64) -> bool {
     let (mut listed, mut next) = (BTreeSet::new(), Op(after));
     while next < Op(last) {
         let (set, token, span) = (SET, ReadToken(0), (next, Op(last)));
-        let read = StoreRead::Changes { set, token, span, items_max: 64, bytes_max: 1 << 20 };
+        let read = StoreRead::Changes {
+            set,
+            token,
+            span,
+            after_key: None,
+            items_max: 64,
+            bytes_max: 1 << 20,
+        };
         let WorkerInput::ChangesDone { found: Some(found), .. } = fixture.read(read) else {
             return false;
         };
@@ -138,13 +143,4 @@ fn a_failure_that_is_no_damage_removes_no_file() {
     assert!(base.load_changes(&meta).is_err());
     fs::rename(&aside, &file).expect("the file exists");
     assert!(knows_changes(&mut fixture, 0, LAST));
-}
-
-#[test]
-fn the_budget_follows_the_store_and_yields_to_a_full_disk() {
-    let disk = |used| DiskSpaceUsage { used, capacity: 1_000 << 30 };
-    assert_eq!(budget(0, disk(0)), 32 << 20);
-    assert_eq!(budget(16 << 30, disk(0)), 1 << 30);
-    assert_eq!(budget(500 << 30, disk(500 << 30)), 10 << 30);
-    assert_eq!(budget(500 << 30, disk(1_000 << 30)), 0);
 }

@@ -162,6 +162,7 @@ fn row() -> (RecoveredReplica, Tombstones) {
     let mut history = EpochHistory::default();
     history.record(LogEntryId { epoch: Epoch(6), op: Op(900) });
     let recovered_replica = RecoveredReplica {
+        partial: Default::default(),
         set: SET,
         persistent_state: persistent_state(),
         committed: Op(1_000),

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value};
+use tandem_replication::partial_copy::PartialCopy;
 use tandem_store::RangeReadPage;
 
 use super::super::base::{
@@ -22,7 +23,14 @@ const NAME: &str = "store";
 const NAME_NEW: &str = "store.new";
 
 type Records = BTreeMap<(u16, Vec<u8>), (Vec<u8>, u64, Expiration)>;
-type Encoded = (Records, u64, Option<Incarnation>, Vec<(KeySet, Vec<u8>)>, Option<StoredCounts>);
+type Encoded = (
+    Records,
+    u64,
+    Option<Incarnation>,
+    Vec<(KeySet, Vec<u8>)>,
+    Option<StoredCounts>,
+    BTreeMap<KeySet, PartialCopy>,
+);
 
 pub struct SimStore {
     disk: SimDisk,
@@ -42,8 +50,8 @@ impl SimStore {
                 return Err(wrong());
             }
             let decoded: Encoded = postcard::from_bytes(encoded).map_err(|_| wrong())?;
-            let (records, log_from, identity, sets, counts) = decoded;
-            state = (records, CheckpointMeta { log_from, identity, sets, counts });
+            let (records, log_from, identity, sets, counts, partial_copies) = decoded;
+            state = (records, CheckpointMeta { log_from, identity, sets, counts, partial_copies });
             // Like the real store, rewrite the file, which may exist only in the page cache.
             let renew = || {
                 let mut file = disk.open(NAME)?;
@@ -114,7 +122,14 @@ impl BaseStore for SimStore {
                 }
             }
         }
-        let encoded = (&*records, meta.log_from, meta.identity, &meta.sets, &meta.counts);
+        let encoded = (
+            &*records,
+            meta.log_from,
+            meta.identity,
+            &meta.sets,
+            &meta.counts,
+            &meta.partial_copies,
+        );
         let encoded = postcard::to_stdvec(&encoded).expect("encoding into memory cannot fail");
         let sum = xxhash_rust::xxh3::xxh3_64(&encoded).to_le_bytes();
         let bytes = [&sum[..], &encoded].concat();

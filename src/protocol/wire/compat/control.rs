@@ -9,8 +9,8 @@ use super::released::MetaRefusal;
 use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_DAMAGED_LOGS,
     FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS,
-    FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_SCRUB, FormatStatus, PeerMessage,
-    Registration, ToMeta,
+    FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB,
+    FormatStatus, PeerMessage, Registration, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -41,6 +41,7 @@ pub fn is_for_peer(features: u64, message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Repair { .. } => features & FEATURE_REPAIR != 0,
         PeerMessage::FreeSpace { .. } => features & FEATURE_LARGE_TRANSACTIONS != 0,
+        PeerMessage::ResyncProgress { .. } => features & FEATURE_RESUMABLE_RESYNCS != 0,
         _ => true,
     }
 }

@@ -54,6 +54,9 @@ pub use frames::{
 pub use newer_refusals::{NewerRefusal, mark_refusal};
 pub use replies::{
     EARLY_BY_RULE, answer_id, downgrade_refusal, downgrade_reply, reply_before_format_3,
-    reply_without_continued_ops, split_answer_id, upgrade_answer, upgrade_refusal,
+    reply_without_continued_ops, reply_without_progress, split_answer_id, upgrade_answer,
+    upgrade_refusal,
 };
-pub use requests::{KEYS_ALONE, downgrade_request, upgrade_operation, upgrade_request};
+pub use requests::{
+    KEYS_ALONE, downgrade_request, request_for_server, upgrade_operation, upgrade_request,
+};

@@ -74,6 +74,14 @@ pub fn reply_without_continued_ops(reply: &Reply) -> Option<Reply> {
     (!continued.is_empty()).then(|| Reply::events(*position, events.clone()))
 }
 
+/// The form of `reply` for a client without `FEATURE_BOUNDED_WAITS`, if that differs.
+#[must_use]
+#[inline]
+pub fn reply_without_progress(reply: &Reply) -> Option<Reply> {
+    let &Reply::Executed { position, outcome: Outcome::Alive { .. } } = reply else { return None };
+    Some(Reply::Executed { position, outcome: Outcome::Pending })
+}
+
 /// Converts a reply for a client without `FEATURE_COMMANDS`. Such a client would take a collection
 /// for a string, so it gets a refusal instead.
 #[must_use]
@@ -107,9 +115,10 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
             page(position, events.into_iter().map(downgrade_event).collect())
         }
         // No command in the old encoding has these replies.
-        Reply::Executed { .. } | Reply::Rows { .. } | Reply::Count { .. } => {
-            Answer::Refused(released::Refusal::Unsupported)
-        }
+        Reply::Executed { .. }
+        | Reply::Rows { .. }
+        | Reply::Skipped { .. }
+        | Reply::Count { .. } => Answer::Refused(released::Refusal::Unsupported),
         Reply::Refused(refusal) => Answer::Refused(downgrade_refusal(refusal)),
         Reply::Forgotten { position } => Answer::Forgotten { position },
         Reply::Moved { configuration } => Answer::Moved { configuration },

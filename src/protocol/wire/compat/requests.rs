@@ -3,7 +3,9 @@
 use serde::Serialize;
 
 use super::released::{self, Operation, ReadLevel};
-use crate::message::{Command, Expect, ReadConsistency, Refusal, Request, Update};
+use crate::message::{
+    Command, Expect, FEATURE_BOUNDED_WAITS, ReadConsistency, Refusal, Request, Update,
+};
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, SessionId, Value};
 use crate::wire::request::TransactionUpdates;
@@ -61,7 +63,7 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
             let value = Some(encoded(&updates));
             (Operation::Cas { key, expect: Expect::Absent, value }, Some(TRANSACTION))
         }
-        Command::Scan { set, prefix, after, items_max, bytes_max, keys_only } => {
+        Command::Scan { set, prefix, after, items_max, bytes_max, keys_only, .. } => {
             // Every server's page limit is far below both numbers.
             let bytes_max = if keys_only { KEYS_ALONE } else { bytes_max.min(KEYS_ALONE - 1) };
             (Operation::Scan { set, prefix, after, items_max, bytes_max }, None)
@@ -127,7 +129,7 @@ pub fn upgrade_operation(operation: Operation) -> Command {
         Operation::Scan { set, prefix, after, items_max, bytes_max } => {
             let keys_only = bytes_max == KEYS_ALONE;
             let bytes_max = if keys_only { u32::MAX } else { bytes_max };
-            Command::Scan { set, prefix, after, items_max, bytes_max, keys_only }
+            Command::Scan { set, prefix, after, items_max, bytes_max, keys_only, may_skip: false }
         }
         Operation::Changes { set, after, items_max, bytes_max } => {
             Command::Changes { set, after, items_max, bytes_max }
@@ -187,4 +189,21 @@ impl Update {
             _ => None,
         }
     }
+}
+
+/// The form of `request` for a server with these features, if that differs.
+#[must_use]
+#[inline]
+pub fn request_for_server(features: u64, request: &Request) -> Option<Request> {
+    let is_skipping = matches!(
+        request.command,
+        Command::Scan { may_skip: true, .. } | Command::ScanRows { may_skip: true, .. }
+    );
+    let mut older =
+        (is_skipping && features & FEATURE_BOUNDED_WAITS == 0).then(|| request.clone())?;
+    if let Command::Scan { may_skip, .. } | Command::ScanRows { may_skip, .. } = &mut older.command
+    {
+        *may_skip = false;
+    }
+    Some(older)
 }

@@ -52,6 +52,13 @@ pub struct DatabaseScan {
     position: ScanPosition,
 }
 
+/// One page of each of several key sets.
+struct Round {
+    keys: Vec<ScannedKey>,
+    /// A primary has skipped as many deleted keys as it does for one request.
+    has_skipped: bool,
+}
+
 impl DatabaseRange {
     /// # Errors
     /// The cluster did not respond.
@@ -98,7 +105,7 @@ impl DatabaseRange {
         [middle..end, start..middle].map(|sets| DatabaseRange { sets, ..self.clone() })
     }
 
-    /// Reads the next keys. The page is empty only at the end of the range.
+    /// Reads the next keys. A page can be empty before the end of the range, after many deletes.
     ///
     /// # Errors
     /// A read failed.
@@ -117,11 +124,13 @@ impl DatabaseRange {
         let mut sets_read = 0;
         let mut sets = 1;
         while !self.is_complete(&position) {
-            found.extend(self.read(session, &mut position, sets, keys_per_set_max).await?);
+            let Round { keys, has_skipped } =
+                self.read(session, &mut position, sets, keys_per_set_max).await?;
+            found.extend(keys);
             sets_read += sets;
             let missing = (keys_wanted as usize).saturating_sub(found.len());
             // A key set that has more keys has reached a limit on its page.
-            if !found.is_empty() && (missing == 0 || !position.started.is_empty()) {
+            if has_skipped || !found.is_empty() && (missing == 0 || !position.started.is_empty()) {
                 break;
             }
             // Extrapolate from the keys per key set so far.
@@ -142,7 +151,7 @@ impl DatabaseRange {
         position: &mut ScanPosition,
         sets: usize,
         items_max: u32,
-    ) -> Result<Vec<ScannedKey>, Error> {
+    ) -> Result<Round, Error> {
         let unread = position.next_set..self.sets.end;
         let unread = unread.map(|set| KeySetPosition { set, ..KeySetPosition::default() });
         let starts = Vec::from_iter(position.started.iter().cloned().chain(unread).take(sets));
@@ -153,13 +162,21 @@ impl DatabaseRange {
             items_max,
             bytes_max: u32::MAX,
             keys_only: true,
+            may_skip: true,
         });
         let replies = session.engine().execute_all(scans.collect()).await;
         let mut found = Vec::new();
+        let has_skipped = replies.iter().any(|reply| matches!(reply, Ok(Reply::Skipped { .. })));
         let mut incomplete = Vec::new();
         for (&KeySetPosition { set, prefix, .. }, reply) in starts.iter().zip(replies) {
-            let Reply::Page { records, more, .. } = reply? else { continue };
-            let after = records.last().filter(|_| more).map(|last| self.resume_after(&last.key));
+            let (last_key, records) = match reply? {
+                Reply::Page { records, more, .. } => {
+                    (records.last().filter(|_| more).map(|last| last.key.clone()), records)
+                }
+                Reply::Skipped { through, .. } => (Some(through), Vec::new()),
+                _ => continue,
+            };
+            let after = last_key.map(|key| self.resume_after(&key));
             // A key set that has no more keys with this prefix continues with the next prefix.
             let prefix = prefix + usize::from(after.is_none());
             incomplete.extend((prefix < self.prefixes.len()).then_some(KeySetPosition {
@@ -174,7 +191,7 @@ impl DatabaseRange {
         let resumed = starts.len().min(position.started.len());
         position.started.splice(..resumed, incomplete);
         position.next_set += starts.len() - resumed;
-        Ok(found)
+        Ok(Round { keys: found, has_skipped })
     }
 
     fn resume_after(&self, last: &Key) -> Key {
@@ -196,6 +213,6 @@ impl DatabaseScan {
             return Ok(None);
         }
         let found = self.range.read(session, &mut self.position, CONCURRENT_SETS, LARGE_PAGE_KEYS);
-        Ok(Some(found.await?.into_iter().map(|it| it.key).collect()))
+        Ok(Some(found.await?.keys.into_iter().map(|it| it.key).collect()))
     }
 }

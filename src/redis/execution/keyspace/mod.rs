@@ -144,10 +144,14 @@ pub async fn random(
 ) -> Result<Option<Bytes>, RespReply> {
     let session = &runner.session;
     for range in range(runner, database, b"*").await?.split_randomly(random_number() as usize) {
-        let page = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await;
-        let (found, _) = page.map_err(|error| error_reply(&error))?;
-        if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
-            return Ok(Some(name_of(&found[index].key)));
+        let mut next = Some(ScanPosition::default());
+        while let Some(position) = next {
+            let page = range.page(session, position, RANDOM_CANDIDATES).await;
+            let (found, rest) = page.map_err(|error| error_reply(&error))?;
+            if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
+                return Ok(Some(name_of(&found[index].key)));
+            }
+            next = rest;
         }
     }
     Ok(None)

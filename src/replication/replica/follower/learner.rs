@@ -2,10 +2,15 @@
 //!
 //! A learner gets the primary's new writes like a secondary, and the older data in chunks. The
 //! chunks must arrive without gaps; otherwise the learner rejects the resync, and the primary
-//! restarts it.
+//! restarts it. A chunk is stored only once the log has committed all writes that it reflects, so
+//! the log's history identifies every row, and an interrupted resync can continue.
+
+use std::collections::VecDeque;
 
 use tandem_protocol::damage::{DamagedRange, KeyRange};
-use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage, RecordedOutcome};
+use tandem_protocol::message::{
+    DedupSnapshot, LeaseRequest, PeerMessage, RecordedOutcome, ResyncBase,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
@@ -15,8 +20,12 @@ use tandem_protocol::types::{
 use super::upstream::{Prepare, StreamFromPrimary};
 use crate::effect::{ResyncStats, StoreEffect, WorkerEvent};
 use crate::links::PeerMessageSource;
+use crate::partial_copy::newest_op;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
+
+/// More chunks than this are never in flight.
+const EARLY_CHUNKS_MAX: usize = 64;
 
 /// The first message of a resync.
 pub struct ResyncStart {
@@ -29,6 +38,7 @@ pub struct ResyncStart {
 }
 
 /// All records with `after < key <= through`, as of the op `read_at`. `None` is an open end.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct RangeChunk {
     pub resync: CopyRunId,
     pub after: Option<Key>,
@@ -40,6 +50,7 @@ pub struct RangeChunk {
 }
 
 /// The keys that were written after the op `after`, with their values as of the op `read_at`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct DeltaChunk {
     pub resync: CopyRunId,
     /// The learner's base, or the end of the previous chunk.
@@ -52,12 +63,22 @@ pub struct DeltaChunk {
     pub lost: Vec<(Key, Op)>,
 }
 
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+enum Chunk {
+    Range(RangeChunk),
+    Delta(DeltaChunk),
+}
+
 /// The state of a learner during one resync.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Learner {
     primary: Member,
     resync: CopyRunId,
+    /// The replication stream started after this op.
+    stream_start: Op,
     received: ResyncCoverage,
+    /// The chunks that have overtaken the replication stream, each with the op that it waits for.
+    early_chunks: VecDeque<(Op, Chunk)>,
     /// The last chunk is stored.
     is_complete: bool,
     is_completion_reported: bool,
@@ -82,10 +103,10 @@ impl Learner {
     ) -> Learner {
         let set = state.set;
         state.begin_resync(ctx, start.committed, start.dedup);
-        let is_incremental = !state.resync_base().is_empty();
-        if is_incremental {
-            let writes = state.resync_base().to_vec();
-            ctx.send(sender.link, set, PeerMessage::RunHolds { set, run: start.id, writes });
+        let base = state.partial.offered_base();
+        let is_incremental = base.is_some_and(|base| base.through.is_none());
+        if let Some(base) = base {
+            offer_base(ctx, set, sender.link, start.id, base);
         }
         let mut upstream = StreamFromPrimary::default();
         upstream.attach(sender.link);
@@ -97,7 +118,9 @@ impl Learner {
         Learner {
             primary: sender.member,
             resync: start.id,
+            stream_start: start.committed,
             received: ResyncCoverage::Nothing,
+            early_chunks: VecDeque::new(),
             is_complete: false,
             is_completion_reported: false,
             upstream,
@@ -164,7 +187,7 @@ impl Learner {
             self.upstream.schedule_ack(ask);
         }
         self.upstream.commit(state, ctx, commit);
-        self.drop_tombstones_if_due(state, ctx);
+        self.store_chunks(state, ctx);
         state.mark_dirty(ctx);
     }
 
@@ -214,11 +237,17 @@ impl Learner {
         sender: PeerMessageSource,
         chunk: RangeChunk,
     ) {
-        let RangeChunk { resync: run, after, through, read_at, records, damaged_through } = chunk;
-        let is_contiguous = match &self.received {
+        let run = chunk.resync;
+        let base = state.partial.offered_base();
+        let is_contiguous = match (&self.received, &chunk.after) {
             // The primary falls back to a full copy if it no longer knows the next changes.
-            ResyncCoverage::Nothing | ResyncCoverage::ChangesThrough(_) => after.is_none(),
-            ResyncCoverage::KeysThrough(key) => after.as_ref() == Some(key),
+            (ResyncCoverage::Nothing | ResyncCoverage::ChangesThrough(_), None) => true,
+            // The changes have brought the ranges of an interrupted resync up to date.
+            (ResyncCoverage::ChangesThrough(op), after @ Some(_)) => {
+                *op >= self.stream_start && base.is_some_and(|base| base.through == *after)
+            }
+            (ResyncCoverage::KeysThrough(key), after) => after.as_ref() == Some(key),
+            (ResyncCoverage::Nothing, Some(_)) => false,
         };
         let is_next = self.resync == run && is_contiguous || planted(Mutant::StaleChunk);
         if !is_next || !self.expects_chunks_from(sender) {
@@ -226,24 +255,17 @@ impl Learner {
         }
         // The chunk could delete more stale records than fit in memory. Without a base, the next
         // attempt clears the key set instead (rule 60).
-        if ctx.pending.resyncs.is_limited() && !state.resync_base().is_empty() {
+        if ctx.pending.resyncs.is_limited() && base.is_some() && chunk.after.is_none() {
             state.invalidate_data(ctx);
             ctx.note(WorkerEvent::StaleReplicaDiscarded { set: state.set });
             return reject_resync(ctx, state.set, sender.link, run);
         }
-        if let Some(key) = &through {
+        if let Some(key) = &chunk.through {
             self.received = ResyncCoverage::KeysThrough(key.clone());
         }
-        if let Some(newest) = damaged_through.filter(|_| !planted(Mutant::DamageNotCopied)) {
-            let keys = KeyRange { after: after.clone(), through: through.clone() };
-            mark_damaged(state, ctx, DamagedRange { keys, newest });
-        }
-        count_written(ctx, &records);
-        state.on_chunk(read_at, &records);
-        let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
-        let set = state.set;
-        let read_at = state.revision_at(read_at);
-        ctx.effect(StoreEffect::StoreChunk { set, run, after, through, read_at, records });
+        let newest = newest_op(state.revision_at(chunk.read_at), &chunk.records);
+        self.early_chunks.push_back((newest, Chunk::Range(chunk)));
+        self.store_chunks(state, ctx);
     }
 
     pub fn on_delta_chunk(
@@ -253,30 +275,49 @@ impl Learner {
         sender: PeerMessageSource,
         chunk: DeltaChunk,
     ) {
-        let DeltaChunk { resync: run, after, last_key: through, read_at, changes, lost } = chunk;
-        let expected = match self.received {
-            ResyncCoverage::Nothing => state.resync_base().first().map(|write| write.op),
-            ResyncCoverage::ChangesThrough(op) => Some(op),
-            ResyncCoverage::KeysThrough(_) => None,
-        };
-        if self.resync != run || expected != Some(after) || !self.expects_chunks_from(sender) {
-            return reject_resync(ctx, state.set, sender.link, run);
+        let is_contiguous = state.partial.offered_base().is_some_and(|base| {
+            let follows = match self.received {
+                // Version 0.2.0 starts at the first write of the base.
+                ResyncCoverage::Nothing => chunk.after <= base.after,
+                ResyncCoverage::ChangesThrough(op) => chunk.after == op,
+                ResyncCoverage::KeysThrough(_) => false,
+            };
+            // Changes alone cannot complete a copy that lacks some ranges.
+            follows && (chunk.last_key.is_some() || base.through.is_none())
+        });
+        if self.resync != chunk.resync || !is_contiguous || !self.expects_chunks_from(sender) {
+            return reject_resync(ctx, state.set, sender.link, chunk.resync);
         }
-        self.received = ResyncCoverage::ChangesThrough(changes.through);
-        for (key, op) in lost {
-            let newest = state.revision_at(Op(op.0.saturating_sub(1)));
-            mark_damaged(state, ctx, DamagedRange { keys: KeyRange::ending_with(key), newest });
+        self.received = ResyncCoverage::ChangesThrough(chunk.changes.through);
+        let newest = newest_op(state.revision_at(chunk.read_at), &chunk.changes.records);
+        self.early_chunks.push_back((newest, Chunk::Delta(chunk)));
+        self.store_chunks(state, ctx);
+    }
+
+    /// Stores the chunks that the replication stream has reached.
+    fn store_chunks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        let accepted = self.upstream.accepted();
+        while let Some((newest, chunk)) = self.early_chunks.pop_front_if(|(op, _)| *op <= accepted)
+        {
+            // The primary had committed these writes when it read the chunk.
+            self.upstream.commit(state, ctx, newest);
+            match chunk {
+                Chunk::Range(chunk) => {
+                    state.partial.on_range(chunk.through.clone(), newest);
+                    store_range(state, ctx, chunk);
+                }
+                Chunk::Delta(chunk) => {
+                    state.partial.on_changes(Some(chunk.changes.through), newest);
+                    store_delta(state, ctx, chunk);
+                }
+            }
         }
-        count_written(ctx, &changes.records);
-        state.on_chunk(read_at, &changes.records);
-        let set = state.set;
-        let read_at = state.revision_at(read_at);
-        let ChangedKeys { records, deleted, .. } = changes;
-        ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });
     }
 
     fn expects_chunks_from(&self, sender: PeerMessageSource) -> bool {
-        self.primary == sender.member && !self.is_complete
+        self.primary == sender.member
+            && !self.is_complete
+            && self.early_chunks.len() < EARLY_CHUNKS_MAX
     }
 
     /// The store has written a chunk. `through` is `None` for the last one.
@@ -295,14 +336,12 @@ impl Learner {
             self.acknowledge_chunk(ctx, state.set, through);
         } else {
             self.is_complete = true;
-            state.finish_resync();
+            state.finish_resync(ctx);
             let set = state.set;
             let copied = ResyncStats::default();
             ctx.note(WorkerEvent::ResyncEnded { set, learner: ctx.me, complete: true, copied });
-            state.persist(ctx);
             self.report_completion(state, ctx);
         }
-        self.drop_tombstones_if_due(state, ctx);
     }
 
     /// Acknowledges the last chunk once, when the copy is durably marked as complete.
@@ -318,13 +357,48 @@ impl Learner {
             ctx.send(link, set, PeerMessage::ChunkStored { set, run: self.resync, through });
         }
     }
+}
 
-    /// Tombstones are needed for as long as more chunks can arrive.
-    fn drop_tombstones_if_due(&self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        if self.is_complete {
-            state.drop_tombstones_if_due(ctx);
-        }
+/// Tells the primary which data the learner has. Version 0.2.0 understands only `RunHolds`.
+fn offer_base(
+    ctx: &mut ReplicaContext<'_>,
+    set: KeySet,
+    link: LinkId,
+    run: CopyRunId,
+    base: &ResyncBase,
+) {
+    if base.through.is_none() {
+        ctx.send(link, set, PeerMessage::RunHolds { set, run, writes: base.writes.clone() });
     }
+    if ResyncBase::of_writes(base.writes.clone()).as_ref() != Some(base) {
+        ctx.send(link, set, PeerMessage::ResyncProgress { set, run, base: Box::new(base.clone()) });
+    }
+}
+
+fn store_range(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, chunk: RangeChunk) {
+    let RangeChunk { resync: run, after, through, read_at, records, damaged_through } = chunk;
+    if let Some(newest) = damaged_through.filter(|_| !planted(Mutant::DamageNotCopied)) {
+        let keys = KeyRange { after: after.clone(), through: through.clone() };
+        mark_damaged(state, ctx, DamagedRange { keys, newest });
+    }
+    count_written(ctx, &records);
+    let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
+    let set = state.set;
+    let read_at = state.revision_at(read_at);
+    ctx.effect(StoreEffect::StoreChunk { set, run, after, through, read_at, records });
+}
+
+fn store_delta(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, chunk: DeltaChunk) {
+    let DeltaChunk { resync: run, last_key: through, read_at, changes, lost, .. } = chunk;
+    for (key, op) in lost {
+        let newest = state.revision_at(Op(op.0.saturating_sub(1)));
+        mark_damaged(state, ctx, DamagedRange { keys: KeyRange::ending_with(key), newest });
+    }
+    count_written(ctx, &changes.records);
+    let set = state.set;
+    let read_at = state.revision_at(read_at);
+    let ChangedKeys { records, deleted, .. } = changes;
+    ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });
 }
 
 /// Chunks count against the server's free space like writes, until it is measured again (rule 16).

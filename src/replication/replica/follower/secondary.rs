@@ -114,7 +114,6 @@ impl Secondary {
     /// Follows the primary's commit point, and starts the reads that waited for it.
     fn commit(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, commit: Op) {
         self.upstream.commit(state, ctx, commit);
-        state.drop_tombstones_if_due(ctx);
         self.reads.start_ready(state, ctx);
     }
 

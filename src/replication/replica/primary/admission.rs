@@ -8,7 +8,7 @@ use tandem_protocol::types::{LinkId, RequestHandle};
 use super::Primary;
 use super::eviction::Eviction;
 use super::replicate::release_outcomes;
-use super::requests::{QueuedRequest, RequestQueueKind};
+use super::requests::{QueuedRequest, RequestQueueKind, UnansweredRequests};
 use super::validate::validate;
 use super::watch::WatchContext;
 use crate::replica::ReplicaContext;
@@ -117,6 +117,17 @@ impl Primary {
                 self.requests.queue.push(ctx, queued)
             }
         }
+    }
+
+    /// As `TransactionTable::admit_segment`.
+    pub(super) fn admit_segment(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+    ) -> Option<QueuedRequest> {
+        let UnansweredRequests { staging, tasks, .. } = &mut self.requests;
+        self.tables.transactions.admit_segment(state, ctx, queued, staging, tasks)
     }
 
     /// Whether this primary admits a new write.

@@ -36,6 +36,11 @@ impl Primary {
     ) {
         let FollowerAck { epoch, accepted, sent } = ack;
         let is_open = self.is_open();
+        if let Some(follower) = self.followers.sender_mut(sender)
+            && let Some(resync) = follower.resync.as_mut().filter(|_| accepted >= follower.sent)
+        {
+            resync.end_wait(ctx.now);
+        }
         let Some(follower) = self.followers.replying(state, sender, epoch, sent) else { return };
         if accepted > state.log.prepared() || sent > ctx.now {
             return ctx
@@ -140,7 +145,6 @@ impl Primary {
         self.tables.transactions.resolve_contended(state, ctx, &mut self.calls);
         self.try_open(state, ctx);
         if state.log.committed() > before {
-            state.drop_tombstones_if_due(ctx);
             self.resume_scans(state, ctx);
             self.admit_queued(state, ctx);
             self.delete_garbage(state, ctx);

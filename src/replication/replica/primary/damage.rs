@@ -59,8 +59,7 @@ impl Primary {
             (PendingStoreRead::GarbagePage(_), _) => return Some(failed),
             // An older learner could not tell the damaged range from an empty one.
             (
-                PendingStoreRead::RangeChunk { chunk, .. }
-                | PendingStoreRead::DeltaChunk { chunk, .. },
+                PendingStoreRead::RangeChunk { chunk, .. } | PendingStoreRead::DeltaChunk { chunk },
                 _,
             ) if !ctx.peers.supports(chunk.learner(), FEATURE_REPAIR) => {
                 return Some(failed);
@@ -127,12 +126,12 @@ impl Primary {
                     chunks.send_damaged_chunk(ctx, chunk, after, page);
                 }
             }
-            (PendingStoreRead::DeltaChunk { chunk, after }, ..) => {
+            (PendingStoreRead::DeltaChunk { chunk }, ..) => {
                 let followers = &mut self.followers;
                 let reads = &mut self.requests.reads;
                 let chunks = ChunkSender::after_read(state, chunk, followers, reads);
                 if let Some((chunks, changes)) = chunks.zip(changes) {
-                    chunks.send_damaged_changes(ctx, chunk, after, changes);
+                    chunks.send_damaged_changes(ctx, chunk, changes);
                 }
             }
             (purpose, read, _) => unreachable!("{purpose:?} does not start {read:?}"),

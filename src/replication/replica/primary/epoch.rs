@@ -106,9 +106,12 @@ impl Primary {
         follower.link = Some(link);
         // Pages, or the first `Watched`, may have been lost with the old link.
         follower.backfill = WatchBackfillProgress::Needed;
-        match &follower.resync {
+        match &mut follower.resync {
             None => self.send_new_epoch(state, ctx, peer),
-            Some(resync) if !resync.is_started() => self.start_resync(state, ctx, peer),
+            Some(resync) if !resync.is_started() => {
+                resync.end_wait(ctx.now);
+                self.start_resync(state, ctx, peer);
+            }
             // A proposed learner may be a member already, so it continues where it left off.
             Some(_) if is_proposed => {
                 follower.sent = follower.accepted;

@@ -1,12 +1,15 @@
 //! Adds and removes learners, and starts and aborts their resyncs (rule 5).
 
-use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId};
+use std::rc::Rc;
+
+use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId, ReplicationLogEntry};
 
 use super::Primary;
 use super::progress::FollowerProgress;
 use super::replicate::send_new_entries;
 use super::resync::{ChunkSender, Resync};
 use crate::effect::WorkerEvent;
+use crate::history::EpochHistory;
 use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -64,6 +67,24 @@ impl Primary {
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
         // Commits do not wait for a new learner, so entries could leave the window before a flush.
         send_new_entries(follower, state, ctx);
+        self.identify_history(state, ctx);
+    }
+
+    /// A learner can offer its copy as a base only if it knows the epoch of its last write. It has
+    /// no record of an earlier write without a client, so an idle key set logs a no-op entry.
+    fn identify_history(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        let committed = state.log.committed();
+        if self.tables.has_format_row
+            && state.log.window_ops() == 0
+            && self.can_append(state, ctx)
+            && EpochHistory::starting_at(committed, &state.dedup.snapshot())
+                .epoch_of(committed)
+                .is_none()
+        {
+            let op = self.ops.take_op(state, ctx);
+            state.log.push(Rc::new(ReplicationLogEntry::no_op(state.epoch(), op)));
+            state.mark_dirty(ctx);
+        }
     }
 
     pub(super) fn abort_resync(
@@ -123,7 +144,7 @@ impl Primary {
                 failed.push(learner);
             } else if !resync.is_started() {
                 idle.push(learner);
-            } else if may_abort && resync.has_failed(learner, follower, lag, ctx) {
+            } else if may_abort && resync.has_failed(follower, lag, ctx) {
                 failed.push(learner);
             }
             if resync.completed_at().is_some_and(|at| ctx.now.since(at) >= ctx.timing.heartbeat) {
@@ -134,6 +155,11 @@ impl Primary {
             self.abort_resync(state, ctx, learner);
             if ctx.view.is_dead(learner) {
                 self.remove_learner(ctx, learner);
+            } else if let Some(follower) = self.followers.get_mut(learner)
+                && let Some(resync) = &mut follower.resync
+                && follower.accepted < follower.sent
+            {
+                resync.await_backlog(ctx);
             }
         }
         for learner in idle {

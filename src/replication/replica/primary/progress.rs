@@ -138,6 +138,7 @@ impl Followers {
             .values()
             .filter(|it| it.resync.as_ref().is_some_and(Resync::is_throttled))
             .filter(|it| it.has_joined && !it.is_full())
+            .filter(|it| !it.is_stalled(ctx.now, ctx.progress_timeout()))
             .filter(|it| ctx.now.since(it.last_heard) < ctx.timing.complain)
             .fold(limit, |op, it| op.min(it.accepted));
         self.were_throttling = throttled < limit;

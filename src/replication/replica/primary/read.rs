@@ -76,11 +76,11 @@ impl Primary {
             Command::KeepAlive { nonce, .. } => {
                 self.requests.reservations.keep_alive(ctx.now, nonce);
                 self.tables.transactions.keep_alive(ctx.now, nonce);
-                return state.reply_executed(
-                    ctx,
-                    handle,
-                    self.tables.transactions.progress(state, nonce),
-                );
+                let is_queued = self.requests.staging.keep_alive(ctx, nonce);
+                let tasks = &self.requests.tasks;
+                let outcome =
+                    self.tables.transactions.progress(state, ctx, tasks, nonce, is_queued);
+                return state.reply_executed(ctx, handle, outcome);
             }
             _ => return self.on_lease_read(state, ctx, queued),
         };
@@ -110,6 +110,7 @@ impl Primary {
     ) {
         let command = queued.batch().expect("the request is a batch");
         if matches!(command.role, BatchRole::Upload { .. }) {
+            let Some(queued) = self.admit_segment(state, ctx, queued) else { return };
             return self.tables.transactions.on_upload(state, ctx, queued);
         }
         if command.batch.reservation().is_some() {

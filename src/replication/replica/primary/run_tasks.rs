@@ -49,10 +49,28 @@ impl Primary {
             }
             self.load(state, ctx, task);
         }
-        // A task that has just been evaluated may have ended a reservation.
-        if self.requests.reservations.has_woken() {
+        // A task that has just been evaluated may have ended a reservation or a segment.
+        let has_admitted =
+            !self.requests.staging.is_empty() && self.admit_staging_queue(state, ctx);
+        if has_admitted || self.requests.reservations.has_woken() {
             self.run_tasks(state, ctx);
         }
+    }
+
+    /// Starts the queued large transactions whose turn has come. Returns whether there were any.
+    fn admit_staging_queue(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) -> bool {
+        let mut has_admitted = false;
+        while let UnansweredRequests { staging, tasks, .. } = &mut self.requests
+            && let Some(queued) = staging.pop(ctx.now, &mut self.tables.transactions.staging, tasks)
+        {
+            self.admit(state, ctx, queued);
+            has_admitted = true;
+        }
+        has_admitted
     }
 
     /// Admits the requests whose reservations have ended.
@@ -65,7 +83,7 @@ impl Primary {
         }
     }
 
-    /// Appends the next entry of a large transaction, once its previous entry has committed. A
+    /// Appends the next entry of a large transaction, once the previous one has committed. A
     /// handover ends the staging, and its coordinator starts again (rule 61).
     fn continue_large_transaction(
         &mut self,
@@ -89,7 +107,8 @@ impl Primary {
             self.append_rows(state, ctx, changes);
             self.tables.transactions.last_part_op = state.log.prepared();
         } else if self.membership.is_handing_over() || state.is_below_write_floor(ctx.limits) {
-            if let Some(Task { job: Job::Request(queued), .. }) = self.requests.tasks.take_staging()
+            while let Some(Task { job: Job::Request(queued), .. }) =
+                self.requests.tasks.take_staging()
             {
                 ctx.refuse(queued.handle, Refusal::Busy);
                 self.try_hand_over(state, ctx);

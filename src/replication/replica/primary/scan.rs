@@ -27,6 +27,9 @@ use crate::replica::state::{ReplicaState, remaining_ttl_ms};
 /// A store that has lost its counts must scan first. Further counts are refused in the meantime.
 const PENDING_COUNTS_MAX: usize = 32;
 
+/// A read skips up to 1,024 tombstones, so this bounds the work of one request.
+const EMPTY_READS_MAX: u8 = 16;
+
 impl Primary {
     /// Starts the first queued range read, when the `ScanScheduler` gives this key set its turn.
     pub fn start_queued_scan(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
@@ -87,7 +90,15 @@ impl Primary {
                 let bytes_max = bytes_max.clamp(1, limits.page_bytes_max);
                 let token = self.start_page(ctx, queued, committed);
                 let span = (after.op, committed);
-                return ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
+                let after_key = None;
+                return ctx.effect(StoreRead::Changes {
+                    set,
+                    token,
+                    span,
+                    after_key,
+                    items_max,
+                    bytes_max,
+                });
             }
             // `on_watch` queues only a request for the current position.
             Command::Watch { .. } | Command::WatchRows { .. } => {
@@ -122,7 +133,7 @@ impl Primary {
         ctx.pending.scans.on_page_started(ctx.now);
         let started_at = match queued.scan {
             ScanProgress::New | ScanProgress::Unblocked => committed,
-            ScanProgress::Continued(read_at) => read_at,
+            ScanProgress::Continued { read_at, .. } => read_at,
         };
         self.requests
             .reads
@@ -146,7 +157,7 @@ impl Primary {
             }
             Some(PendingStoreRead::Scan { queued, started_at }) => {
                 // A page has the position of the state that its first read saw (rule 2).
-                let is_first = !matches!(queued.scan, ScanProgress::Continued(_));
+                let is_first = !matches!(queued.scan, ScanProgress::Continued { .. });
                 let read_at = if is_first && !planted(Mutant::PageDatedAtStart) {
                     applied.min(state.log.committed()).max(started_at)
                 } else {
@@ -232,6 +243,14 @@ impl Primary {
             } else {
                 through.clone()
             };
+            let may_skip = matches!(
+                command,
+                Command::Scan { may_skip: true, .. } | Command::ScanRows { may_skip: true, .. }
+            );
+            if may_skip && empty_reads(&queued) >= EMPTY_READS_MAX {
+                let position = state.position_at(read_at);
+                return ctx.reply(queued.handle, Reply::Skipped { position, through });
+            }
             return self.continue_scan(ctx, queued, read_at, Some(through));
         }
         let bytes = rows.iter().map(|it| it.key.len() + it.value.len()).sum();
@@ -289,8 +308,9 @@ impl Primary {
         read_at: Op,
         scanned_through: Option<Key>,
     ) {
+        let reads = empty_reads(&scan).saturating_add(1);
         let mut next = QueuedRequest::new(ctx, scan.handle, scan.request);
-        next.scan = ScanProgress::Continued(read_at);
+        next.scan = ScanProgress::Continued { read_at, reads };
         if let Command::Scan { after, .. }
         | Command::ScanRows { after, .. }
         | Command::LeaseKeys { after, .. } = &mut next.request.command
@@ -315,6 +335,12 @@ impl Primary {
             }
             Some(PendingStoreRead::Scan { queued, started_at }) => {
                 let position = state.position_at(started_at);
+                // A client resumes after an op, so it cannot get a part of one.
+                let is_partial = |changes: &ChangedKeys| {
+                    matches!(queued.request.command, Command::Changes { after, .. }
+                        if changes.through == after.op && changes.last_key().is_some())
+                };
+                let changes = changes.filter(|changes| !is_partial(changes));
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
@@ -326,14 +352,14 @@ impl Primary {
                 let records = visible.map(Record::from).collect();
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
-            Some(PendingStoreRead::DeltaChunk { chunk, after }) => {
+            Some(PendingStoreRead::DeltaChunk { chunk }) => {
                 if let Some(chunks) = ChunkSender::after_read(
                     state,
                     chunk,
                     &mut self.followers,
                     &mut self.requests.reads,
                 ) {
-                    chunks.send_delta_chunk(ctx, chunk, after, changes);
+                    chunks.send_delta_chunk(ctx, chunk, changes);
                 }
             }
             Some(_) | None => {}
@@ -386,6 +412,10 @@ impl Primary {
         }
         ctx.reply(queued.handle, Reply::Count { position: state.position_at(started_at), keys });
     }
+}
+
+fn empty_reads(scan: &QueuedRequest) -> u8 {
+    if let ScanProgress::Continued { reads, .. } = scan.scan { reads } else { 0 }
 }
 
 /// Whether a scan or a count could miss a transaction whose intent had committed at the op

@@ -18,6 +18,7 @@ use super::evaluate::Mutation;
 use super::expiry::PAGE_ROWS_MIN;
 use super::requests::QueuedRequest;
 use super::task::KeyUpkeep;
+use super::transactions::segment_of;
 use crate::effect::{CallToken, WorkerEvent};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -111,7 +112,7 @@ impl Primary {
         self.reply_when_committed(state, ctx, handle, Outcome::Resolved, early);
     }
 
-    /// Answers the prepares of aborted attempts that still wait for a key or for the store. Each
+    /// Answers the prepares and segments of aborted attempts that still wait for a key or for the store. Each
     /// would otherwise lock its keys until its intent times out, and so make the next coordinator
     /// time out too.
     /// Likewise answers the reads of a released reservation, which would reserve their keys again.
@@ -123,6 +124,14 @@ impl Primary {
     ) {
         let aborts = resolutions.iter().filter(|it| it.decision == Decision::Abort);
         let nonces = aborts.map(|it| it.nonce);
+        if !self.requests.staging.is_empty() || !self.tables.transactions.staging.is_empty() {
+            let is_aborted = |queued: &QueuedRequest| {
+                segment_of(queued).is_some_and(|(own, _)| nonces.clone().any(|nonce| nonce == own))
+            };
+            for handle in self.requests.extract(is_aborted) {
+                state.reply_executed(ctx, handle, Outcome::Aborted);
+            }
+        }
         let unprepared: BTreeSet<_> =
             nonces.filter(|&nonce| self.tables.transactions.intent_id(nonce).is_none()).collect();
         if unprepared.is_empty() || planted(Mutant::WaitingPrepareKept) {

@@ -84,12 +84,14 @@ impl Primary {
         if awaits_measurement(ctx, &self.followers, &queued.request.command) {
             return ctx.refuse(handle, Refusal::Busy);
         }
-        if queued.batch().is_some_and(|command| matches!(command.role, BatchRole::Stage { .. })) {
+        if let Some(&BatchRole::Stage { id, .. }) = queued.batch().map(|command| &command.role) {
             // The reply to a retry must not overtake the attempt that is being evaluated.
-            if self.requests.tasks.has_stage() {
+            if self.requests.tasks.has_stage(id.nonce) {
                 return ctx.refuse(handle, Refusal::Busy);
             }
-            if !self.tables.transactions.admit_stage(state, ctx, &mut queued) {
+            let Some(admitted) = self.admit_segment(state, ctx, queued) else { return };
+            queued = admitted;
+            if !self.tables.transactions.attach_upload(state, ctx, &mut queued) {
                 return;
             }
         }

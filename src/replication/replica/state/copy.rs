@@ -1,15 +1,12 @@
 //! The life cycle of a replica's copy of the data: empty, partial, complete (rule 5).
 //!
 //! A stale or partial copy is kept as the **base** of the next resync, so that the primary can send
-//! only the changes. A base is described by writes, in ascending order. Every record is at least as
-//! new as the first write, which is the last one that the copy had committed while it was complete.
-//! Each unfinished resync may have brought newer records, and adds the newest write that it saw.
+//! only the rest. `PartialCopy` describes it.
 
 use tandem_protocol::damage::DamagedRanges;
-use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::message::{DedupSnapshot, ResyncBase};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::Row;
-use tandem_protocol::types::{LogEntryId, Op};
+use tandem_protocol::types::Op;
 
 use super::ReplicaState;
 use super::deletes::RecentDeletes;
@@ -19,10 +16,8 @@ use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
 use crate::outcomes::OutcomeTable;
+use crate::partial_copy::PartialCopy;
 use crate::replica::ReplicaContext;
-
-/// A copy whose base would have more writes than this is replaced completely.
-const BASE_WRITES_MAX: usize = 16;
 
 impl ReplicaState {
     /// Whether this replica holds all of the key set's data, as of the end of its log.
@@ -30,15 +25,10 @@ impl ReplicaState {
         self.complete_at.is_some_and(|op| op <= self.log.prepared())
     }
 
-    /// Whether the store has the state as of exactly the commit point. The chunks of a resync can
-    /// be newer than that.
+    /// Whether the store has the state as of exactly the commit point. The chunks that version 0.2.0
+    /// has stored can be newer than that.
     pub fn is_consistent(&self) -> bool {
         self.complete_at.is_some_and(|op| op <= self.log.committed())
-    }
-
-    /// The base of the current resync. Empty if the resync started from nothing.
-    pub fn resync_base(&self) -> &[LogEntryId] {
-        &self.resync_base
     }
 
     /// Empties this replica. For a member of a new or reopened key set, that is a complete copy.
@@ -48,8 +38,8 @@ impl ReplicaState {
         if is_complete {
             self.resident = ResidentRows::empty();
         }
-        self.resync_base.clear();
-        self.tombstones_until = None;
+        self.partial = PartialCopy::default();
+        self.keeps_tombstones = false;
         self.clear_store(ctx, Op(0));
     }
 
@@ -73,8 +63,8 @@ impl ReplicaState {
     pub fn drop_data(&mut self, ctx: &mut ReplicaContext<'_>) {
         let is_empty = self.log == ReplicaLog::default()
             && self.complete_at.is_none()
-            && self.resync_base.is_empty()
-            && self.tombstones_until.is_none();
+            && self.partial.is_empty()
+            && !self.keeps_tombstones;
         if !is_empty {
             // The copy must be durably marked as incomplete before the first record is deleted.
             self.complete_at = None;
@@ -86,34 +76,29 @@ impl ReplicaState {
     /// Marks the data as neither a complete copy nor a base.
     pub fn invalidate_data(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.complete_at = None;
-        self.resync_base.clear();
+        self.partial = PartialCopy::default();
         self.persist(ctx);
     }
 
     /// Marks the copy as incomplete, and keeps it as the base of the next resync.
     pub fn keep_as_resync_base(&mut self) {
-        self.resync_base = self.describe_base();
-        self.complete_at = None;
+        if let Some(complete_at) = self.complete_at.take() {
+            self.partial = PartialCopy::of_complete(complete_at);
+        }
     }
 
-    fn describe_base(&self) -> Vec<LogEntryId> {
-        let committed = self.log.committed();
-        if planted(Mutant::BaseFromPrepared) && self.is_complete() {
-            return self.log.id_of(self.log.prepared()).into_iter().collect();
-        }
+    fn resync_base(&self) -> Option<ResyncBase> {
         // Entries above the commit point may never have been committed anywhere.
-        if self.complete_at.is_some_and(|op| op <= committed) {
-            return self.log.id_of(committed).into_iter().collect();
-        }
-        let mut base = self.resync_base.clone();
-        match self.log.id_of(committed.max(self.tombstones_until.unwrap_or_default())) {
-            Some(newest) if base.last() == Some(&newest) => base,
-            Some(newest) if (1..BASE_WRITES_MAX).contains(&base.len()) => {
-                base.push(newest);
-                base
-            }
-            Some(_) | None => Vec::new(),
-        }
+        let last = match planted(Mutant::BaseFromPrepared) {
+            true => self.log.prepared(),
+            false => self.log.committed(),
+        };
+        let base = self.partial.base(last, self.log.id_of(last))?;
+        let is_forgotten = match base.through {
+            Some(_) => planted(Mutant::ResyncStartsOver),
+            None => planted(Mutant::ReturningReplicaErased),
+        };
+        (!is_forgotten).then_some(base)
     }
 
     /// Prepares for a resync whose log starts after `committed`. Existing records are deleted if
@@ -125,16 +110,15 @@ impl ReplicaState {
         dedup: DedupSnapshot,
     ) {
         self.keep_as_resync_base();
-        if self.resync_base.last().is_some_and(|newest| newest.op > committed) {
-            self.resync_base.clear();
-        }
+        let is_older = |base: &ResyncBase| base.writes.iter().all(|write| write.op <= committed);
+        self.partial = PartialCopy::of_base(self.resync_base().filter(is_older));
         self.restart_log(
             ReplicaLog::starting_at(committed, &dedup),
             DedupTable::from_snapshot(dedup),
         );
-        self.tombstones_until = Some(committed);
+        self.keeps_tombstones = true;
         self.persist(ctx);
-        if self.resync_base.is_empty() {
+        if self.partial.is_empty() {
             self.clear_store(ctx, committed);
         } else {
             let set = self.set;
@@ -144,23 +128,12 @@ impl ReplicaState {
         }
     }
 
-    /// Records that a chunk contains the key set as of the op `read_at`, or later if the primary's
-    /// store was slow. The log must reach all of its `records`.
-    pub fn on_chunk(&mut self, read_at: Op, records: &[Row]) {
-        let revisions = records.iter().map(|it| it.revision);
-        let newest = revisions.fold(self.revision_at(read_at), Ord::max);
-        self.tombstones_until = self.tombstones_until.max(Some(newest.op));
-    }
-
-    /// The last chunk is stored. The copy is complete once the log reaches the newest chunk.
-    pub fn finish_resync(&mut self) {
-        self.complete_at = self.tombstones_until.or(Some(self.log.committed()));
-    }
-
-    /// Drops the tombstones of a finished resync once no entry older than its chunks is left.
-    pub fn drop_tombstones_if_due(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if self.tombstones_until.take_if(|op| *op <= self.log.committed()).is_some() {
-            ctx.effect(StoreEffect::DropTombstones { set: self.set });
-        }
+    /// The last chunk is stored. No chunk was ahead of the log, so the copy is complete.
+    pub fn finish_resync(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.complete_at = Some(self.log.committed());
+        self.partial = PartialCopy::default();
+        self.keeps_tombstones = false;
+        ctx.effect(StoreEffect::DropTombstones { set: self.set });
+        self.persist(ctx);
     }
 }

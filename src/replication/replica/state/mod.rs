@@ -26,8 +26,8 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Configuration, Epoch, Expiry, Key, KeyChange, KeySet, LinkId, LogEntryId, LossEpoch, Member,
-    Op, Position, ReplicationLogEntry, RequestHandle, Revision,
+    Configuration, Epoch, Expiry, Key, KeyChange, KeySet, LinkId, LossEpoch, Member, Op, Position,
+    ReplicationLogEntry, RequestHandle, Revision,
 };
 
 use self::deletes::RecentDeletes;
@@ -41,6 +41,7 @@ use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
 use crate::lease::LeasePromises;
 use crate::outcomes::OutcomeTable;
+use crate::partial_copy::PartialCopy;
 
 /// The role-independent state of a replica.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -64,10 +65,10 @@ pub struct ReplicaState {
     pub promises: LeasePromises,
     /// The replica is a complete copy once its log reaches this op. `None` during a resync.
     pub complete_at: Option<Op>,
-    /// Describes an incomplete copy: see `copy`.
-    resync_base: Vec<LogEntryId>,
-    /// Deletes leave tombstones until this op commits, so that they mask older chunks of a resync.
-    tombstones_until: Option<Op>,
+    /// Empty while `complete_at` is set.
+    pub partial: PartialCopy,
+    /// Deletes leave tombstones during a resync, so that they mask older chunks.
+    keeps_tombstones: bool,
     /// The replica has restarted from disk, and has not learned the newest configuration yet.
     pub is_recovering: bool,
     /// The loss epoch in which this replica keeps its data, while it is sealed (rule 31).
@@ -96,8 +97,8 @@ impl ReplicaState {
             watch: None,
             promises: LeasePromises::default(),
             complete_at: None,
-            resync_base: Vec::new(),
-            tombstones_until: None,
+            partial: PartialCopy::default(),
+            keeps_tombstones: false,
             is_recovering: false,
             sealed_for: None,
             persistence: PersistentStateTracker::default(),
@@ -204,7 +205,7 @@ impl ReplicaState {
         let window_bytes = self.log.window_bytes();
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
-        self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
+        self.dedup.record(&entry, revision.loss_epoch, ctx.limits.into());
         self.outcomes.record(&entry, revision.loss_epoch, ctx.now);
         if entry.outcome().is_some() {
             self.expire_outcomes(ctx);
@@ -227,7 +228,7 @@ impl ReplicaState {
             set: self.set,
             revision,
             entry: entry.clone(),
-            keep_tombstone: self.tombstones_until.is_some() && !planted(Mutant::CopyResurrects),
+            keep_tombstone: self.keeps_tombstones && !planted(Mutant::CopyResurrects),
         });
         Some(entry)
     }

@@ -70,6 +70,7 @@ impl ReplicaState {
             expiries: ExpiryIndex::from_snapshot(&recovered.expiries),
             promises: LeasePromises::inherited(promises, now),
             complete_at: stored.complete_at,
+            partial: recovered.partial,
             is_recovering: true,
             persistence: PersistentStateTracker {
                 latest: stored,
@@ -91,6 +92,7 @@ impl ReplicaState {
             expiries: self.expiries.snapshot(),
             history: self.log.history().clone(),
             outcomes: self.outcomes.snapshot(),
+            partial: self.partial.clone(),
         }
     }
 

@@ -214,6 +214,7 @@ fn the_lease_is_checked_after_the_read() {
         items_max: 1,
         bytes_max: 1,
         keys_only: false,
+        may_skip: false,
     });
     harness.now += Timing::default().lease;
     harness.finish_first_range_read();

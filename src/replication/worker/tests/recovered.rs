@@ -15,6 +15,7 @@ pub(super) fn recovered_replica(whole_from: Option<Op>) -> RecoveredReplica {
     let promise = Timing::default().promise(Timing::default().lease);
     let kept = PersistedPromise { primary: member(2), epoch: Epoch(1), promise };
     RecoveredReplica {
+        partial: Default::default(),
         outcomes: Vec::new(),
         set: SET,
         persistent_state: PersistentState {

@@ -105,18 +105,19 @@ fn the_base_includes_the_writes_of_an_unfinished_resync() {
 }
 
 #[test]
-fn a_copy_is_complete_only_when_its_log_reaches_its_newest_record() {
+fn a_chunk_is_stored_only_when_the_log_reaches_its_newest_record() {
     let mut harness = former_member(1);
     start_run(&mut harness, RUN, 2);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(3) };
     let records = vec![Record { key: "k".into(), value: "v".into(), revision }.into()];
     harness.peer(20, only_chunk(RUN, 2, records));
-    harness.input(WorkerInput::ChunkStored { set: SET, run: RUN, through: None });
-    let log_end = |it: &WorkerHarness| it.worker.replica(SET)?.stale_log_end().map(|end| end.op);
-    assert_eq!(log_end(&harness), None);
-    let feed = harness.prepare(5, vec![entry(5, 3)], 3);
+    assert!(!harness.has_stored_chunk());
+    let feed = harness.prepare(5, vec![entry(5, 3)], 2);
     harness.peer(20, feed);
-    assert_eq!(log_end(&harness), Some(Op(3)));
+    assert!(harness.has_stored_chunk());
+    harness.input(WorkerInput::ChunkStored { set: SET, run: RUN, through: None });
+    let replica = harness.worker.replica(SET).expect("the only set");
+    assert_eq!(replica.stale_log_end().map(|end| end.op), Some(Op(3)));
 }
 
 #[test]

@@ -20,6 +20,7 @@ fn scan(bytes_max: u32) -> Command {
         items_max: 9,
         bytes_max,
         keys_only: false,
+        may_skip: false,
     }
 }
 
@@ -59,6 +60,29 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let Reply::Page { position, records, more, .. } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record.into()], &true));
     assert_eq!(position.op, Op(0), "the first read saw none of the later writes");
+}
+
+#[test]
+fn a_scan_that_may_skip_returns_after_a_bounded_number_of_reads() {
+    let mut harness = open_primary(ServerLimits::default());
+    let mut command = scan(1_000);
+    if let Command::Scan { may_skip, .. } = &mut command {
+        *may_skip = true;
+    }
+    let request = harness.request(command);
+    let key = |read: u8| Key::from(vec![b'k', read]);
+    let last = (0..100).find(|&read| {
+        let token = range_reads(&harness).1.expect("the scan continues");
+        let (records, through) = (Vec::new(), Some(key(read)));
+        harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
+        harness.settle();
+        harness.answer(request).is_some()
+    });
+    let answer = harness.answer(request);
+    assert!(
+        matches!(answer, Some(Reply::Skipped { through, .. }) if Some(through) == last.map(key).as_ref()),
+        "{answer:?}"
+    );
 }
 
 #[test]
@@ -131,6 +155,7 @@ fn a_keys_only_scan_omits_values() {
             items_max: 9,
             bytes_max,
             keys_only,
+            may_skip: false,
         });
         harness.settle();
         let size = harness.effects.iter().find_map(|effect| match effect {

@@ -1,4 +1,4 @@
-//! Decides when a worker with few writes compacts its store to free the space of deleted data.
+//! Decides when a worker compacts its store to free the space of deleted data.
 //!
 //! Leveled compaction runs only as checkpoints add tables, so it stops with the writes. The trigger
 //! here is space amplification: the size of the store divided by the size of its live data. A major
@@ -7,6 +7,9 @@
 //!
 //! A major compaction cannot be interrupted, and level 0 is not compacted while it runs. It waits
 //! for a quiet period that grows with the store.
+//!
+//! Tombstones take little space, but every scan has to skip them, and a queue is never quiet. So
+//! their number is a second trigger, which does not wait.
 
 use tandem_disk::durable::DurableEngine;
 use tandem_protocol::time::{Span, Time};
@@ -28,6 +31,12 @@ const QUIET_MIN: Span = Span::from_millis(5_000);
 const QUIET_BYTES_PER_MS: u64 = 100_000;
 const QUIET_MAX: Span = Span::from_millis(600_000);
 
+/// A scan skips this many tombstones in about 10 ms.
+const TOMBSTONES_MIN: u64 = 32 << 10;
+
+/// A compaction for tombstones rewrites at most this much for each, about the cost of its delete.
+const BYTES_PER_TOMBSTONE: u64 = 512;
+
 /// A measurement of a durable engine.
 #[derive(Clone, Copy)]
 pub struct StoreFootprint {
@@ -36,13 +45,15 @@ pub struct StoreFootprint {
     pub live_bytes: u64,
     /// As `DurableEngine::backlog`.
     backlog: u64,
+    tombstones: u64,
 }
 
 impl StoreFootprint {
     /// `None` until all key sets have been recounted after a restart.
     pub fn of(engine: &DurableEngine) -> Option<StoreFootprint> {
         let (stored_bytes, backlog) = (engine.base().bytes(), engine.backlog());
-        Some(StoreFootprint { stored_bytes, live_bytes: engine.live_bytes()?, backlog })
+        let tombstones = engine.base().tombstones();
+        Some(StoreFootprint { stored_bytes, live_bytes: engine.live_bytes()?, backlog, tombstones })
     }
 
     fn amplification(self) -> f64 {
@@ -59,11 +70,19 @@ pub struct ReclaimTrigger {
     /// The lowest amplification since the last compaction started, and at least 1. A compaction
     /// that is still running, or that could not free the space, is therefore not repeated.
     achievable: f64,
+    /// Likewise the lowest number of tombstones.
+    tombstones_left: u64,
 }
 
 impl ReclaimTrigger {
     pub fn new(now: Time) -> ReclaimTrigger {
-        ReclaimTrigger { measured_at: now, backlog: 0, quiet_since: now, achievable: 1.0 }
+        ReclaimTrigger {
+            measured_at: now,
+            backlog: 0,
+            quiet_since: now,
+            achievable: 1.0,
+            tombstones_left: 0,
+        }
     }
 
     /// Records a measurement, and returns whether a major compaction is due.
@@ -80,8 +99,11 @@ impl ReclaimTrigger {
         (self.measured_at, self.backlog) = (now, store.backlog);
         self.achievable = self.achievable.min(store.amplification()).max(1.0);
         let quiet = QUIET_MIN + Span::from_millis(store.stored_bytes / QUIET_BYTES_PER_MS);
-        now.since(self.quiet_since) >= quiet.min(QUIET_MAX)
-            && store.amplification() >= AMPLIFICATION_FACTOR * self.achievable
+        self.tombstones_left = self.tombstones_left.min(store.tombstones);
+        let tombstones_max = (store.stored_bytes / BYTES_PER_TOMBSTONE).max(TOMBSTONES_MIN);
+        store.tombstones - self.tombstones_left >= tombstones_max
+            || now.since(self.quiet_since) >= quiet.min(QUIET_MAX)
+                && store.amplification() >= AMPLIFICATION_FACTOR * self.achievable
     }
 
     /// Whether a compaction is worthwhile if space is short.
@@ -92,13 +114,14 @@ impl ReclaimTrigger {
 
     pub fn on_started(&mut self, store: StoreFootprint) {
         self.achievable = store.amplification();
+        self.tombstones_left = store.tombstones;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only a quiet store that is mostly garbage is compacted, and a compaction that frees
-    //! nothing is not repeated.
+    //! Goal: only a quiet store that is mostly garbage, or one with many tombstones, is compacted. A
+    //! compaction that frees nothing is not repeated.
     //! Method: one measurement per second of a manually advanced clock.
 
     use super::*;
@@ -109,11 +132,17 @@ mod tests {
         trigger: ReclaimTrigger,
         now: Time,
         backlog: u64,
+        tombstones: u64,
     }
 
     impl ObservedStore {
         fn new() -> ObservedStore {
-            ObservedStore { trigger: ReclaimTrigger::new(Time(0)), now: Time(0), backlog: 0 }
+            ObservedStore {
+                trigger: ReclaimTrigger::new(Time(0)),
+                now: Time(0),
+                backlog: 0,
+                tombstones: 0,
+            }
         }
 
         /// The seconds until a compaction starts, if that happens within an hour.
@@ -122,7 +151,12 @@ mod tests {
                 self.now += RATE_INTERVAL;
                 self.backlog = (self.backlog + bytes_per_second) % (64 * MB);
                 let (stored_bytes, live_bytes) = (stored_mb * MB, live_mb * MB);
-                let store = StoreFootprint { stored_bytes, live_bytes, backlog: self.backlog };
+                let store = StoreFootprint {
+                    stored_bytes,
+                    live_bytes,
+                    backlog: self.backlog,
+                    tombstones: self.tombstones,
+                };
                 let is_due = self.trigger.observe(self.now, store);
                 if is_due {
                     self.trigger.on_started(store);
@@ -139,6 +173,14 @@ mod tests {
         assert_eq!(ObservedStore::new().run(500_000, 5, 0), Some(600));
         assert_eq!(ObservedStore::new().run(200, 5, MB), None);
         assert_eq!(ObservedStore::new().run(200, 101, 0), None);
+    }
+
+    #[test]
+    fn tombstones_are_compacted_under_load_in_proportion_to_the_store() {
+        let mut store = ObservedStore { tombstones: 100_000, ..ObservedStore::new() };
+        assert_eq!(store.run(10_000, 10_000, MB), None);
+        assert_eq!(store.run(20, 20, MB), Some(1));
+        assert_eq!(store.run(20, 20, MB), None, "it is running");
     }
 
     #[test]

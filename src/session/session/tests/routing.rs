@@ -152,6 +152,7 @@ fn a_scan_of_no_key_set_is_refused() {
         items_max: 1,
         bytes_max: 1,
         keys_only: false,
+        may_skip: false,
     });
     let effects = harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
     assert_not_done(&effects, NotDoneReason::Refused(Refusal::UnknownSet));

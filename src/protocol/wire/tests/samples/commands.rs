@@ -36,7 +36,15 @@ pub(in crate::wire::tests) fn requests() -> Vec<(&'static str, Request)> {
     let cas = |expect, value| request(Command::Cas { key: key(), expect, value });
     let scan = |bytes_max, keys_only| {
         let (prefix, after) = (bytes("k"), Some(key()));
-        request(Command::Scan { set: SET, prefix, after, items_max: 100, bytes_max, keys_only })
+        request(Command::Scan {
+            set: SET,
+            prefix,
+            after,
+            items_max: 100,
+            bytes_max,
+            keys_only,
+            may_skip: false,
+        })
     };
     let watch =
         |after| request(Command::Watch { set: SET, prefix: bytes("k"), after, bytes_max: 65_536 });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::damage::{DamagedRange, KeyRange};
 use crate::message::{
-    RangeContent, RangeDetail, RangeReply, RangeRequest, RepairMessage, RowDigest,
+    RangeContent, RangeDetail, RangeReply, RangeRequest, RepairMessage, ResyncBase, RowDigest,
 };
 use crate::row::{Expiration, Row, ValueKind};
 
@@ -38,6 +38,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     };
     let (run, keys) = (CopyRunId(5), vec![(key.clone(), Op(2))]);
     let lost = RepairMessage::DamagedKeys { run, after: Op(3), read_at: Op(4), keys };
+    let writes = vec![LogEntryId { epoch: EPOCH, op: Op(4) }];
+    let base = ResyncBase { after: Op(3), through: Some(key.clone()), writes };
     vec![
         ("peer.repair_request", peer(RepairMessage::Request(request))),
         // This also pins the hash, which replicas of different versions must agree on.
@@ -46,6 +48,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("peer.repair_damaged", reply(RangeContent::Damaged)),
         ("peer.repair_damaged_chunk", peer(chunk)),
         ("peer.repair_damaged_keys", peer(lost)),
+        (
+            "peer.resync_progress",
+            Message::Peer(PeerMessage::ResyncProgress { set: SET, run, base: Box::new(base) }),
+        ),
         ("to_meta.repair_impossible", Message::ToMeta(ToMeta::RepairImpossible(SET))),
         (
             "reply.damaged",

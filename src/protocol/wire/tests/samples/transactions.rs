@@ -79,7 +79,29 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("command.lease_keys", Command::LeaseKeys { set, lease, after: Some(key()) }),
         (
             "command.scan_rows",
-            Command::ScanRows { set, after: Some(key()), items_max: 9, bytes_max: 999 },
+            Command::ScanRows {
+                set,
+                after: Some(key()),
+                items_max: 9,
+                bytes_max: 999,
+                may_skip: false,
+            },
+        ),
+        (
+            "command.skipping_scan",
+            Command::Scan {
+                set,
+                prefix: key(),
+                after: None,
+                items_max: 9,
+                bytes_max: 999,
+                keys_only: true,
+                may_skip: true,
+            },
+        ),
+        (
+            "command.skipping_scan_rows",
+            Command::ScanRows { set, after: None, items_max: 9, bytes_max: 999, may_skip: true },
         ),
         ("command.hold_commits", Command::HoldCommits { set, hold_ms: 500 }),
         ("command.batch.merged", merged_steps()),
@@ -226,6 +248,8 @@ fn replies() -> Vec<(&'static str, Reply)> {
             executed(Outcome::Results(vec![StepResult::Rehearsed(vec![(300, bytes("p"))])])),
         ),
         ("reply.applied", executed(Outcome::Applied { revision: Revision::default() })),
+        ("reply.alive", executed(Outcome::Alive { ttl_clock: Expiry(9), is_blocked: true })),
+        ("reply.skipped", Reply::Skipped { position, through: bytes("key") }),
         ("reply.resolved", executed(Outcome::Resolved)),
         ("reply.lease", executed(Outcome::Lease(Some(Box::new(lease))))),
         (

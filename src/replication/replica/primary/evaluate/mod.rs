@@ -350,8 +350,10 @@ impl Primary {
             {
                 self.requests.reservations.end(reservation.nonce);
             }
-            if queued.upload.is_some() && evaluated.is_ok() {
-                self.tables.transactions.staging.drop_upload();
+            if let BatchRole::Stage { id, .. } = batch.role
+                && evaluated.is_ok()
+            {
+                self.tables.transactions.staging.end(id.nonce);
             }
             evaluated
         } else {

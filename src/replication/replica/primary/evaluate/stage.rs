@@ -45,7 +45,13 @@ impl Evaluator<'_> {
         staged.fill(&mut part, rows, self.ctx);
         changes.push(ResidentRow::IntentPart(part, staged.next_part).put());
         let bytes = changes.iter().map(RowChange::bytes).sum();
-        self.check_staged_bytes(bytes)?;
+        if let Err(refusal) = self.check_staged_bytes(bytes) {
+            // As in `TransactionTable::on_upload`.
+            return Err(match self.tables.transactions.fits_alone(self.ctx, id.nonce, bytes) {
+                true => UnchangedOutcome::Executed(Outcome::Aborted).into(),
+                false => refusal.into(),
+            });
+        }
         // Other transactions may have claimed the space since the previous part (rule 79).
         if let Some(unlogged_bytes) = unlogged_bytes {
             check_intent_space(self.ctx, self.followers, unlogged_bytes.max(bytes), |free| {

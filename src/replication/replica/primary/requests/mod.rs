@@ -29,6 +29,7 @@ use super::key_polls::KeyPolls;
 use super::primary_ack::PendingPrimaryOnlyWrites;
 use super::reservations::Reservations;
 use super::task::Tasks;
+use super::transactions::StagingQueue;
 use super::watch::WaitingWatches;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -45,6 +46,7 @@ pub struct UnansweredRequests {
     pub lease_polls: ParkedRequests<u64>,
     pub key_polls: KeyPolls,
     pub reservations: Reservations,
+    pub staging: StagingQueue,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
     pub watches: WaitingWatches,
@@ -60,6 +62,7 @@ impl UnansweredRequests {
             && self.lease_polls.is_empty()
             && self.key_polls.is_empty()
             && self.reservations.waiters.is_empty()
+            && self.staging.is_empty()
             && !self.reads.has_client_reads()
     }
 
@@ -68,6 +71,7 @@ impl UnansweredRequests {
         let mut handles = self.tasks.extract(&predicate);
         handles.extend(self.blocked_scans.extract_handles(&predicate));
         handles.extend(self.reservations.waiters.extract_handles(&predicate));
+        handles.extend(self.staging.extract(&predicate));
         handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
         handles
     }
@@ -93,6 +97,7 @@ impl UnansweredRequests {
         handles.extend(self.lease_polls.extract_handles(|_| true));
         handles.extend(self.key_polls.extract(|_| true));
         handles.extend(self.reservations.waiters.extract_handles(|_| true));
+        handles.extend(self.staging.extract(|_| true));
         let (queued, waiters) = self.queue.into_parts();
         for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {
             state.redirect(ctx, handle);

@@ -49,8 +49,11 @@ pub enum ScanProgress {
     New,
     /// It has waited for write intents, and does not wait for later ones.
     Unblocked,
-    /// A part has been read. The op is the commit point when the first read started.
-    Continued(Op),
+    /// This many reads have found no record. The first one saw the state at `read_at`.
+    Continued {
+        read_at: Op,
+        reads: u8,
+    },
 }
 
 /// The queues, by the condition that their requests wait for.

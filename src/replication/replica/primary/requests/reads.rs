@@ -45,8 +45,8 @@ pub enum PendingStoreRead {
     ReservedKeys,
     /// A chunk of a full resync, after this key.
     RangeChunk { chunk: ChunkRead, after: Option<Key> },
-    /// A chunk of an incremental resync, after this op.
-    DeltaChunk { chunk: ChunkRead, after: Op },
+    /// A chunk of an incremental resync.
+    DeltaChunk { chunk: ChunkRead },
 }
 
 /// The commands that read one key.

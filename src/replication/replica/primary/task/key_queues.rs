@@ -7,7 +7,6 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::BatchRole;
 use tandem_protocol::types::Key;
 
 use super::Task;
@@ -17,7 +16,7 @@ use super::rows::TaskRow;
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Ticket(pub u64);
 
-/// A key set has at most one `Stage`, so one ticket is enough for them.
+/// At most one later segment of a large transaction waits, so one ticket is enough for them.
 const FIRST_TICKET: Ticket = Ticket(0);
 
 /// A set of shared and exclusive locks on keys. The caller checks for conflicts.
@@ -98,13 +97,10 @@ impl KeyQueues {
     /// The ticket that `task` would get. A large transaction that has locks already goes before all
     /// requests, because they may be waiting for those locks (rule 61).
     pub fn next_ticket(&self, task: &Task) -> Ticket {
-        match (self.tasks.last_key_value(), task.job.role()) {
-            (_, Some(BatchRole::Stage { first_part: 1.., .. })) if !task.awaits_expiry => {
-                FIRST_TICKET
-            }
-            (Some((last, _)), _) => Ticket(last.0 + 1),
-            (None, _) => Ticket(FIRST_TICKET.0 + 1),
+        if task.is_later_segment() && !task.awaits_expiry {
+            return FIRST_TICKET;
         }
+        Ticket(self.tasks.last_key_value().map_or(FIRST_TICKET, |(last, _)| *last).0 + 1)
     }
 
     /// Whether a task ahead of `ticket` waits for a conflicting access to `key`.

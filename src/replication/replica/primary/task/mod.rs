@@ -31,7 +31,7 @@ pub use rows::{KeyAccess, MovedCollection, TaskRow, TaskRows};
 pub use script::ScriptProgress;
 pub use slices::SliceDecision;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tandem_protocol::message::{BatchRole, Outcome, Refusal, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -75,8 +75,8 @@ pub struct Tasks {
     latches: KeyLocks,
     /// The long writes that get no turns while the log is over its budget.
     paused: BTreeSet<Ticket>,
-    /// The task that waits for the commit of its last part, to log the next one (rule 61).
-    staging: Option<Ticket>,
+    /// The tasks that wait for their turn to log a further part (rule 61).
+    staging: VecDeque<Ticket>,
     pub reserved_ids: ReservedIds,
     /// The `Job::Upkeep` that have not been evaluated yet.
     upkeep: BTreeSet<(KeyUpkeep, Key)>,
@@ -95,6 +95,15 @@ impl Task {
             awaits_expiry: false,
             is_canceled: false,
         }
+    }
+
+    fn stage_nonce(&self) -> Option<TransactionNonce> {
+        if let Some(BatchRole::Stage { id, .. }) = self.job.role() { Some(id.nonce) } else { None }
+    }
+
+    /// Whether this is a `Stage` whose transaction already holds locks in this key set.
+    fn is_later_segment(&self) -> bool {
+        matches!(self.job.role(), Some(BatchRole::Stage { first_part: 1.., .. }))
     }
 
     fn bytes(&self) -> usize {
@@ -136,26 +145,31 @@ impl Tasks {
         })
     }
 
-    /// Whether a `Stage` waits for its keys, or is being evaluated or logged.
-    pub fn has_stage(&self) -> bool {
-        let waiting = self.waiting.tasks().map(|(_, task)| task);
-        let mut tasks = waiting.chain(self.loading.values().map(|it| &it.task));
-        tasks.any(|task| matches!(task.job.role(), Some(BatchRole::Stage { .. })))
+    /// Whether a transaction's `Stage` waits for its keys, or is running.
+    pub fn has_stage(&self, nonce: TransactionNonce) -> bool {
+        let waiting = self.waiting.tasks().filter_map(|(_, task)| task.stage_nonce());
+        waiting.chain(self.running_stages()).any(|other| other == nonce)
+    }
+
+    /// The transactions whose `Stage` is being read, evaluated or logged.
+    pub fn running_stages(&self) -> impl Iterator<Item = TransactionNonce> {
+        self.loading.values().filter_map(|it| it.task.stage_nonce())
     }
 
     /// Latches the keys of a `Stage` until `take_staging`.
     pub fn await_next_part(&mut self, task: Task) {
         let loaded_rows = task.rows.as_slice().len();
-        self.staging = Some(self.latch(task, loaded_rows));
+        let ticket = self.latch(task, loaded_rows);
+        self.staging.push_back(ticket);
     }
 
     #[inline]
     pub fn is_staging(&self) -> bool {
-        self.staging.is_some()
+        !self.staging.is_empty()
     }
 
     pub fn take_staging(&mut self) -> Option<Task> {
-        self.staging.take().map(|ticket| self.unlatch(ticket))
+        self.staging.pop_front().map(|ticket| self.unlatch(ticket))
     }
 
     /// Whether a suspended batch does not record the versions of a key with this prefix.
@@ -268,6 +282,11 @@ impl Tasks {
             if obstacle == Obstacle::Lock && !task.job.may_wait() {
                 ctx.counters.transactions.lock_conflicts += 1;
                 return state.reply_executed(ctx, handle, Outcome::LockConflict);
+            }
+            // Each of the two transactions may hold a key that the other one needs (rule 61).
+            if task.is_later_segment() && waiting.tasks().any(|(_, other)| other.is_later_segment())
+            {
+                return state.reply_executed(ctx, handle, Outcome::Aborted);
             }
             if waiting.len() >= ctx.limits.queue_requests_max
                 || waiting.bytes() >= ctx.limits.queue_bytes_max

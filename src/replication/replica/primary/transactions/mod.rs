@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `participant` | write intents and their locks | resolves intents, and queries their outcome |
 //! | `records` | transaction records, the abort watermark | answers queries, and deletes records |
-//! | `staging` | the upload of a large transaction | admits its requests in order (rule 61) |
+//! | `staging` | the uploads of large transactions | admits their requests in order (rule 61) |
 //!
 //! Prepares and commits are batches: see `evaluate::batch`. `system_writes` has the other entries.
 
@@ -12,7 +12,7 @@ mod participant;
 mod records;
 mod staging;
 
-pub use staging::Upload;
+pub use staging::{StagingQueue, Upload, segment_of};
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,8 +48,8 @@ pub struct TransactionTable {
     resolving: BTreeMap<TransactionNonce, Option<Revision>>,
     /// The last entry that added or resolved a part. The next one waits for its commit.
     pub last_part_op: Op,
-    /// The last entry that applied the keys of a part, and its transaction.
-    applied_keys: Option<(TransactionNonce, Op)>,
+    /// The latest large transactions, each with the last entry that applied some of its keys.
+    applied_keys: VecDeque<(TransactionNonce, Op)>,
     locks: KeyLocks,
     records: BTreeMap<TransactionNonce, TransactionRecord>,
     /// The uncommitted records of transactions with reservations, oldest first.
@@ -117,7 +117,7 @@ impl TransactionTable {
         self.intents.is_empty() && self.records.is_empty() && self.staging.is_empty()
     }
 
-    /// The memory of the large transaction in this key set.
+    /// The memory of the large transactions in this key set.
     #[inline]
     pub fn staged_bytes(&self) -> usize {
         self.parts_bytes + self.staging.bytes()

@@ -1,15 +1,24 @@
 //! A participant: resolves intents (rule 36), and recovers those of silent coordinators (rule 39).
 
+use tandem_protocol::limits::INTENT_TIMEOUT_MAX;
 use tandem_protocol::message::{Command, Outcome, SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{PageKey, ResidentRow, is_system};
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Op, Revision};
 
 use super::{IntentRow, PreparedIntent, QUERY_INTERVAL, TransactionTable};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::calls::{CallPurpose, OutgoingCalls};
+use crate::replica::primary::task::Tasks;
 use crate::replica::state::ReplicaState;
+
+/// A coordinator asks for its revision within one round trip, in which few others are applied.
+const APPLIED_MAX: usize = 64;
+
+/// A live coordinator sends four heartbeats in this time.
+const SILENCE: Span = Span::from_millis(1_000);
 
 impl TransactionTable {
     /// The changes that delete an intent, if it exists, and with a `record` apply its rows. An
@@ -38,26 +47,56 @@ impl TransactionTable {
     /// The changes that resolve one part of an intent whose outcome is known (rule 61).
     /// They must become the entry `op`.
     pub fn resolve_next_part(&mut self, op: Op) -> Option<Vec<RowChange>> {
-        let (&nonce, &record) = self.resolving.first_key_value()?;
-        let changes = self.intents.get(&nonce)?.resolve_row(record);
+        // One transaction after the other, because a watch delivers each as a whole (rule 24).
+        let resolving = self.resolving.iter();
+        let intents =
+            resolving.filter_map(|(nonce, &record)| Some((self.intents.get(nonce)?, record)));
+        let (prepared, record) = intents
+            .min_by_key(|(prepared, _)| (!prepared.is_partly_applied(), prepared.last_op))?;
+        let nonce = prepared.id.nonce;
+        let changes = prepared.resolve_row(record);
         if changes.iter().any(|change| !is_system(&change.key)) {
-            self.applied_keys = Some((nonce, op));
+            self.applied_keys.pop_back_if(|(last, _)| *last == nonce);
+            if self.applied_keys.len() >= APPLIED_MAX {
+                self.applied_keys.pop_front();
+            }
+            self.applied_keys.push_back((nonce, op));
         }
         Some(changes)
     }
 
-    /// The reply to a `KeepAlive`.
-    pub fn progress(&self, state: &ReplicaState, nonce: TransactionNonce) -> Outcome {
-        match self.applied_keys {
-            Some((applied, op))
-                if applied == nonce
-                    && op <= state.log.committed()
-                    && !self.intents.contains_key(&nonce) =>
-            {
-                Outcome::Applied { revision: state.revision_at(op) }
-            }
-            _ => Outcome::Pending,
+    /// The reply to a `KeepAlive`. `is_queued` means that the transaction is not admitted yet.
+    pub fn progress(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        tasks: &Tasks,
+        nonce: TransactionNonce,
+        is_queued: bool,
+    ) -> Outcome {
+        if let Some(&(_, op)) = self.applied_keys.iter().rfind(|(applied, _)| *applied == nonce)
+            && op <= state.log.committed()
+            && !self.intents.contains_key(&nonce)
+        {
+            return Outcome::Applied { revision: state.revision_at(op) };
         }
+        let is_waiting = is_queued || self.staging.awaits_keys(nonce, tasks);
+        let is_blocked = is_waiting && self.has_abandoned_intent(ctx.now)
+            || state.is_below_write_floor(ctx.limits);
+        Outcome::Alive { ttl_clock: ctx.ttl_time(), is_blocked }
+    }
+
+    /// Whether an intent has neither a live coordinator nor an outcome. Any other wait for keys
+    /// ends by itself, or with the timeout of the transaction that holds them.
+    fn has_abandoned_intent(&self, now: Time) -> bool {
+        self.intents.iter().any(|(nonce, prepared)| {
+            // Heartbeats keep the timeout of a large transaction almost at its maximum.
+            let is_silent = match prepared.is_staged() {
+                true => prepared.times_out + SILENCE <= now + INTENT_TIMEOUT_MAX,
+                false => prepared.times_out <= now,
+            };
+            is_silent && !self.resolving.contains_key(nonce)
+        })
     }
 
     /// Whether an intent ends before `last_part`, because its key set was recovered from a stale

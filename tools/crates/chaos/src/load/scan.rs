@@ -96,6 +96,7 @@ fn read(
         items_max,
         bytes_max: 1 << 20,
         keys_only: false,
+        may_skip: false,
     }));
     let page = match answer {
         Ok(message::Reply::Page { position, records, more, .. }) => {

@@ -174,7 +174,12 @@ impl ModelWorld {
     fn limits(&self) -> ServerLimits {
         let dedup_records_max = self.spec.dedup_records_max;
         // These worlds have no primary-only writes, so new primaries need not skip ops.
-        ServerLimits { dedup_records_max, primary_only_ops_max: 0, ..ServerLimits::default() }
+        ServerLimits {
+            dedup_records_max,
+            recent_dedup_records_max: dedup_records_max,
+            primary_only_ops_max: 0,
+            ..ServerLimits::default()
+        }
     }
 
     /// A server handles its expired timers.

@@ -117,7 +117,13 @@ impl Workload {
         match rng.below(5) {
             0 => {
                 let (set, items_max) = (self.any_set(rng), 1 + rng.below(32) as u32);
-                Command::ScanRows { set, after: None, items_max, bytes_max: 65_536 }
+                Command::ScanRows {
+                    set,
+                    after: None,
+                    items_max,
+                    bytes_max: 65_536,
+                    may_skip: false,
+                }
             }
             1 => Command::GetWithTtl { key },
             _ => Command::GetForUpdate { key },

@@ -261,6 +261,7 @@ impl Pinned {
             | Reply::Page { .. }
             | Reply::Executed { .. }
             | Reply::Rows { .. }
+            | Reply::Skipped { .. }
             | Reply::Count { .. }
             | Reply::Changes { .. } => {
                 self.finish(index, SessionCallOutcome::Done(answer), effects)

@@ -211,6 +211,7 @@ impl Repeater {
             | Reply::Page { .. }
             | Reply::Executed { .. }
             | Reply::Rows { .. }
+            | Reply::Skipped { .. }
             | Reply::Count { .. }
             | Reply::Changes { .. } => {
                 // This attempt wrote nothing, but another attempt may be in flight and still write.

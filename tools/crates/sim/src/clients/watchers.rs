@@ -265,7 +265,15 @@ impl World {
             let (prefix, items_max, bytes_max) = (prefix.clone(), u32::MAX, u32::MAX);
             self.submit(
                 client,
-                Command::Scan { set, prefix, after, items_max, bytes_max, keys_only: false },
+                Command::Scan {
+                    set,
+                    prefix,
+                    after,
+                    items_max,
+                    bytes_max,
+                    keys_only: false,
+                    may_skip: false,
+                },
                 timeout,
             );
         }

@@ -91,6 +91,7 @@ impl Workload {
                 items_max,
                 bytes_max,
                 keys_only: false,
+                may_skip: false,
             };
         }
         if self.features.has(Feature::Transactions) && rng.chance(250_000) {

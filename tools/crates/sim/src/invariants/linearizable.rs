@@ -501,7 +501,15 @@ mod tests {
         let scan = |last: Row, more| {
             let (prefix, records) = (prefix.clone(), vec![last.into()]);
             let (items_max, bytes_max) = (9, 999);
-            let scan = Command::Scan { set, prefix, after: None, items_max, bytes_max, keys_only };
+            let scan = Command::Scan {
+                set,
+                prefix,
+                after: None,
+                items_max,
+                bytes_max,
+                keys_only,
+                may_skip: false,
+            };
             [(1, 2, scan, None, Reply::Page { position: position(1, 2), records, keys_only, more })]
         };
         assert_eq!(check_history(&scan(row(2, "y"), false)), Ok(()));

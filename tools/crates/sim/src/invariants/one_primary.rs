@@ -37,6 +37,7 @@ impl Invariant for OnePrimary {
                 | Reply::Events { position, .. }
                 | Reply::Page { position, .. }
                 | Reply::Rows { position, .. }
+                | Reply::Skipped { position, .. }
                 | Reply::Count { position, .. }
                 | Reply::Changes { position, .. } => (process, set, position.epoch),
                 Reply::Written { .. }

@@ -46,6 +46,7 @@ impl Invariant for ReadExclusion {
             | Reply::Events { .. }
             | Reply::Page { .. }
             | Reply::Rows { .. }
+            | Reply::Skipped { .. }
             | Reply::Count { .. }
             | Reply::Changes { .. } => true,
             Reply::Executed { outcome: Outcome::Script { result, is_logged }, .. } => {

@@ -138,6 +138,7 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         window_bytes_max: one_of(rng, [usual.window_bytes_max, usual.window_bytes_max, 64]),
         queue_requests_max: one_of(rng, [usual.queue_requests_max, usual.queue_requests_max, 4]),
         dedup_records_max: one_of(rng, [usual.dedup_records_max, 12]),
+        recent_dedup_records_max: 14,
         expiries_bytes_max: one_of(rng, [usual.expiries_bytes_max, usual.expiries_bytes_max, 1]),
         learner_lag_ops_max: one_of(rng, [usual.learner_lag_ops_max, 8]),
         chunk_bytes_max: one_of(rng, [usual.chunk_bytes_max, 16]),

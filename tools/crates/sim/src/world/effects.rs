@@ -365,7 +365,7 @@ impl World {
         if let Some(fact) = Fact::of_store(process, &effect) {
             self.record(fact);
         }
-        if let StoreEffect::StoreChunk { .. } = effect {
+        if let StoreEffect::StoreChunk { .. } | StoreEffect::StoreChanges { .. } = effect {
             self.milestones.push(Milestone::at("chunk stored", &[Node::Server(server)]));
         }
         let done = self.running_mut(server).and_then(|it| {

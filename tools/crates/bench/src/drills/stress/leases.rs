@@ -201,6 +201,7 @@ impl LeaseDrill<'_> {
             items_max: 1,
             bytes_max: 1,
             keys_only: true,
+            may_skip: false,
         });
         let pages = self.session.engine().execute_all(scans.collect()).await.into_iter();
         pages.map(|page| Ok(page?.position().context("a page has a position")?.op.0)).sum()

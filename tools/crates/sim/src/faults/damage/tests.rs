@@ -56,6 +56,7 @@ fn scan(after: Option<Key>) -> Command {
         items_max: 9,
         bytes_max: 999,
         keys_only: false,
+        may_skip: false,
     }
 }
 

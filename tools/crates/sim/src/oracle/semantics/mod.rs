@@ -106,7 +106,7 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
         }
         // `atomic` checks the revision.
         (Command::KeepAlive { .. }, Reply::Executed { outcome, .. }) => {
-            matches!(outcome, Outcome::Pending | Outcome::Applied { .. })
+            matches!(outcome, Outcome::Alive { .. } | Outcome::Applied { .. })
         }
         (Command::FindLease { lease }, Reply::Executed { outcome: Outcome::Lease(info), .. }) => {
             lease::describes(info.as_deref(), lease.nonce, state)

@@ -1,0 +1,262 @@
+//! Resync: the primary copies its key set to a learner while it keeps serving (rule 5).
+//!
+//! ```text
+//!   Idle --link up--> Starting --first ack--> Outcomes --> Sending --last chunk--> Complete
+//!    ^                    |                      |            |                       |
+//!    +----- link down, rejected, or too slow ----+------------+-----------------------+
+//! ```
+//!
+//! The learner gets the replication stream, starting with the whole window, before the first chunk
+//! is read. Every write is therefore in a chunk or in the stream, and most are in both.
+//!
+//! A learner with a stale or partial replica reports it as its base. If the base's writes are in
+//! the primary's history too, the primary sends only the keys that have changed since, as long as
+//! its store knows them, and then the ranges that the base lacks. Otherwise it sends all records.
+//! So an attempt continues where the last one has ended. Messages call an attempt a "run".
+
+mod sender;
+
+pub use sender::{ChunkRead, ChunkSender};
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tandem_protocol::message::{
+    DedupSnapshot, LeaseRequest, PeerMessage, ResyncBase, ResyncFlowState,
+};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, RecoveryId};
+
+use self::sender::ChunkFlowControl;
+use super::progress::FollowerProgress;
+use super::replicate::send_prepare;
+use crate::effect::{ResyncStats, WorkerEvent};
+use crate::replica::ReplicaContext;
+use crate::replica::explore::NO_TIME;
+use crate::replica::state::ReplicaState;
+
+/// A learner may be silent or stalled for this many times as long as a secondary.
+const PATIENCE_FACTOR: u64 = 5;
+
+/// The resync of one learner, across all attempts.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Resync {
+    /// The metaserver's recovery that this resync belongs to.
+    pub recovery: RecoveryId,
+    pub id: CopyRunId,
+    stage: ResyncStage,
+    flow: ResyncFlowState,
+    /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
+    started_at: Time,
+    /// The entries above this op are in the replication stream.
+    stream_start: Op,
+    /// The data that the learner already has. `None` for a full resync.
+    base: Option<ResyncBase>,
+    /// An incremental resync sends the keys that have changed up to this op.
+    changes_end: Op,
+    /// The keys whose latest change so far is lost to damage, with the op of that change (rule 76).
+    lost_keys: BTreeMap<Key, Op>,
+    /// When the last chunk was acknowledged, or the first one was requested.
+    last_progress: Time,
+    /// The last op and the size of each unacknowledged `Prepare`.
+    unacknowledged: VecDeque<(Op, usize)>,
+    unacknowledged_bytes: usize,
+    copied: ResyncStats,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+enum ResyncStage {
+    /// The next attempt starts when the link is up, but not before this time.
+    Idle {
+        not_before: Time,
+    },
+    /// `RunStart` was sent.
+    Starting {
+        /// The TTL table follows `RunStart`, so only the reply to a later message counts.
+        has_ttl_table: bool,
+    },
+    /// The recorded outcomes up to this op were sent. One page is in flight (rule 49).
+    Outcomes {
+        through: Op,
+    },
+    Sending(ChunkFlowControl),
+    Complete {
+        since: Time,
+    },
+}
+
+impl Resync {
+    pub fn idle(recovery: RecoveryId, not_before: Time) -> Resync {
+        Resync {
+            recovery,
+            id: CopyRunId(0),
+            stage: ResyncStage::Idle { not_before },
+            flow: ResyncFlowState::Running,
+            started_at: not_before,
+            stream_start: Op(0),
+            base: None,
+            changes_end: Op(0),
+            lost_keys: BTreeMap::new(),
+            last_progress: not_before,
+            unacknowledged: VecDeque::new(),
+            unacknowledged_bytes: 0,
+            copied: ResyncStats::default(),
+        }
+    }
+
+    /// Whether `RunStart` was sent, so that the learner may be sent entries.
+    pub fn is_started(&self) -> bool {
+        !matches!(self.stage, ResyncStage::Idle { .. })
+    }
+
+    pub fn started_at(&self) -> Time {
+        self.started_at
+    }
+
+    pub fn is_sending(&self) -> bool {
+        matches!(self.stage, ResyncStage::Sending(_))
+    }
+
+    /// When the learner had stored all chunks.
+    pub fn completed_at(&self) -> Option<Time> {
+        if let ResyncStage::Complete { since } = self.stage { Some(since) } else { None }
+    }
+
+    /// Whether the learner has asked that commits wait for it (rule 60).
+    pub fn is_throttled(&self) -> bool {
+        self.flow == ResyncFlowState::Throttled && self.is_sending()
+    }
+
+    pub fn on_entries_sent(&mut self, through: Op, bytes: usize) {
+        self.unacknowledged.push_back((through, bytes));
+        self.unacknowledged_bytes += bytes;
+    }
+
+    pub fn on_entries_accepted(&mut self, accepted: Op) {
+        while let Some((_, bytes)) = self.unacknowledged.pop_front_if(|(op, _)| *op <= accepted) {
+            self.unacknowledged_bytes -= bytes;
+        }
+    }
+
+    /// Starts an attempt if one is due. Returns the op after which the replication stream starts.
+    pub fn try_start(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        link: LinkId,
+    ) -> Option<Op> {
+        let configuration = state.configuration.clone()?;
+        if !matches!(self.stage, ResyncStage::Idle { not_before } if not_before <= ctx.now) {
+            return None;
+        }
+        let ReplicaState { set, ref log, .. } = *state;
+        let run = ctx.counters.next_resync(ctx.me);
+        let committed =
+            if planted(Mutant::FeedFromPrepared) { log.prepared() } else { log.committed() };
+        let has_ttl_table = state.expiries.next().is_some();
+        // An acknowledgement names its message by the time of sending, so `RunStart` must be older
+        // than the message after the TTL table. A lease from an earlier time is always safe.
+        let sent = Time(ctx.now.0.saturating_sub(has_ttl_table.into()));
+        self.id = run;
+        self.stage = ResyncStage::Starting { has_ttl_table };
+        self.started_at = sent;
+        (self.stream_start, self.changes_end) = (committed, committed);
+
+        let dedup = if planted(Mutant::DedupNotCopied) {
+            DedupSnapshot::default()
+        } else {
+            state.dedup.snapshot()
+        };
+        let lease_request = LeaseRequest { sent, ..ctx.lease_request() };
+        let start =
+            PeerMessage::RunStart { set, run, configuration, committed, dedup, lease_request };
+        ctx.send(link, set, start);
+        for keys in split_expiries(state.expiries.snapshot(), ctx.limits.chunk_bytes_max as usize) {
+            ctx.send(link, set, PeerMessage::RunExpiries { set, run, keys });
+        }
+        if has_ttl_table {
+            send_prepare(state, ctx, link, Vec::new(), committed);
+        }
+        Some(committed)
+    }
+
+    /// Ends the current attempt, and schedules the next one.
+    pub fn abort(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet, learner: Member) {
+        ctx.note(WorkerEvent::ResyncEnded { set, learner, complete: false, copied: self.copied });
+        *self = Resync::idle(self.recovery, ctx.now + ctx.timing.heartbeat);
+    }
+
+    /// Delays the next attempt, whose entries would only add to the backlog of a stalled learner.
+    pub fn await_backlog(&mut self, ctx: &ReplicaContext<'_>) {
+        if let ResyncStage::Idle { not_before } = &mut self.stage {
+            *not_before = ctx.now + patience(ctx);
+        }
+    }
+
+    /// The learner has no backlog any more, so the next attempt need not wait beyond `latest`.
+    pub fn end_wait(&mut self, latest: Time) {
+        if let ResyncStage::Idle { not_before } = &mut self.stage {
+            *not_before = latest.max(self.started_at).min(*not_before);
+        }
+    }
+
+    fn chunks(&mut self) -> Option<&mut ChunkFlowControl> {
+        let ResyncStage::Sending(chunks) = &mut self.stage else { return None };
+        Some(chunks)
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn forget_progress(&mut self) {
+        self.last_progress = NO_TIME;
+        self.copied = ResyncStats::default();
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn forget_completion_time(&mut self) {
+        if let ResyncStage::Complete { since } = &mut self.stage {
+            *since = NO_TIME;
+        }
+    }
+
+    /// Whether the learner has long been silent or stalled, or is so far behind that its backlog
+    /// takes too much memory.
+    pub fn has_failed(
+        &self,
+        follower: &FollowerProgress,
+        lag: u64,
+        ctx: &ReplicaContext<'_>,
+    ) -> bool {
+        let timeout = patience(ctx);
+        let is_silent = ctx.now.since(follower.last_heard) >= timeout;
+        // The bulk connection can be cut while the replication link still works.
+        let are_chunks_stalled = matches!(&self.stage, ResyncStage::Sending(it) if it.awaits_ack())
+            && ctx.now.since(self.last_progress) >= timeout;
+        let is_stalled = are_chunks_stalled || follower.is_stalled(ctx.now, timeout);
+        is_silent
+            || is_stalled && !follower.is_full()
+            || self.unacknowledged_bytes > ctx.limits.learner_lag_bytes()
+            || lag > ctx.limits.learner_lag_ops_max
+    }
+}
+
+/// How long a learner may make no progress. It delays no commit in the meantime.
+fn patience(ctx: &ReplicaContext<'_>) -> Span {
+    ctx.timing.stuck().scaled(PATIENCE_FACTOR, 1) + ctx.limits.large_write_allowance()
+}
+
+/// Splits the TTL table into messages with at most `bytes_max` bytes of keys, or with a single key.
+fn split_expiries(expiries: Vec<(Key, Expiry)>, bytes_max: usize) -> Vec<Vec<(Key, Expiry)>> {
+    let mut parts: Vec<Vec<(Key, Expiry)>> = Vec::new();
+    let mut bytes = bytes_max;
+    for (key, expiry) in expiries {
+        bytes += key.len();
+        match parts.last_mut().filter(|_| bytes <= bytes_max) {
+            Some(part) => part.push((key, expiry)),
+            None => {
+                bytes = key.len();
+                parts.push(vec![(key, expiry)]);
+            }
+        }
+    }
+    parts
+}

@@ -1,0 +1,138 @@
+//! Goal: a resync sends only what its learner lacks, however often it is interrupted (rule 5).
+//! Method: two durable servers, and chunks of one key, which the test counts. The simulator's
+//! invariants compare the replicas.
+
+use tandem_protocol::message::Command;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Key, ServerId, Value};
+use tandem_sim::clients::workload::keys_for;
+use tandem_sim::faults::Fault;
+use tandem_sim::{ClientId, Node, World, WorldSettings};
+
+use crate::world::{Scripted, start_cluster};
+
+const KEYS: usize = 200;
+
+struct Pair {
+    world: World,
+    client: ClientId,
+    keys: Vec<Key>,
+    primary: Node,
+    learner: ServerId,
+}
+
+impl Pair {
+    /// A key set with `KEYS` keys, whose secondary has been killed and removed.
+    fn without_secondary() -> Pair {
+        let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) };
+        settings.limits.chunk_items_max = 1;
+        let mut world = start_cluster(settings);
+        let client = world.add_client(None, None);
+        let configuration = world.configuration();
+        let primary = Node::Server(configuration.primary.server);
+        let learner = configuration.secondaries[0].server;
+        let mut keys = keys_for(1, KEYS as _);
+        keys.sort();
+        let mut pair = Pair { world, client, keys, primary, learner };
+        (0..KEYS).for_each(|index| pair.put(index));
+        pair.world.kill(Node::Server(learner));
+        pair.world.until_copies(1);
+        pair.world.milestones.clear();
+        pair
+    }
+
+    fn put(&mut self, index: usize) {
+        let value = Value::from(self.world.next_operation().to_string().into_bytes());
+        self.world.call(self.client, Command::Put { key: self.keys[index].clone(), value });
+    }
+
+    fn delete(&mut self, index: usize) {
+        self.world.call(self.client, Command::Delete { key: self.keys[index].clone() });
+    }
+
+    fn until_chunks(&mut self, count: usize) {
+        self.world.until("more chunks", |world| stored_chunks(world) >= count);
+    }
+
+    /// Returns the number of chunks that the learner has stored.
+    fn finish(mut self) -> usize {
+        self.world.until("the resync", World::is_fully_replicated);
+        self.world.run(Span::from_millis(1_000));
+        self.world.assert_sound();
+        stored_chunks(&self.world)
+    }
+}
+
+fn stored_chunks(world: &World) -> usize {
+    world.milestones.iter().filter(|milestone| milestone.name == "chunk stored").count()
+}
+
+#[test]
+fn a_returning_replica_gets_only_what_it_has_missed() {
+    let mut pair = Pair::without_secondary();
+    (0..5).for_each(|index| pair.put(index));
+    pair.world.start(Node::Server(pair.learner));
+    let chunks = pair.finish();
+    assert!((5..10).contains(&chunks), "{chunks} chunks");
+}
+
+/// Copies the key set to an empty disk. After each quarter, `interrupt` stops the resync, keys
+/// before and after its position change, and `resume` lets it continue.
+fn copy_with_interruptions(interrupt: fn(&mut Pair), resume: fn(&mut Pair)) {
+    let mut pair = Pair::without_secondary();
+    pair.world.wipe(pair.learner);
+    pair.world.start(Node::Server(pair.learner));
+    for round in 1..4 {
+        pair.until_chunks(round * KEYS / 4);
+        interrupt(&mut pair);
+        for index in [round, KEYS - round] {
+            pair.put(index);
+        }
+        for index in [10 + round, KEYS - 10 - round] {
+            pair.delete(index);
+        }
+        resume(&mut pair);
+    }
+    let chunks = pair.finish();
+    assert!(chunks <= KEYS * 6 / 5, "{chunks} chunks for {KEYS} keys");
+}
+
+#[test]
+fn a_resync_continues_after_a_stall() {
+    let stall = |pair: &mut Pair| {
+        pair.world.inject(Fault::Stall(pair.learner, Span::from_millis(4_000)));
+    };
+    copy_with_interruptions(stall, |_| {});
+}
+
+#[test]
+fn a_resync_continues_after_a_broken_link() {
+    copy_with_interruptions(
+        |pair| pair.world.inject(Fault::CutBoth(pair.primary, Node::Server(pair.learner))),
+        |pair| {
+            pair.world.run(Span::from_millis(12_000));
+            pair.world.mend_all();
+        },
+    );
+}
+
+#[test]
+fn a_resync_continues_after_a_restart_of_the_learner() {
+    copy_with_interruptions(
+        |pair| pair.world.kill(Node::Server(pair.learner)),
+        |pair| pair.world.start(Node::Server(pair.learner)),
+    );
+}
+
+#[test]
+fn a_returning_replica_keeps_its_data_across_another_restart() {
+    let mut pair = Pair::without_secondary();
+    (0..20).for_each(|index| pair.put(index));
+    let learner = Node::Server(pair.learner);
+    pair.world.start(learner);
+    pair.until_chunks(3);
+    pair.world.kill(learner);
+    pair.world.start(learner);
+    let chunks = pair.finish();
+    assert!(chunks <= 45, "{chunks} chunks");
+}
