@@ -9,11 +9,12 @@ use anyhow::Result;
 use clap::{ArgMatches, Args, Command};
 
 use crate::drills::failures::{meta_outage, pairs, primary_only, shrink};
+use crate::drills::large_data::key_set;
 use crate::drills::operations::{autoscale, elastic, grow, halt, migrate, stop, upgrade};
 use crate::drills::stress::{
     churn, compaction, flood, key_sets, large_commands, leases, light_load, reconnect_storm,
 };
-use crate::drills::{attack, large_data, ttl, watch};
+use crate::drills::{attack, large_data, soak, ttl, watch};
 use crate::harness::{BenchContext, Report};
 use crate::interference::{busy, neighbours, scrub, streams};
 use crate::overhead::{access, against, memory, metrics, watchers};
@@ -75,6 +76,8 @@ pub fn drills() -> Vec<Preset> {
         Preset::new("ttl", ttl::Options::time_max, ttl::run),
         Preset::new("large-data", large_data::Options::time_max, large_data::run),
         Preset::new("backlog", large_data::backlog::Options::time_max, large_data::backlog::run),
+        Preset::new("large-key-set", key_set::Options::time_max, key_set::run),
+        Preset::new("soak", soak::Options::time_max, soak::run),
         Preset::new("large-commands", large_commands::Options::time_max, large_commands::run),
         Preset::new("light-load", light_load::Options::time_max, light_load::run),
         Preset::new("load", run::DrillOptions::time_max, run::drill),

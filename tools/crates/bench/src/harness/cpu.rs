@@ -56,7 +56,8 @@ impl<'a> CpuMeter<'a> {
     }
 }
 
-fn cpu_time(processes: &[u32]) -> Result<Duration> {
+/// The total CPU time of `processes` since they started.
+pub fn cpu_time(processes: &[u32]) -> Result<Duration> {
     let of_process = |pid: &u32| {
         let path = format!("/proc/{pid}/stat");
         let stat = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;

@@ -1,10 +1,8 @@
 //! The cost of metrics: throughput with a scrape every second, and without.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use tandem_local::{ClusterSpec, ports};
 
@@ -12,6 +10,7 @@ use crate::harness::BenchContext;
 use crate::harness::ab::{self, AbRounds};
 use crate::harness::background::{StopSignal, alongside};
 use crate::harness::load::GET_AND_PUT;
+use crate::harness::prometheus::scrape;
 
 /// Compares gets and puts with a Prometheus scrape every second and without scraping.
 ///
@@ -30,19 +29,6 @@ impl Options {
     }
 }
 
-/// Reads the metrics once.
-fn scrape(port: u16) -> Result<()> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.write_all(
-        b"GET /metrics HTTP/1.1\r\nHost: bench\r\nAccept: application/openmetrics-text\r\n\
-          Connection: close\r\n\r\n",
-    )?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    ensure!(text.contains("# EOF"), "port {port} does not serve metrics: {text}");
-    Ok(())
-}
-
 /// Prints one line for gets and one for puts.
 ///
 /// # Errors
@@ -54,7 +40,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let sut = ab::start(bench, &plan)?;
     let scrape_all = |stop: &StopSignal| -> Result<()> {
         loop {
-            (first..first + 4).try_for_each(scrape)?;
+            (first..first + 4).try_for_each(|port| scrape(port).map(drop))?;
             if stop.is_set_within(Duration::from_secs(1)) {
                 return Ok(());
             }

@@ -10,6 +10,7 @@
 pub mod backlog;
 mod cluster;
 mod data_set;
+pub mod key_set;
 mod peak_memory;
 mod reads;
 mod recovery;

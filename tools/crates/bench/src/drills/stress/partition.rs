@@ -1,10 +1,10 @@
-//! A network partition between all clients and the cluster, in the drill's own network namespace.
+//! The drill's own network namespace, in which it can partition the clients or add hosts.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use tandem_local::netns::{REMEDY, ip};
+use tandem_local::netns::{self, REMEDY, ip};
 
 /// The environment variable that names the original namespace.
 const ORIGINAL_NAMESPACE: &str = "TANDEM_DRILL_LEFT";
@@ -21,7 +21,7 @@ impl IsolatedNetwork {
         let here = std::fs::read_link("/proc/self/ns/net")?;
         if std::env::var_os(ORIGINAL_NAMESPACE).is_none_or(|left| left == here) {
             let mut command = Command::new("unshare");
-            command.arg("-Urn").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+            command.arg("-Urnm").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
             return Err(command.env(ORIGINAL_NAMESPACE, here).exec()).context(REMEDY);
         }
         // Rules apply to loopback traffic only if they precede the rule for local addresses.
@@ -29,6 +29,26 @@ impl IsolatedNetwork {
             .into_iter()
             .try_for_each(ip)?;
         Ok(IsolatedNetwork(()))
+    }
+
+    /// Connects a new namespace for each of `addresses` to this one, through a bridge. A namespace
+    /// is named after its address, and `own` must be in the same /24 subnet.
+    ///
+    /// # Errors
+    /// The kernel refuses a device.
+    pub fn add_hosts(&self, own: &str, addresses: &[&str]) -> Result<()> {
+        netns::prepare()?;
+        ip("link add switch up type bridge")?;
+        ip(&format!("address add {own}/24 dev switch"))?;
+        for (index, host) in addresses.iter().enumerate() {
+            ip(&format!("netns add {host}"))?;
+            ip(&format!("link add port{index} type veth peer name eth0 netns {host}"))?;
+            ip(&format!("link set port{index} master switch up"))?;
+            ip(&format!("-n {host} address add {host}/24 dev eth0"))?;
+            ip(&format!("-n {host} link set eth0 up"))?;
+            ip(&format!("-n {host} link set lo up"))?;
+        }
+        Ok(())
     }
 
     /// Drops all UDP packets except those between `ports`, while `wait` runs.
