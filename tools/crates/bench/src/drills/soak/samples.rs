@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tandem_local::stats::{median, tenth};
 
-use super::trend::{Levels, Tolerance, Trend, WINDOWS, peak_level};
+use super::trend::{Levels, Tolerance, WINDOWS, is_rising, peak_level};
 use crate::harness::Report;
 
 const MEMORY_MIB: Tolerance = Tolerance { relative: 0.1, absolute: 4.0 };
@@ -55,10 +55,9 @@ pub fn check(samples: &[Sample], seconds: f64) -> Result<Report> {
     let mut report = Report::default();
     let mut judge = |name: String, tolerance, level: &dyn Fn(&[&Sample]) -> Option<f64>| {
         let levels = run.levels(&name, level)?;
-        let trend = Trend::of(levels, tolerance);
-        let levels = levels.map(tenth);
-        report.check(trend != Trend::Rising, format!("{name} rises: {levels:?}"));
-        report.metric(&name, json!({ "levels": levels, "trend": format!("{trend:?}") }));
+        let rounded = levels.map(tenth);
+        report.check(!is_rising(levels, tolerance), format!("{name} rises: {rounded:?}"));
+        report.metric(&name, json!(rounded));
         anyhow::Ok(())
     };
     let gauges: [(&str, Tolerance, Field); 2] = [
@@ -86,7 +85,7 @@ pub fn check(samples: &[Sample], seconds: f64) -> Result<Report> {
         (!window.is_empty()).then(|| median(window.iter().map(|it| it.scan_ms).collect()))
     })?;
     let [first, .., last] = scans;
-    report.metric("scan_ms", json!({ "levels": scans.map(tenth) }));
+    report.metric("scan_ms", json!(scans.map(tenth)));
     report.check(
         last <= SCAN_FACTOR_MAX * first + SCAN_SLACK_MS,
         format!("SCAN took {first:.1} ms at the start, and {last:.1} ms at the end"),

@@ -12,8 +12,8 @@
 //! tolerance. A regression line would instead follow the phase of a sawtooth. The baseline covers
 //! half of the run, so it includes the top of any sawtooth with a period up to that length.
 //!
-//! A buffer that fills more and more slowly is excused. One that fills at a constant rate cannot be
-//! distinguished from a leak, so a run must be long enough to fill it.
+//! A buffer may still be filling, if it is within the tolerance of its limit at the end of the
+//! baseline. Growth that merely slows down is not excused: a leak under a sawtooth can look alike.
 
 pub const WINDOWS: usize = 6;
 
@@ -28,28 +28,10 @@ pub struct Tolerance {
     pub absolute: f64,
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Trend {
-    Level,
-    /// Growth has halved from window to window. If it keeps doing so, the quantity is bounded.
-    Converging,
-    Rising,
-}
-
-impl Trend {
-    pub fn of(levels: Levels, tolerance: Tolerance) -> Trend {
-        let [_, second, third, fourth, fifth, last] = levels;
-        let baseline = second.max(third).max(fourth);
-        let [early, middle, late] = [fourth - third, fifth - fourth, last - fifth];
-        if last - baseline <= tolerance.absolute.max(tolerance.relative * baseline) {
-            Trend::Level
-        // A step after a flat period is not a buffer that fills: a leaking table doubles like that.
-        } else if late <= middle / 2.0 && middle <= early {
-            Trend::Converging
-        } else {
-            Trend::Rising
-        }
-    }
+pub fn is_rising(levels: Levels, tolerance: Tolerance) -> bool {
+    let [_, second, third, fourth, _, last] = levels;
+    let baseline = second.max(third).max(fourth);
+    last - baseline > tolerance.absolute.max(tolerance.relative * baseline)
 }
 
 /// The level of a gauge in one window, or `None` without samples.
@@ -67,14 +49,14 @@ mod tests {
 
     use super::*;
 
-    fn trend(curve: impl Fn(f64) -> f64) -> Trend {
+    fn rises(curve: impl Fn(f64) -> f64) -> bool {
         let mut random = SplitMix(1);
         let levels = std::array::from_fn(|window| {
             let minutes = (0..120).map(|sample| (window * 120 + sample) as f64 / 6.0);
             let noisy = minutes.map(|minute| curve(minute) + random.below(400) as f64 / 100.0);
             peak_level(noisy.collect()).expect("samples")
         });
-        Trend::of(levels, Tolerance { relative: 0.1, absolute: 4.0 })
+        is_rising(levels, Tolerance { relative: 0.1, absolute: 4.0 })
     }
 
     /// Curves from 50 to 150 with periods of 1 to 60 minutes, each in 20 phases.
@@ -94,7 +76,7 @@ mod tests {
     #[test]
     fn a_sawtooth_is_level_in_every_phase() {
         for (index, curve) in sawtooth_curves().enumerate() {
-            assert_eq!(trend(curve), Trend::Level, "curve {index}");
+            assert!(!rises(curve), "curve {index}");
         }
     }
 
@@ -102,34 +84,33 @@ mod tests {
     fn a_leak_under_a_sawtooth_rises() {
         // A period of up to one window puts a top into the final window.
         for (index, curve) in sawtooth_curves().take(20 * 20).enumerate() {
-            assert_eq!(trend(|minute| curve(minute) + minute), Trend::Rising, "curve {index}");
+            assert!(rises(|minute| curve(minute) + minute), "curve {index}");
         }
     }
 
     #[test]
     fn restarts_hide_neither_a_level_nor_a_leak_on_disk() {
         let life = |minute: f64| 20.0 + 180.0 * filling((minute + 5.0) % 20.0, 8.0);
-        assert_eq!(trend(life), Trend::Level);
-        assert_eq!(trend(|minute| life(minute) + minute), Trend::Rising);
+        assert!(!rises(life));
+        assert!(rises(|minute| life(minute) + minute));
     }
 
     #[test]
     fn a_spike_neither_causes_nor_hides_a_trend() {
         let spike = |minute: f64, at: f64| if (minute - at).abs() < 0.3 { 500.0 } else { 0.0 };
-        assert_eq!(trend(|minute| 100.0 + spike(minute, 110.0)), Trend::Level);
-        assert_eq!(trend(|minute| 100.0 + minute + spike(minute, 70.0)), Trend::Rising);
+        assert!(!rises(|minute| 100.0 + spike(minute, 110.0)));
+        assert!(rises(|minute| 100.0 + minute + spike(minute, 70.0)));
         let warm_up = |minute: f64| if minute < 15.0 { 500.0 } else { 100.0 + minute };
-        assert_eq!(trend(warm_up), Trend::Rising);
+        assert!(rises(warm_up));
     }
 
     #[test]
     fn a_bounded_buffer_does_not_rise() {
-        for full_at in [10.0, 60.0, 80.0, 95.0] {
-            assert_ne!(trend(|minute| 3.0 * minute.min(full_at)), Trend::Rising, "{full_at}");
+        for full_at in [10.0, 60.0, 85.0] {
+            assert!(!rises(|minute| 3.0 * minute.min(full_at)), "{full_at}");
         }
-        assert_eq!(trend(|minute| 3.0 * minute.min(105.0)), Trend::Converging);
-        for time_constant in [5.0, 20.0, 40.0] {
-            assert_eq!(trend(|minute| 300.0 * filling(minute, time_constant)), Trend::Level);
+        for time_constant in [5.0, 20.0, 35.0] {
+            assert!(!rises(|minute| 300.0 * filling(minute, time_constant)));
         }
     }
 
@@ -145,7 +126,7 @@ mod tests {
             |minute| 30.0 + 55.0 * (minute / 55.0).log2().floor().exp2(),
         ];
         for (index, leak) in leaks.into_iter().enumerate() {
-            assert_eq!(trend(leak), Trend::Rising, "leak {index}");
+            assert!(rises(leak), "leak {index}");
         }
     }
 

@@ -165,7 +165,11 @@ fn check_writes(tallies: &[WriterTally], seconds: f64, options: &Options) -> Rep
     let writes: u64 = tallies.iter().map(|tally| tally.acknowledged).sum();
     let rate = writes as f64 / seconds;
     let slowest = tallies.iter().map(|tally| tally.slowest).max().unwrap_or_default();
-    let mut report = metrics! { "writes": writes, "writes_per_s": rate.round(), "slowest_write_ms": ms(slowest) };
+    let mut report = metrics! {
+        "writes": writes,
+        "writes_per_s": rate.round(),
+        "slowest_write_ms": ms(slowest),
+    };
     report.check(
         rate >= RATE_SHARE_MIN * f64::from(options.rate),
         format!("only {rate:.0} of {} writes per second were acknowledged", options.rate),
