@@ -9,6 +9,7 @@
 //! failure would reopen the source.
 
 mod servers;
+mod stalled;
 mod undo;
 
 use std::fmt::Display;
@@ -295,7 +296,11 @@ impl<'a> Cutover<'a> {
     fn give_up(&mut self, error: &io::Error) -> BackupError {
         let nodes = self.nodes.iter_mut().rev();
         let reopened = nodes.map(|node| node.reconnect(&self.source).and_then(|()| node.reopen()));
-        let message = match Vec::from_iter(reopened).into_iter().find_map(Result::err) {
+        let reopened = Vec::from_iter(reopened);
+        for (node, _) in self.nodes.iter_mut().rev().zip(&reopened).filter(|it| it.1.is_ok()) {
+            node.close_stalled_clients(self.context.frontend);
+        }
+        let message = match reopened.into_iter().find_map(Result::err) {
             None => {
                 format!("{error}; the source accepts writes, and the applications must not switch")
             }
@@ -326,7 +331,10 @@ impl<'a> Cutover<'a> {
 
     /// Makes the source refuse writes instead of pausing them, also after a restart.
     fn finish(&mut self) -> Result<(), BackupError> {
-        for node in self.nodes.iter_mut().rev().filter(|_| !self.options.holds) {
+        if self.options.holds {
+            return Ok(());
+        }
+        for node in self.nodes.iter_mut().rev() {
             let fenced = node.set_timeout(self.context.timeout).and_then(|()| node.fence());
             fenced.and_then(|()| node.release()).map_err(|error| {
                 BackupError::unavailable(format!(
@@ -339,6 +347,7 @@ impl<'a> Cutover<'a> {
                     .warn(&format!("a restart will let this server accept writes: {error}"));
             }
         }
+        self.nodes.iter_mut().for_each(|node| node.close_stalled_clients(self.context.frontend));
         Ok(())
     }
 

@@ -15,7 +15,9 @@ use tandem_backup::remote::cluster::ListedNode;
 use tandem_backup::remote::connection::RedisConnection;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::remote::url::RedisUrl;
+use tandem_backup::text::counted;
 
+use super::stalled::close_stalled;
 use crate::source::{ShardClient, Source, at, has_same_stream, setting};
 
 const REPLICAS_SETTING: &str = "min-replicas-to-write";
@@ -107,6 +109,22 @@ impl SourceNode {
     /// Lets a fenced server refuse the writes that are waiting.
     pub fn release(&mut self) -> io::Result<()> {
         if self.needs_pause { Ok(()) } else { self.call("CLIENT UNPAUSE") }
+    }
+
+    /// Must follow the end of a pause. A failure does not change the outcome of the cutover.
+    pub fn close_stalled_clients(&mut self, frontend: &dyn Frontend) {
+        let url = &self.url;
+        match close_stalled(&mut self.connection) {
+            Ok(0) => {}
+            Ok(count) => frontend.warn(&format!(
+                "closed {} that {url} no longer served after the pause",
+                counted(count, "connection")
+            )),
+            Err(error) => frontend.warn(&format!(
+                "cannot check for clients that the pause has left waiting: {}",
+                at(url, &error)
+            )),
+        }
     }
 
     pub fn save_settings(&mut self) -> io::Result<()> {

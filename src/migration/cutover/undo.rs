@@ -61,17 +61,20 @@ pub fn undo(context: &BackupContext, server: &RedisServer) -> Result<(), BackupE
             )),
         }
     };
-    let mut errors = Vec::new();
+    let (mut errors, mut nodes) = (Vec::new(), Vec::new());
     for url in &urls {
         let reopened = SourceNode::open(&source, url, false).and_then(|mut node| {
             if let Err(error) = check_identity(&mut node) {
                 context.frontend.warn(&format!("a server is left unchanged: {error}"));
                 return Ok(());
             }
-            reopen(&mut node, &recorded)
+            let reopened = reopen(&mut node, &recorded);
+            nodes.push(node);
+            reopened
         });
         errors.extend(reopened.err().map(|error| error.to_string()));
     }
+    nodes.iter_mut().for_each(|node| node.close_stalled_clients(context.frontend));
     if errors.is_empty() {
         return Ok(());
     }

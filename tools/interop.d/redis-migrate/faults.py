@@ -181,8 +181,8 @@ def new_stale_keys_prevent_no_cutover(migration: Migration) -> None:
             if int(text_of(PORT, "GET round") or 0) < rounds - 1:
                 continue
             rounds += 1
-            # Valkey 9.1 can leave the rest of a pipeline unanswered once it refuses a paused write.
-            with closing(Connection(SOURCE_PORT, 2)) as connection, suppress(TimeoutError):
+            # The cutover closes a connection that the source no longer serves after the pause.
+            with closing(Connection(SOURCE_PORT)) as connection, suppress(ConnectionError):
                 connection.send([[b"SET", b"round", b"%d" % rounds], *commands])
                 for _ in range(len(commands) + 1):
                     connection.read()
@@ -219,6 +219,28 @@ def held_writes_wait(migration: Migration) -> None:
     ask(SOURCE_PORT, "CONFIG SET repl-diskless-sync-delay 0")
     expect((importer.wait(60), late.wait(60)), (0, 5), "the importers' exit codes")
     expect(text_of(PORT, "GET production"), "1", "the write after the cutover")
+
+
+def no_paused_pipeline_hangs(migration: Migration) -> None:
+    """After a pause, Valkey 9.1 answers only the commands of a pipeline that it had already parsed."""
+    migration.server()
+    importer = migration.follow()
+    migration.until_logged("in sync")
+    migration.tandem("cutover", SOURCE_URL, "--hold")
+    expect(importer.wait(60), 0, "the importer's exit code")
+    # Redis 6.2 stays paused until the cutover is undone.
+    for options in [["--undo"]] if migration.is_redis_6 else [[], ["--undo"]]:
+        if options:
+            ask(SOURCE_PORT, "CONFIG SET min-replicas-to-write 0", "CLIENT PAUSE 600000 WRITE")
+        with closing(Connection(SOURCE_PORT)) as connection, closing(Connection(SOURCE_PORT)) as idle:
+            connection.send([[b"SET", b"held", b"1"]] * 2_000)
+            until("the pipeline to wait", 60, lambda: info(SOURCE_PORT, "blocked_clients") == "1")
+            migration.tandem("cutover", SOURCE_URL, *options)
+            # Each command gets a reply, or the connection is closed. A timeout fails the test.
+            with suppress(ConnectionError):
+                for _ in range(2_000):
+                    connection.read()
+            expect(idle.ask(b"PING"), b"+PONG", "the reply to another client")
 
 
 def undo_names_missing_servers(migration: Migration) -> None:
@@ -273,6 +295,7 @@ SCENARIOS = [
     an_attempt_that_fails_late_is_undone,
     new_stale_keys_prevent_no_cutover,
     held_writes_wait,
+    no_paused_pipeline_hangs,
     undo_names_missing_servers,
     verify_evicts_nothing,
     differences_are_found,
