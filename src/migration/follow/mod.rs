@@ -39,7 +39,7 @@ use tokio::task::LocalSet;
 use self::admission::FollowStart;
 use self::links::Links;
 use self::psync::Discontinuity;
-use self::shard::ShardFollower;
+use self::shard::{ShardFollower, ShardLag};
 use self::snapshot::SnapshotBatch;
 use self::warnings::Warnings;
 use crate::source::{Source, SourcePrimary, StreamHead, at, has_same_slots};
@@ -51,6 +51,10 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 const CONFIRM_DELAY: Duration = Duration::from_millis(2);
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A cutover with the default limit on its pause starts below this lag.
+const IN_SYNC_LAG: Duration = Duration::from_secs(1);
+const IN_SYNC_BYTES: u64 = 1 << 20;
 
 pub struct FollowTask<'a> {
     pub context: &'a BackupContext,
@@ -82,6 +86,27 @@ pub struct StreamStatus {
     pub applied: u64,
     /// The unsupported commands and snapshot items, and the keys that are omitted.
     pub skipped: u64,
+}
+
+impl StreamStatus {
+    /// The state that the importer prints.
+    pub fn state(&self) -> &'static str {
+        if self.is_disconnected {
+            "disconnected"
+        } else if self.is_lag_unknown || self.lag >= IN_SYNC_LAG || self.lag_bytes >= IN_SYNC_BYTES
+        {
+            "catching up"
+        } else {
+            "in sync"
+        }
+    }
+
+    fn add(&mut self, shard: &ShardLag) {
+        self.is_disconnected |= !shard.is_connected;
+        self.is_lag_unknown |= !shard.is_measured;
+        self.lag_bytes += shard.bytes;
+        self.lag = self.lag.max(shard.time);
+    }
 }
 
 /// Why the streams have stopped.
@@ -377,11 +402,7 @@ impl Follower<'_> {
         for shard in shards.iter_mut() {
             is_busy |= shard.advance(applier).await?;
             is_busy |= shard.repair(applier, &self.source, &self.warnings);
-            let lag = shard.lag();
-            status.is_disconnected |= !lag.is_connected;
-            status.is_lag_unknown |= !lag.is_measured;
-            (status.lag_bytes, status.lag) =
-                (status.lag_bytes + lag.bytes, status.lag.max(lag.time));
+            status.add(&shard.lag());
         }
         let horizon_ms = shards.iter().map(|shard| shard.horizon_ms).min().unwrap_or(0);
         applier.forget_deadlines_before(horizon_ms);

@@ -155,3 +155,50 @@ impl ShardFollower {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an importer is not in sync before the source has reported its offset.
+    //! Method: the status of shards that have applied all that their links have received.
+
+    use tandem_backup::remote::clock::ServerClock;
+    use tandem_backup::remote::url::RedisUrl;
+    use tandem_redis::follow::StreamPosition;
+
+    use super::*;
+    use crate::follow::StreamStatus;
+    use crate::follow::spool::StreamSpool;
+    use crate::source::StreamHead;
+
+    const APPLIED: u64 = 100;
+
+    /// The status of one shard for each offset that was sampled, or was not.
+    fn status(samples: &[Option<u64>]) -> StreamStatus {
+        let mut status = StreamStatus::default();
+        for (index, sample) in samples.iter().enumerate() {
+            let url = RedisUrl::parse("redis://source").ok().flatten().expect("a valid URL");
+            let link = ShardLink {
+                primary: SourcePrimary { url, slots: None },
+                is_connected: true,
+                spool: StreamSpool::default(),
+                received: StreamHead { replication_id: "id".to_owned(), offset: APPLIED },
+                clock: ServerClock::default(),
+                sample: sample.map(|offset| SourceSample { offset, time_ms: 0 }),
+            };
+            let applied = StreamPosition { offset: APPLIED, database: 0 };
+            let from = ShardPosition { slots: None, replication_id: "id".to_owned(), applied };
+            status.add(&ShardFollower::new(index, Arc::new(Mutex::new(link)), &from).lag());
+        }
+        status
+    }
+
+    #[test]
+    fn an_importer_is_catching_up_until_every_shard_has_a_sample() {
+        for samples in [&[None][..], &[Some(APPLIED), None], &[None, Some(APPLIED)]] {
+            let status = status(samples);
+            assert_eq!((status.lag_bytes, status.state()), (0, "catching up"), "{samples:?}");
+        }
+        assert_eq!(status(&[Some(APPLIED), Some(APPLIED)]).state(), "in sync");
+        assert_eq!(status(&[Some(APPLIED + (2 << 20))]).state(), "catching up");
+    }
+}

@@ -21,10 +21,6 @@ use crate::output::counted;
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A cutover with the default limit on its pause starts below this lag.
-const IN_SYNC_LAG: Duration = Duration::from_secs(1);
-const IN_SYNC_BYTES: u64 = 1 << 20;
-
 #[derive(Debug)]
 pub struct FollowImportTask {
     pub import: ImportOptions,
@@ -64,12 +60,7 @@ fn state_of(status: FollowStatus) -> &'static str {
     match status {
         FollowStatus::Receiving => "receiving",
         FollowStatus::Loading { .. } => "loading",
-        FollowStatus::Streaming(it) if it.is_disconnected => "disconnected",
-        FollowStatus::Streaming(it) if it.is_lag_unknown => "catching up",
-        FollowStatus::Streaming(it) if it.lag < IN_SYNC_LAG && it.lag_bytes < IN_SYNC_BYTES => {
-            "in sync"
-        }
-        FollowStatus::Streaming(_) => "catching up",
+        FollowStatus::Streaming(stream) => stream.state(),
     }
 }
 
