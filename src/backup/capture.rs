@@ -10,7 +10,7 @@
 //! in the state at its last change.
 //!
 //! Until the cut is read, all changes are before it, and go straight to the files. Memory holds the
-//! resident rows, one page of each log, and the changes that arrive after that.
+//! resident rows, a `PageSet`, one page of each log, and the changes that arrive after that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,12 +34,16 @@ use super::row::{SavedRow, is_saved};
 use super::system::SystemRows;
 use super::take::{BackupJob, read_failure};
 use super::{THREADS_MAX, in_parallel, runtime, threads_under_load};
-use crate::omissions::keys_without_pages;
+use crate::page_check::{PageSet, keys_without_pages};
 use crate::{BackupError, Omission, paged_id};
 
-/// The size of a page. The server's limits may be lower.
-const ITEMS_MAX: u32 = 4_096;
-const BYTES_MAX: u32 = 256 << 10;
+/// The size of a page. The server's limits may be lower. A key set that is being written gets one
+/// page in two round trips, which is 50 MB/s if a round trip takes 10 ms.
+const ITEMS_MAX: u32 = 16_384;
+const BYTES_MAX: u32 = 1 << 20;
+
+/// The size of a page of a log. All key sets are polled at once.
+const POLL_BYTES_MAX: u32 = 256 << 10;
 
 /// How often a backup starts again because it has missed changes, and the pause in between.
 const ATTEMPTS_MAX: u32 = 5;
@@ -131,6 +135,7 @@ struct KeySetCapture {
     damaged: Vec<KeyRange>,
     /// Whether the file has a key whose value is in pages.
     has_paged_values: bool,
+    pages: PageSet,
 }
 
 impl KeySetCapture {
@@ -167,13 +172,17 @@ impl KeySetCapture {
             row.kind.is_collection() && row.value.as_ref().and_then(paged_id).is_some()
         };
         self.has_paged_values = self.has_paged_values || rows.iter().any(is_paged);
+        rows.iter().for_each(|row| self.pages.on_row(row));
         self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
     }
 
     /// Deletes the keys that lack pages from the file, and returns all that the file omits.
     fn omit_damage(&mut self) -> Result<Vec<Omission>, BackupError> {
-        let keys =
-            if self.has_paged_values { keys_without_pages(&mut self.file)? } else { Vec::new() };
+        let keys = if self.has_paged_values {
+            keys_without_pages(&mut self.file, &self.pages)?
+        } else {
+            Vec::new()
+        };
         self.write_rows(keys.iter().cloned().map(SavedRow::delete).collect())?;
         let ranges = self.damaged.iter().map(|keys| Omission::range(self.set, keys));
         Ok(ranges.chain(keys.iter().map(|key| Omission::key(key))).collect())
@@ -206,8 +215,11 @@ impl<'a> Capture<'a> {
         let mut sets = Vec::new();
         for (set, log) in (0..).map(KeySet).zip(read_commit_points(job)?) {
             let path = path_of(job.directory, set);
-            let file = BackupFileWriter::create(&path, set)
-                .map_err(|error| BackupError::unwritable(&path, &error))?;
+            let file = match job.options.is_compressed {
+                true => BackupFileWriter::create_compressed(&path, set),
+                false => BackupFileWriter::create(&path, set),
+            };
+            let file = file.map_err(|error| BackupError::unwritable(&path, &error))?;
             let scan = ScanState::Idle;
             let held = VecDeque::new();
             sets.push(KeySetCapture {
@@ -218,9 +230,10 @@ impl<'a> Capture<'a> {
                 committed: log.op,
                 poll: None,
                 held,
-                ttl_origin: job.ttl_origin,
+                ttl_origin: job.options.ttl_origin,
                 damaged: Vec::new(),
                 has_paged_values: false,
+                pages: PageSet::default(),
             });
         }
         let session = job.session.engine().for_watch().with_timeout(job.context.timeout);
@@ -321,7 +334,8 @@ impl<'a> Capture<'a> {
             capture.scan = ScanState::Reading { after };
         }
         if capture.poll.is_none() && (is_scanning || is_behind) {
-            let poll = Command::WatchRows { set, after: Some(capture.log), bytes_max: BYTES_MAX };
+            let poll =
+                Command::WatchRows { set, after: Some(capture.log), bytes_max: POLL_BYTES_MAX };
             self.requests.submit(poll, set.0.into());
             capture.poll = Some(LogPoll { expects_changes: is_behind });
         }
@@ -419,7 +433,7 @@ impl<'a> Capture<'a> {
         }
         let elapsed = Duration::from(clock::now().since(received_at));
         let ttl_clock = Expiry(reading.0.saturating_add(elapsed.as_millis() as u64));
-        let origin = Expiry(ttl_clock.0.saturating_sub(elapsed_ms(job.ttl_origin)));
+        let origin = Expiry(ttl_clock.0.saturating_sub(elapsed_ms(job.options.ttl_origin)));
         for (set, intent) in resident.committed_intents() {
             sets[usize::from(set.0)].write_rows(SavedRow::of_intent(intent, origin).collect())?;
         }

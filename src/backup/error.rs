@@ -15,6 +15,8 @@ pub enum BackupErrorKind {
     NoMatch,
     /// An option, an input or a file on this machine is unusable.
     Local,
+    /// A disk of this machine is full, or its quota is exceeded.
+    DiskFull,
     /// The cluster did not respond in time. The request had no effect.
     Unavailable,
     /// The cluster's state or limits do not allow the operation.
@@ -60,7 +62,11 @@ impl BackupError {
     }
 
     pub(crate) fn unwritable(path: &Path, error: &io::Error) -> BackupError {
-        BackupError::local(format!("cannot write {}: {error}", path.display()))
+        let kind = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => BackupErrorKind::DiskFull,
+            _ => BackupErrorKind::Local,
+        };
+        BackupError { kind, message: format!("cannot write {}: {error}", path.display()) }
     }
 
     /// Adds context to the message, and keeps the kind.

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Numbers are little-endian. A later block overrides earlier versions of its keys. The last block
-//! holds the revision of the snapshot, so a truncated file is detected.
+//! holds the revision of the snapshot, so a truncated file is detected. In format 4, payloads may
+//! be compressed.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -21,7 +22,7 @@ use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::row::{self, SavedRow};
-use crate::BackupError;
+use crate::{BackupError, compression};
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
 /// The files of a cluster of format 1, without and with TTLs.
@@ -29,6 +30,7 @@ const FORMAT: u32 = 1;
 const FORMAT_WITH_TTLS: u32 = 2;
 /// The files that this version writes.
 const FORMAT_WITH_ROWS: u32 = 3;
+const FORMAT_COMPRESSED: u32 = 4;
 const HEADER_BYTES: usize = 16;
 /// Enough for a full scan page plus the largest record.
 pub const BLOCK_BYTES_MAX: u32 = 66 << 20;
@@ -79,6 +81,7 @@ impl BackupBlock {
 pub struct BackupFileWriter {
     path: PathBuf,
     set: KeySet,
+    format: u32,
     blocks: u32,
     /// The length of the file, without `buffer`.
     flushed: u64,
@@ -88,6 +91,10 @@ pub struct BackupFileWriter {
 impl BackupFileWriter {
     pub fn create(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
         BackupFileWriter::create_with(path, set, FORMAT_WITH_ROWS)
+    }
+
+    pub fn create_compressed(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
+        BackupFileWriter::create_with(path, set, FORMAT_COMPRESSED)
     }
 
     /// A file as versions up to 0.2.0 wrote it for a cluster of format 1.
@@ -101,7 +108,7 @@ impl BackupFileWriter {
         File::create_new(path)?.write_all_at(&header, 0)?;
         let path = path.to_owned();
         let flushed = HEADER_BYTES as u64;
-        Ok(BackupFileWriter { path, set, blocks: 0, flushed, buffer: Vec::new() })
+        Ok(BackupFileWriter { path, set, format, blocks: 0, flushed, buffer: Vec::new() })
     }
 
     pub fn path(&self) -> &Path {
@@ -124,7 +131,10 @@ impl BackupFileWriter {
     }
 
     pub fn write(&mut self, block: &impl Serialize) -> io::Result<()> {
-        let payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
+        let mut payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
+        if self.format == FORMAT_COMPRESSED {
+            payload = compression::compress(payload)?;
+        }
         // A reader would treat a larger block as corruption.
         let length = u32::try_from(payload.len()).ok().filter(|&it| it <= BLOCK_BYTES_MAX);
         let length = length.ok_or_else(|| {
@@ -218,9 +228,9 @@ impl BackupFileReader {
         if &header[..8] != MAGIC {
             return Err(reader.is_damaged("is not a backup file"));
         }
-        if !(FORMAT..=FORMAT_WITH_ROWS).contains(&format) {
+        if !(FORMAT..=FORMAT_COMPRESSED).contains(&format) {
             let message = format!(
-                "has format {format}, but this version reads only formats up to {FORMAT_WITH_ROWS}"
+                "has format {format}, but this version reads only formats up to {FORMAT_COMPRESSED}"
             );
             return Err(reader.is_damaged(&message));
         }
@@ -252,7 +262,7 @@ impl BackupFileReader {
         let (block, bytes) = self.read()?;
         // No checksum covers the header.
         let is_of_format = match block {
-            BackupBlock::Rows(_) => self.format == FORMAT_WITH_ROWS,
+            BackupBlock::Rows(_) => self.format >= FORMAT_WITH_ROWS,
             BackupBlock::Ttls(_) => self.format == FORMAT_WITH_TTLS,
             BackupBlock::Records(_) | BackupBlock::Changes { .. } => self.format < FORMAT_WITH_ROWS,
             BackupBlock::End { .. } => true,
@@ -278,6 +288,12 @@ impl BackupFileReader {
         if checksum(&payload, self.set, self.blocks) != sum {
             let block = self.blocks;
             return Err(self.is_damaged(&format!("has a checksum mismatch in block {block}")));
+        }
+        if self.format == FORMAT_COMPRESSED {
+            payload = compression::decompress(payload).map_err(|error| {
+                let block = self.blocks;
+                self.is_damaged(&format!("cannot be decompressed in block {block}: {error}"))
+            })?;
         }
         self.blocks += 1;
         yield_cpu();
@@ -341,19 +357,37 @@ mod tests {
         let blocks = read(&path).expect("the file is intact");
         assert_eq!((blocks.len(), &blocks[1]), (4, &changes));
         assert_eq!(blocks[2], BackupBlock::Ttls(ttls));
-        let intact = std::fs::read(&path).expect("the file exists");
+        assert_detects_damage(&path, length);
+    }
+
+    #[test]
+    fn a_compressed_file_is_smaller_and_detects_every_corruption() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("set");
+        let value = Some(Bytes::from(vec![3; 10_000]));
+        let row = SavedRow::new("key".into(), value, ValueKind::String, None, None);
+        let mut writer = BackupFileWriter::create_compressed(&path, SET).expect("writable");
+        writer.write_rows([row.clone()]).expect("the file is writable");
+        let length = writer.end(Revision::default()).expect("the file is writable");
+        assert!(length < 100, "{length}");
+        assert_eq!(read(&path).expect("the file is intact")[0], BackupBlock::Rows(vec![row]));
+        assert_detects_damage(&path, length);
+    }
+
+    fn assert_detects_damage(path: &Path, length: u64) {
+        let intact = std::fs::read(path).expect("the file exists");
         assert_eq!(intact.len() as u64, length);
         for bit in 0..intact.len() * 8 {
             let mut other = intact.clone();
             other[bit / 8] ^= 1 << (bit % 8);
-            std::fs::write(&path, &other).expect("the file is writable");
-            assert!(read(&path).is_err(), "bit {bit}");
+            std::fs::write(path, &other).expect("the file is writable");
+            assert!(read(path).is_err(), "bit {bit}");
         }
         for length in 0..intact.len() {
-            std::fs::write(&path, &intact[..length]).expect("the file is writable");
-            assert!(read(&path).is_err(), "cut to {length}");
+            std::fs::write(path, &intact[..length]).expect("the file is writable");
+            assert!(read(path).is_err(), "cut to {length}");
         }
-        std::fs::write(&path, [&intact[..], b"x"].concat()).expect("the file is writable");
-        assert!(read(&path).is_err(), "longer than it was");
+        std::fs::write(path, [&intact[..], b"x"].concat()).expect("the file is writable");
+        assert!(read(path).is_err(), "longer than it was");
     }
 }

@@ -13,6 +13,7 @@
 pub mod archive;
 mod capture;
 mod collections;
+mod compression;
 mod context;
 mod error;
 pub mod export;
@@ -21,6 +22,7 @@ mod holds;
 pub mod import;
 mod manifest;
 mod omissions;
+mod page_check;
 mod positions;
 mod recovery_point;
 pub mod remote;

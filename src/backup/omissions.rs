@@ -5,16 +5,12 @@ use std::fmt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::collections::{CollectionSummary, Subtree};
 use tandem_protocol::damage::KeyRange;
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, KeySet};
 
-use crate::file::{BackupBlock, BackupFileWriter};
 use crate::manifest::BackupManifest;
-use crate::row::SavedRow;
 use crate::text::counted;
 use crate::{BackupError, Frontend};
 
@@ -134,42 +130,6 @@ fn counts(omitted: &[Omission]) -> String {
     let counts = [(omitted.len() - keys, "key range"), (keys, "large value")];
     let present = counts.into_iter().filter(|(count, _)| *count > 0);
     Vec::from_iter(present.map(|(count, noun)| counted(count, noun))).join(" and ")
-}
-
-/// The keys in `file` whose values lack a page. Their pages are damaged, or were discarded. A
-/// restore would reject the whole backup for one of them.
-pub(crate) fn keys_without_pages(file: &mut BackupFileWriter) -> Result<Vec<Key>, BackupError> {
-    let mut headers: BTreeMap<Key, CollectionSummary> = BTreeMap::new();
-    let mut pages: BTreeMap<PageKey, Vec<Subtree>> = BTreeMap::new();
-    for block in file.read_back()? {
-        for SavedRow { key, value, kind, .. } in BackupBlock::into_rows(block?) {
-            match (PageKey::decode(&key), value) {
-                (Some(page), Some(value)) => drop(pages.insert(page, Subtree::below(&value))),
-                (Some(page), None) => drop(pages.remove(&page)),
-                (None, value) => {
-                    let header = value.filter(|_| kind.is_collection());
-                    let summary = header.as_ref().and_then(CollectionSummary::of);
-                    match summary.filter(|summary| !summary.subtrees.is_empty()) {
-                        // A slice would keep the whole block in memory.
-                        Some(summary) => headers.insert(Key::copy_from_slice(&key), summary),
-                        None => headers.remove(&key),
-                    };
-                }
-            }
-        }
-    }
-    headers.retain(|_, header| !has_all_pages(header, &pages));
-    Ok(headers.into_keys().collect())
-}
-
-fn has_all_pages(header: &CollectionSummary, pages: &BTreeMap<PageKey, Vec<Subtree>>) -> bool {
-    let (collection, mut wanted) = (header.id.unwrap_or_default(), header.subtrees.clone());
-    while let Some(Subtree { page, height }) = wanted.pop() {
-        let Some(children) = pages.get(&PageKey { collection, page }) else { return false };
-        // Decreasing heights bound the traversal of an invalid tree.
-        wanted.extend(children.iter().filter(|child| child.height < height));
-    }
-    true
 }
 
 #[cfg(test)]

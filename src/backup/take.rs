@@ -12,6 +12,14 @@ use super::manifest::{self, BackupManifest};
 use super::{capture, now_ms, report_to_metaserver};
 use crate::{BackupContext, BackupError, Progress, Stage};
 
+#[derive(Clone, Copy, Default)]
+pub struct BackupOptions {
+    /// If set, the saved TTLs count from this time, and not from the read of each key.
+    pub ttl_origin: Option<Time>,
+    /// Released versions cannot read such a backup.
+    pub is_compressed: bool,
+}
+
 /// A backup in progress.
 pub struct BackupJob<'a> {
     pub context: &'a BackupContext,
@@ -19,15 +27,15 @@ pub struct BackupJob<'a> {
     pub key_sets: u16,
     pub directory: &'a Path,
     pub progress: Progress,
-    /// If set, the saved TTLs count from this time, and not from the read of each key.
-    pub ttl_origin: Option<Time>,
+    pub options: BackupOptions,
     cancel: &'a AtomicBool,
 }
 
 /// Takes a backup into `directory`, and reports its time to the metaserver unless it omits keys.
 pub fn back_up(context: &BackupContext, directory: &Path) -> Result<BackupManifest, BackupError> {
     let started_ms = now_ms();
-    let manifest = take_backup(context, directory, None, &AtomicBool::new(false))?;
+    let manifest =
+        take_backup(context, directory, BackupOptions::default(), &AtomicBool::new(false))?;
     if manifest.omitted.is_empty() {
         block_on(report_to_metaserver(context.client.clone(), started_ms));
     }
@@ -38,7 +46,7 @@ pub fn back_up(context: &BackupContext, directory: &Path) -> Result<BackupManife
 pub fn take_backup(
     context: &BackupContext,
     directory: &Path,
-    ttl_origin: Option<Time>,
+    options: BackupOptions,
     cancel: &AtomicBool,
 ) -> Result<BackupManifest, BackupError> {
     let session = context.session();
@@ -46,7 +54,7 @@ pub fn take_backup(
     let cluster = block_on(context.view())?.cluster;
     create_empty_directory(directory)?;
     let progress = context.frontend.start(Stage::Backup, Some(key_sets.into()));
-    let job = BackupJob { context, session, key_sets, directory, progress, ttl_origin, cancel };
+    let job = BackupJob { context, session, key_sets, directory, progress, options, cancel };
     let CapturedFiles { files, omitted } = capture::write_files(&job)?;
     let mut manifest = BackupManifest::new(cluster.to_string(), files);
     manifest.omitted = omitted;

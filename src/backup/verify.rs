@@ -10,7 +10,7 @@ use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Value};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::archive::{ArchiveReport, directory};
+use super::archive::{ArchiveReport, LimitStatus, directory};
 use super::collections::{self, paged_id, spool_pages};
 use super::file::{BackupBlock, BackupFileReader};
 use super::in_parallel;
@@ -50,7 +50,9 @@ pub enum Verified {
 /// Reads all files of a backup or an archive.
 pub fn verify(path: &Path, frontend: &dyn Frontend) -> Result<Verified, BackupError> {
     if let Some(segments) = directory::segments(path)? {
-        return Ok(Verified::Archive(ArchiveReport::of(&segments, frontend)));
+        let mut report = ArchiveReport::of(&segments, frontend);
+        report.warnings.extend(LimitStatus::load(path).iter().flat_map(LimitStatus::warnings));
+        return Ok(Verified::Archive(report));
     }
     let manifest = BackupManifest::load(path)?;
     let content = verify_backup(path, &manifest, frontend)?;

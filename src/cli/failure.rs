@@ -92,7 +92,7 @@ impl From<ExportError> for CommandError {
 pub fn exit_of_backup(kind: BackupErrorKind) -> Exit {
     match kind {
         BackupErrorKind::NoMatch => Exit::NotFound,
-        BackupErrorKind::Local => Exit::Usage,
+        BackupErrorKind::Local | BackupErrorKind::DiskFull => Exit::Usage,
         BackupErrorKind::Unavailable => Exit::Unavailable,
         BackupErrorKind::Refused | BackupErrorKind::Damaged => Exit::Refused,
         BackupErrorKind::Interrupted { exit_code } => Exit::Command(exit_code),

@@ -12,7 +12,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,27 +19,30 @@ use std::thread::{Scope, scope};
 use std::time::Duration;
 
 use tandem_client::engine::RowEvent;
-use tandem_client::{self as client, ErrorKind, Session, Watch, WatchFrom, WatchPosition};
+use tandem_client::{self as client, ErrorKind, Session, View, Watch, WatchFrom, WatchPosition};
 use tandem_os::clock;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 use tandem_session::cut::SignedTime;
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
+use super::backoff::FullDiskBackoff;
 use super::cuts::CutTracker;
+use super::limiter::SizeLimiter;
 use crate::archive::directory::ArchiveDirectory;
 use crate::archive::segment::{self, ArchiveSegment, SegmentState};
 use crate::archive::survey::{self, SegmentScan};
 use crate::archive::timeline::ClockReadings;
 use crate::archive::writer::SegmentWriter;
-use crate::archive::{RetentionPolicy, retention, unwritable};
+use crate::archive::{RetentionPolicy, retention};
 use crate::manifest::BackupManifest;
-use crate::take::take_backup;
+use crate::take::{BackupOptions, take_backup};
 use crate::{BackupContext, BackupError, BackupErrorKind, Progress, Stage};
-use crate::{format_time, now_ms, report_to_metaserver, require_complete, runtime};
+use crate::{format_time, now_ms, report_to_metaserver, require_complete};
 
 /// The interval between marks. A mark costs a request to each key set, so a cluster with more than
 /// 1,000 key sets gets one millisecond for each.
@@ -71,43 +73,41 @@ const STOP_TIMEOUT: Span = Span::from_millis(8_000);
 /// estimates that can be late, so only the time of the second is after all of them.
 const STOP_CHECKPOINTS: u32 = 2;
 
-/// The result of a shutdown by a signal.
-pub struct ArchiverShutdownResult {
-    /// The last recovery point of this cluster.
-    pub complete_ms: Option<u64>,
-    /// Why the archive may lack writes from before the signal.
-    pub incomplete: Option<&'static str>,
+/// What outlasts an archiver that a full disk has stopped.
+#[derive(Clone, Copy)]
+pub struct ArchiverSetup<'a> {
+    pub context: &'a BackupContext,
+    pub runtime: &'a Runtime,
+    pub directory: &'a ArchiveDirectory,
+    pub policy: RetentionPolicy,
+    pub started: ClockReadings,
+    pub view: &'a View,
+    pub limiter: &'a SizeLimiter<'a>,
 }
 
-/// Archives into `path` until a shutdown. `listen` runs on the archiver's runtime, and returns a
-/// future that completes when the shutdown is requested.
-pub fn run<F: Future<Output = ()>>(
-    context: &BackupContext,
-    path: &Path,
-    policy: RetentionPolicy,
-    listen: impl FnOnce() -> Result<F, BackupError>,
-) -> Result<ArchiverShutdownResult, BackupError> {
-    let frontend = context.frontend;
-    let directory = &ArchiveDirectory::lock(path)?;
-    // Retention comes before the first write, because the disk may be full.
-    let now = ClockReadings::read();
-    retention::apply(directory, policy.since_ms(now, now), &AtomicBool::new(false), frontend)?;
-    directory.mark()?;
-    for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
-        frontend.warn(&format!(
-            "{} is not marked as a segment of this archive, and is never deleted",
-            segment.path.display()
-        ));
-    }
-    let runtime = runtime()?;
-    let view = runtime.block_on(context.view())?;
+pub struct ArchiverOutcome {
+    /// After a shutdown: why the archive may lack writes from before it.
+    pub incomplete: Result<Option<&'static str>, BackupError>,
+    /// The last recovery point of this cluster.
+    pub complete_ms: Option<u64>,
+    pub was_backing_up: bool,
+}
+
+/// Archives until `shutdown` or a failure.
+pub fn run(
+    setup: ArchiverSetup<'_>,
+    backoff: &mut FullDiskBackoff,
+    shutdown: impl Future<Output = ()>,
+) -> ArchiverOutcome {
+    let ArchiverSetup { context, runtime, directory, policy, started, view, limiter } = setup;
     scope(|threads| {
         let (done, outcomes) = mpsc::unbounded_channel();
         let mut archiver = Archiver {
             context,
             directory,
             policy,
-            started: ClockReadings::read(),
+            started,
+            limiter,
             cluster: view.cluster.to_string(),
             key_sets: view.spread().count,
             threads,
@@ -116,20 +116,24 @@ pub fn run<F: Future<Output = ()>>(
             jobs: VecDeque::new(),
             running: None,
             backup_due: Some(clock::now()),
+            backup_retry_at: backoff.backup_retry_at(),
+            backoff,
             current: None,
             next: None,
             cuts: None,
             resumed_at: None,
             complete_ms: None,
             reported_ms: 0,
-            progress: frontend.start(Stage::Archive, None),
+            progress: context.frontend.start(Stage::Archive, None),
         };
-        let ended = runtime.block_on(async { archiver.follow(listen()?).await });
+        let ended = runtime.block_on(archiver.follow(shutdown));
         archiver.cuts = None;
         let closed = archiver.close_segments();
-        let incomplete = ended?;
-        closed?;
-        Ok(ArchiverShutdownResult { complete_ms: archiver.complete_ms, incomplete })
+        ArchiverOutcome {
+            incomplete: ended.and_then(|incomplete| closed.map(|()| incomplete)),
+            complete_ms: archiver.complete_ms,
+            was_backing_up: archiver.backup_due.is_none(),
+        }
     })
 }
 
@@ -171,6 +175,8 @@ struct Archiver<'scope, 'env> {
     directory: &'env ArchiveDirectory,
     policy: RetentionPolicy,
     started: ClockReadings,
+    limiter: &'env SizeLimiter<'env>,
+    backoff: &'env mut FullDiskBackoff,
     cluster: String,
     key_sets: u16,
     threads: &'scope Scope<'scope, 'env>,
@@ -181,6 +187,8 @@ struct Archiver<'scope, 'env> {
     running: Option<Arc<AtomicBool>>,
     /// None from when a base backup is queued until its segment is finished or abandoned.
     backup_due: Option<Time>,
+    /// After a failure, a full log does not start a base backup before this time.
+    backup_retry_at: Option<Time>,
     /// The finished segment that receives changes.
     current: Option<SegmentWriter>,
     /// The segment that waits for its base backup.
@@ -204,6 +212,7 @@ impl Archiver<'_, '_> {
         let session = self.context.session();
         let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.key_sets.into()));
         let from = self.resume()?;
+        self.backup_due = self.backup_due.max(self.backup_retry_at);
         let mut watch = watch_all(&session, from);
         let mut marking = Box::pin(mark(&session, Duration::ZERO));
         let mut awaited: Option<TimedWatchPosition> = None;
@@ -288,7 +297,7 @@ impl Archiver<'_, '_> {
     }
 
     fn failed(&self, error: &io::Error) -> BackupError {
-        unwritable(&self.directory.path, error)
+        BackupError::unwritable(&self.directory.path, error)
     }
 
     /// Continues the newest segment if it is intact and of this cluster. Otherwise that segment is
@@ -310,6 +319,7 @@ impl Archiver<'_, '_> {
             return Ok(WatchFrom::Now);
         };
         let segment = newest.segment.clone();
+        self.limiter.set_current(Some(segment.number));
         self.jobs.push_back(ArchiverJob::CheckBase(Box::new(segment.clone())));
         let writer = SegmentWriter::resume(segment, checkpoint, range.to, ClockReadings::read());
         self.current = Some(writer.map_err(|error| self.failed(&error))?);
@@ -358,9 +368,12 @@ impl Archiver<'_, '_> {
         });
         written.map_err(|error| self.failed(&error))?;
         if let Some(finished) = self.next.take_if(|it| it.complete_ms().is_some()) {
+            let number = finished.segment().number;
             if let Some(previous) = self.current.replace(finished) {
                 previous.close(SegmentState::Superseded).map_err(|error| self.failed(&error))?;
             }
+            self.limiter.set_current(Some(number));
+            self.backoff.reset_backup_delay();
             self.backup_due = Some(clock::now() + self.policy.full_every.into());
             self.jobs.push_back(ArchiverJob::Retention);
         }
@@ -369,6 +382,12 @@ impl Archiver<'_, '_> {
         if current.has_clock_stepped() && self.backup_due.is_some_and(|due| due > soon) {
             self.context.frontend.warn("the wall clock has stepped; starting a new segment");
             self.backup_due = Some(clock::now());
+        }
+        if self.limiter.is_log_full() && self.backup_retry_at.is_none_or(|at| at <= now.monotonic) {
+            self.backup_due = self.backup_due.map(|due| due.min(now.monotonic));
+        }
+        if self.backoff.backup_retry_at().is_none() {
+            self.limiter.on_writable();
         }
         self.complete_ms = current.complete_ms();
         let Some(at) = self.complete_ms else { return Ok(()) };
@@ -402,7 +421,15 @@ impl Archiver<'_, '_> {
         }
         self.next = None;
         let closed = self.current.take().map_or(Ok(()), |it| it.close(SegmentState::Closed));
+        self.limiter.set_current(None);
         closed.map_err(|error| self.failed(&error))
+    }
+
+    /// Abandons the next segment, and takes another base backup after `delay`.
+    fn retry_backup(&mut self, delay: Span) {
+        self.next = None;
+        self.backup_due = Some(clock::now() + delay);
+        self.backup_retry_at = self.backup_due;
     }
 
     fn start_job(&mut self) -> Result<(), BackupError> {
@@ -428,6 +455,12 @@ impl Archiver<'_, '_> {
                     ArchiverJobResult::Retention(applied)
                 });
             }
+            // The remaining space is of more use to the log. The limiter has warned.
+            Some(ArchiverJob::Backup)
+                if self.current.is_some() && self.limiter.lacks_room_for_base() =>
+            {
+                self.retry_backup(RETRY_DELAY);
+            }
             Some(ArchiverJob::Backup) => {
                 let writer =
                     SegmentWriter::create(&directory.path, &self.cluster, ClockReadings::read());
@@ -435,8 +468,8 @@ impl Archiver<'_, '_> {
                 let path = writer.segment().backup();
                 self.next = Some(writer);
                 self.spawn(move |cancel| {
-                    let manifest = take_backup(context, &path, None, cancel);
-                    ArchiverJobResult::Backup(manifest)
+                    let options = BackupOptions { ttl_origin: None, is_compressed: true };
+                    ArchiverJobResult::Backup(take_backup(context, &path, options, cancel))
                 });
             }
         }
@@ -450,9 +483,7 @@ impl Archiver<'_, '_> {
         if let Err(failure) = require_complete("base backup", &manifest.omitted, frontend) {
             if self.current.as_ref().is_some_and(has_complete_base) {
                 frontend.warn(&format!("{failure}; continuing the previous segment instead"));
-                self.next = None;
-                self.backup_due = Some(clock::now() + INCOMPLETE_RETRY_DELAY);
-                return;
+                return self.retry_backup(INCOMPLETE_RETRY_DELAY);
             }
             frontend.warn(&failure.message);
         }
@@ -481,14 +512,15 @@ impl Archiver<'_, '_> {
                 return Err(BackupError::refused(message));
             }
             ArchiverJobResult::Backup(Ok(manifest)) => self.on_base_backup(&manifest),
-            // A retry cannot fix a problem of this machine, such as a full disk.
-            ArchiverJobResult::Backup(Err(failure)) if failure.kind == BackupErrorKind::Local => {
+            // A retry alone cannot fix a problem of this machine.
+            ArchiverJobResult::Backup(Err(failure))
+                if matches!(failure.kind, BackupErrorKind::Local | BackupErrorKind::DiskFull) =>
+            {
                 return Err(failure);
             }
             ArchiverJobResult::Backup(Err(failure)) => {
                 self.context.frontend.warn(&format!("a base backup failed: {failure}; retrying"));
-                self.next = None;
-                self.backup_due = Some(clock::now() + RETRY_DELAY);
+                self.retry_backup(RETRY_DELAY);
             }
         }
         Ok(())

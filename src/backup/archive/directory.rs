@@ -3,6 +3,7 @@
 //! ```text
 //!   DIR/tandem-archive   an empty file that marks the directory
 //!   DIR/lock             locked by the process that writes
+//!   DIR/limit.json       the effects of the size limit
 //!   DIR/000001/ ...      segments, each with its own marker
 //! ```
 //!
@@ -11,16 +12,17 @@
 //! content and marked once, before the directory is.
 
 use std::fs::{self, DirEntry, File};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use tandem_os::persist;
 
 use super::segment::{self, ArchiveSegment, SegmentMarker, SegmentState};
-use super::unwritable;
-use crate::BackupError;
+use crate::{BackupError, Frontend};
 
 const MARKER: &str = "tandem-archive";
 const LOCK: &str = "lock";
@@ -48,13 +50,15 @@ fn is_marked(path: &Path) -> bool {
 /// Exclusive write access to an archive.
 pub struct ArchiveDirectory {
     pub path: PathBuf,
+    /// Retention and the size limiter may choose the same segment.
+    deleting: Mutex<()>,
     _lock: File,
 }
 
 impl ArchiveDirectory {
     /// Creates or opens an archive, and locks it. A directory that is refused is not changed.
     pub fn lock(path: &Path) -> Result<ArchiveDirectory, BackupError> {
-        persist::create_directory(path).map_err(|error| unwritable(path, &error))?;
+        persist::create_directory(path).map_err(|error| BackupError::unwritable(path, &error))?;
         let is_ours =
             |it: &ArchiveSegment| it.marker != SegmentMarker::Absent || it.taken_ms.is_some();
         let has_segment = list(path)?.iter().any(|it| is_ours(it) || it.is_proven_format_1());
@@ -65,9 +69,14 @@ impl ArchiveDirectory {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let mut options = File::options();
         let lock = options.write(true).create(true).truncate(false).custom_flags(flags);
-        let lock = lock.open(&lock_path).map_err(|error| unwritable(&lock_path, &error))?;
+        let lock =
+            lock.open(&lock_path).map_err(|error| BackupError::unwritable(&lock_path, &error))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(ArchiveDirectory { path: path.to_owned(), _lock: lock }),
+            Ok(()) => Ok(ArchiveDirectory {
+                path: path.to_owned(),
+                deleting: Mutex::default(),
+                _lock: lock,
+            }),
             Err(Errno::WOULDBLOCK) => Err(BackupError::local(format!(
                 "another process is writing to this archive and holds the lock {}",
                 lock_path.display()
@@ -85,6 +94,19 @@ impl ArchiveDirectory {
     /// Whether the archiver may delete `segment`.
     pub fn owns(&self, segment: &ArchiveSegment) -> bool {
         segment.is_owned() || (!is_marked(&self.path) && segment.is_proven_format_1())
+    }
+
+    /// Deletes a segment that the archiver `owns`, and returns whether it is gone. A failure is
+    /// only a warning, because it is no reason to stop archiving.
+    pub fn delete(&self, segment: &ArchiveSegment, frontend: &dyn Frontend) -> bool {
+        let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
+        match segment.delete() {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                frontend.warn(&format!("cannot delete {}: {error}", segment.path.display()));
+                false
+            }
+            Ok(()) | Err(_) => true,
+        }
     }
 
     /// Marks the segments of a format 1 archive, and then the directory.
@@ -106,11 +128,11 @@ impl ArchiveDirectory {
             };
             let cluster = segment.cluster();
             let marked = segment.update(|it| (it.cluster, it.state) = (cluster, state));
-            marked.map_err(|error| unwritable(&segment.path, &error))?;
+            marked.map_err(|error| BackupError::unwritable(&segment.path, &error))?;
         }
         let marker = self.path.join(MARKER);
         let marked = File::create_new(&marker).and_then(|_| persist::sync_directory(&self.path));
-        marked.map_err(|error| unwritable(&marker, &error))
+        marked.map_err(|error| BackupError::unwritable(&marker, &error))
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Numbers are little-endian. Only the changes before a `Complete` record are restorable. They are
 //! synced before that record is written, so an invalid record before a valid `Complete` is
-//! corruption, never an interrupted write.
+//! corruption, never an interrupted write. All other records may be compressed.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -21,6 +21,7 @@ use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
+use super::super::compression;
 use super::super::file::BLOCK_BYTES_MAX;
 
 /// The magic, format 1 and four reserved bytes.
@@ -153,7 +154,11 @@ impl ArchiveLogWriter {
     }
 
     pub fn append(&mut self, record: &ArchiveRecord) -> io::Result<()> {
-        let payload = postcard::to_stdvec(record).map_err(io::Error::other)?;
+        let mut payload = postcard::to_stdvec(record).map_err(io::Error::other)?;
+        // After a fault, a reader searches the raw bytes for checkpoints.
+        if !matches!(record, ArchiveRecord::Complete { .. }) {
+            payload = compression::compress(payload)?;
+        }
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&xxh3_64_with_seed(&payload, self.offset).to_le_bytes())?;
@@ -180,13 +185,19 @@ impl ArchiveLogWriter {
     }
 }
 
+fn decode(stored: Vec<u8>) -> io::Result<ArchiveRecord> {
+    postcard::from_bytes(&compression::decompress(stored)?).map_err(io::Error::other)
+}
+
 /// Why a record cannot be read.
 #[derive(Debug)]
 pub enum ArchiveLogError {
     /// The file ends inside the record.
     Short,
-    /// The checksum does not match, or the payload does not decode.
+    /// The checksum does not match.
     Invalid,
+    /// The checksum matches, but the payload is not a record.
+    Undecodable(String),
     Io(io::Error),
 }
 
@@ -259,7 +270,7 @@ impl ArchiveLogReader {
         if xxh3_64_with_seed(&payload, self.offset) != sum {
             return Err(ArchiveLogError::Invalid);
         }
-        let record = postcard::from_bytes(&payload).map_err(|_| ArchiveLogError::Invalid)?;
+        let record = decode(payload).map_err(|it| ArchiveLogError::Undecodable(it.to_string()))?;
         self.offset = end;
         Ok(Some(record))
     }
@@ -289,6 +300,9 @@ impl ArchiveLogReader {
             }
             ArchiveLogError::Invalid => {
                 format!("{path} is corrupt at byte {offset} (checksum mismatch)")
+            }
+            ArchiveLogError::Undecodable(cause) => {
+                format!("{path} is corrupt at byte {offset} (cannot decode the record: {cause})")
             }
             ArchiveLogError::Io(error) => format!("cannot read {path} at byte {offset}: {error}"),
         }

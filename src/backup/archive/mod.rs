@@ -6,17 +6,24 @@
 //!   survey     finds the restorable range and the damage of a segment
 //!   unordered  finds the periods in which the order of the writes is not known
 //!   archiver   follows a watch, proves `cuts`, and schedules base backups
+//!   run        restarts the archiver after a full disk, with `backoff`
 //!   report     verifies all segments
 //!   retention  deletes the segments that `--keep` does not need
+//!   limiter    deletes the segments that exceed the `budget`, and publishes the `status`
 //! ```
 
 mod archiver;
+mod backoff;
+mod budget;
 mod cuts;
 pub(crate) mod directory;
+mod limiter;
 pub(crate) mod log;
 mod report;
 mod retention;
+mod run;
 pub(crate) mod segment;
+mod status;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
@@ -24,15 +31,13 @@ pub(crate) mod timeline;
 pub(crate) mod unordered;
 pub(crate) mod writer;
 
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use self::timeline::ClockReadings;
-use crate::BackupError;
 
-pub use self::archiver::{ArchiverShutdownResult, run};
 pub use self::report::{ArchiveReport, SegmentRecoveryRange};
+pub use self::run::{ArchiverShutdownResult, run};
+pub use self::status::{ArchiveStatus, LimitStatus};
 pub use self::survey::SegmentEnd;
 
 /// The retention settings of an archive.
@@ -42,6 +47,8 @@ pub struct RetentionPolicy {
     pub keep: Duration,
     /// The interval between two base backups.
     pub full_every: Duration,
+    /// The size limit, which takes precedence over `keep`. The space on the disk is one too.
+    pub bytes_max: Option<u64>,
 }
 
 impl RetentionPolicy {
@@ -52,11 +59,4 @@ impl RetentionPolicy {
         let now_ms = u64::try_from(now.wall.min(started.wall + elapsed) / 1_000_000).unwrap_or(0);
         now_ms.saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))
     }
-}
-
-fn unwritable(path: &Path, error: &io::Error) -> BackupError {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    let is_full = matches!(error.kind(), QuotaExceeded | StorageFull);
-    let remedy = if is_full { "; free some space, or restart with a shorter --keep" } else { "" };
-    BackupError::local(format!("cannot write {}: {error}{remedy}", path.display()))
 }

@@ -24,15 +24,11 @@ pub fn apply(
     cancel: &AtomicBool,
     frontend: &dyn Frontend,
 ) -> Result<(), BackupError> {
-    // A segment that cannot be deleted is no reason to stop archiving.
-    let delete = |segment: &ArchiveSegment| {
-        if let Err(error) = segment.delete() {
-            frontend.warn(&format!("cannot delete {}: {error}", segment.path.display()));
-        }
-    };
     let (unfinished, segments): (Vec<_>, Vec<_>) =
         directory.segments()?.into_iter().partition(ArchiveSegment::is_unfinished);
-    unfinished.iter().filter(|it| directory.owns(it)).for_each(delete);
+    for segment in unfinished.iter().filter(|it| directory.owns(it)) {
+        directory.delete(segment, frontend);
+    }
 
     // After the wall clock stepped backwards, an older segment can have later recovery points.
     let is_expired = |segment: &ArchiveSegment| {
@@ -41,9 +37,7 @@ pub fn apply(
     };
     let Some(first) = segments.iter().position(is_expired) else { return Ok(()) };
     let is_anchor = |segment: &ArchiveSegment| {
-        segment.taken_ms.is_some_and(|it| it <= since_ms)
-            && !SegmentScan::of(segment).is_damaged()
-            && read_base(segment, cancel).is_ok()
+        segment.taken_ms.is_some_and(|it| it <= since_ms) && is_intact(segment, cancel)
     };
     let Some(anchor) = (first + 1..segments.len()).rfind(|&it| is_anchor(&segments[it])) else {
         return Ok(());
@@ -60,9 +54,14 @@ pub fn apply(
                 "deleting {path}, the last segment of cluster {cluster}: it is older than --keep"
             ));
         }
-        delete(segment);
+        directory.delete(segment, frontend);
     }
     Ok(())
+}
+
+/// Reads a whole segment. The result is meaningless if it was cancelled.
+pub fn is_intact(segment: &ArchiveSegment, cancel: &AtomicBool) -> bool {
+    !SegmentScan::of(segment).is_damaged() && read_base(segment, cancel).is_ok()
 }
 
 /// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.

@@ -21,9 +21,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::manifest::{self, BackupManifest};
 use super::log;
 
-/// The format of a new segment, and of a segment whose log may have ordered cuts.
+/// The format of an adopted segment, and of a segment that this version writes to.
 const FORMAT: u32 = 2;
-const FORMAT_WITH_CUTS: u32 = 3;
+const FORMAT_COMPRESSED: u32 = 4;
 
 const METADATA: &str = "segment.json";
 /// The previous version of the metadata, which `persist::replace` keeps.
@@ -96,9 +96,9 @@ impl SegmentMetadata {
     fn read(path: &Path) -> io::Result<SegmentMetadata> {
         let ChecksummedSegmentMetadata { segment, xxh3 } =
             serde_json::from_slice(&fs::read(path)?)?;
-        if !(FORMAT..=FORMAT_WITH_CUTS).contains(&segment.format) {
+        if !(FORMAT..=FORMAT_COMPRESSED).contains(&segment.format) {
             let found = segment.format;
-            let expected = format!("{FORMAT} to {FORMAT_WITH_CUTS}");
+            let expected = format!("{FORMAT} to {FORMAT_COMPRESSED}");
             return Err(io::Error::other(format!("it has format {found}, expected {expected}")));
         }
         if segment.checksum()? != xxh3 {
@@ -280,13 +280,13 @@ impl ArchiveSegment {
         if let SegmentMarker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
     }
 
-    /// Raises the format before the first cuts or parts of intents are logged, so that an older
-    /// version names the format instead of reporting a corrupt log, or ignoring the parts.
-    pub fn raise_format(&mut self) -> io::Result<()> {
-        if self.metadata().is_some_and(|it| it.format == FORMAT_WITH_CUTS) {
-            return Ok(());
-        }
-        self.update(|it| it.format = FORMAT_WITH_CUTS)
+    /// Marks the segment as open. It also raises the format before anything is logged, so that an
+    /// older version names the format instead of reporting a corrupt log.
+    pub fn reopen(&mut self, synced: SyncedPosition) -> io::Result<()> {
+        self.update(|it| {
+            (it.format, it.synced, it.state) =
+                (FORMAT_COMPRESSED, Some(synced), SegmentState::Open);
+        })
     }
 
     /// The id of the cluster whose data the segment has.
@@ -337,7 +337,8 @@ impl ArchiveSegment {
             }
         };
         let mut segment = ArchiveSegment::unmarked(path, number);
-        let marked = segment.update(|it| it.cluster = Some(cluster.to_owned()));
+        let marked = segment
+            .update(|it| (it.format, it.cluster) = (FORMAT_COMPRESSED, Some(cluster.to_owned())));
         if let Err(error) = marked.and_then(|()| persist::sync_directory(archive)) {
             // On a full disk, each restart would otherwise leave one more directory behind.
             let _ = segment.remove_files();

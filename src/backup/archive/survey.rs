@@ -151,7 +151,7 @@ impl SegmentScan<'_> {
             match is_corruption(&reader, &fault, synced) {
                 Ok(true) => return Err(reader.describe(&fault)),
                 Err(fault @ ArchiveLogError::Io(_)) => return Err(reader.describe(&fault)),
-                Ok(false) | Err(ArchiveLogError::Short | ArchiveLogError::Invalid) => {}
+                Ok(false) | Err(_) => {}
             }
         }
         let end = self.checkpoint.as_ref().map_or(log::START, |it| it.offsets.end);
@@ -217,7 +217,7 @@ fn is_corruption(
     synced: Option<u64>,
 ) -> Result<bool, ArchiveLogError> {
     let was_written = match (fault, synced) {
-        (ArchiveLogError::Io(_), _) => true,
+        (ArchiveLogError::Io(_) | ArchiveLogError::Undecodable(_), _) => true,
         (_, Some(synced)) => reader.offset() < synced,
         (ArchiveLogError::Invalid, None) => !reader.ends_with_zero()?,
         (ArchiveLogError::Short, None) => false,

@@ -2,12 +2,15 @@
 //!
 //! A checkpoint syncs the changes, then the `Complete` record, then the length in the metadata.
 //! So after a crash the log is at least as long as the metadata says.
+//!
+//! A write to a collection logs whole pages, which differ little from their previous versions. So a
+//! record, which is the unit of compression, has as many changes of its key set as possible.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use tandem_client::engine::RowEvent;
-use tandem_protocol::system::ResidentKey;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Value};
 use tandem_session::cut::OrderedCut;
@@ -17,15 +20,14 @@ use super::segment::{ArchiveSegment, SegmentState, SyncedPosition};
 use super::survey::ArchiveCheckpoint;
 use super::timeline::{ArchiveClock, ClockReadings};
 
-/// The most changes in a record, and the most bytes of their keys and values. A larger change is
-/// alone in its record.
-const BATCH_CHANGES_MAX: usize = 1_024;
+/// The memory for the changes of a record, and of all key sets. A larger change is alone in its
+/// record.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+const BUFFERED_BYTES_MAX: usize = 8 << 20;
 
 /// Changes of one key set that are not in the log yet.
 #[derive(Default)]
 struct ChangeBatch {
-    set: u16,
     changes: Vec<ArchivedRow>,
     bytes: usize,
 }
@@ -34,7 +36,8 @@ pub struct SegmentWriter {
     segment: ArchiveSegment,
     log: log::ArchiveLogWriter,
     timeline: ArchiveClock,
-    batch: ChangeBatch,
+    batches: BTreeMap<u16, ChangeBatch>,
+    buffered_bytes: usize,
     synced: SyncedPosition,
     /// When the base backup ended, until a checkpoint at or after that time finishes the segment.
     base_end_ms: Option<u64>,
@@ -57,7 +60,7 @@ impl SegmentWriter {
     ) -> io::Result<SegmentWriter> {
         let log = log::ArchiveLogWriter::reopen(&segment.log(), checkpoint.offsets.clone())?;
         let synced = SyncedPosition { bytes: checkpoint.offsets.end, complete_ms };
-        segment.update(|it| (it.synced, it.state) = (Some(synced), SegmentState::Open))?;
+        segment.reopen(synced)?;
         Ok(SegmentWriter::new(segment, log, synced, now))
     }
 
@@ -68,8 +71,16 @@ impl SegmentWriter {
         now: ClockReadings,
     ) -> SegmentWriter {
         let timeline = ArchiveClock::new(now, synced.complete_ms);
-        let batch = ChangeBatch::default();
-        SegmentWriter { segment, log, timeline, batch, synced, base_end_ms: None }
+        let batches = BTreeMap::new();
+        SegmentWriter {
+            segment,
+            log,
+            timeline,
+            batches,
+            buffered_bytes: 0,
+            synced,
+            base_end_ms: None,
+        }
     }
 
     pub fn segment(&self) -> &ArchiveSegment {
@@ -87,35 +98,35 @@ impl SegmentWriter {
 
     pub fn append(&mut self, change: RowEvent, now: ClockReadings) -> io::Result<()> {
         let RowEvent { set, key, value, revision, at, ttl, lease, kind, .. } = change;
-        let bytes = key.len() + value.as_ref().map_or(0, Value::len);
-        let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
-            || self.batch.bytes + bytes > BATCH_BYTES_MAX;
-        if is_full || set.0 != self.batch.set {
-            self.write_batch()?;
+        let bytes = size_of::<ArchivedRow>() + key.len() + value.as_ref().map_or(0, Value::len);
+        if self.buffered_bytes + bytes > BUFFERED_BYTES_MAX {
+            self.write_batches()?;
+        } else if self.batches.get(&set.0).is_some_and(|it| it.bytes + bytes > BATCH_BYTES_MAX) {
+            self.write_batch(set.0)?;
         }
         self.timeline.observe(now);
         // The last checkpoint has everything that was committed before its time.
         let at = self.timeline.convert(at, now).max(self.synced.complete_ms);
         let lifetime_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-        self.batch.set = set.0;
-        self.batch.bytes += bytes;
         let change = ArchivedChange { key, value, revision, at, lifetime_ms };
-        self.batch.changes.push(ArchivedRow { change, lease, kind });
+        let batch = self.batches.entry(set.0).or_default();
+        batch.changes.push(ArchivedRow { change, lease, kind });
+        batch.bytes += bytes;
+        self.buffered_bytes += bytes;
         Ok(())
     }
 
-    fn write_batch(&mut self) -> io::Result<()> {
-        let ChangeBatch { set, changes, .. } = std::mem::take(&mut self.batch);
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let is_part = |row: &ArchivedRow| {
-            matches!(ResidentKey::decode(&row.change.key), Some(ResidentKey::IntentPart(..)))
-        };
-        if changes.iter().any(is_part) {
-            self.segment.raise_format()?;
-        }
+    fn write_batch(&mut self, set: u16) -> io::Result<()> {
+        let Some(ChangeBatch { changes, bytes }) = self.batches.remove(&set) else { return Ok(()) };
+        self.buffered_bytes -= bytes;
         self.log.append(&ArchiveRecord::of_rows(KeySet(set), changes))
+    }
+
+    fn write_batches(&mut self) -> io::Result<()> {
+        while let Some(&set) = self.batches.keys().next() {
+            self.write_batch(set)?;
+        }
+        Ok(())
     }
 
     /// Appends the cuts of the checkpoint that follows.
@@ -130,8 +141,7 @@ impl SegmentWriter {
         lacks_holds: bool,
         now: ClockReadings,
     ) -> io::Result<()> {
-        self.segment.raise_format()?;
-        self.write_batch()?;
+        self.write_batches()?;
         self.timeline.observe(now);
         let archived = |cut: &OrderedCut| ArchivedCut {
             at: self.timeline.at(cut.at).max(self.synced.complete_ms),
@@ -162,7 +172,7 @@ impl SegmentWriter {
         }
         self.timeline.observe(now);
         let at = self.timeline.at(complete).max(self.synced.complete_ms);
-        self.write_batch()?;
+        self.write_batches()?;
         self.log.sync()?;
         self.log.append(&ArchiveRecord::Complete { at, position: position.to_owned() })?;
         let synced = SyncedPosition { bytes: self.log.sync()?, complete_ms: at };

@@ -29,7 +29,7 @@ use crate::manifest::ManifestKeySet;
 use crate::recovery_point::RecoveryPoint;
 use crate::replay::RestoreTime;
 use crate::row::{SavedExpiration, SavedRow};
-use crate::take::take_backup;
+use crate::take::{BackupOptions, take_backup};
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::{PageSpool, temporary_file_error};
 use crate::{BackupContext, BackupError, Frontend, Omission, SignalCheck, Stage, now_ms};
@@ -85,7 +85,8 @@ impl Snapshot {
                 }
                 is_over.store(true, Relaxed);
             });
-            let manifest = take_backup(context, directory.path(), Some(started), &is_over);
+            let options = BackupOptions { ttl_origin: Some(started), is_compressed: false };
+            let manifest = take_backup(context, directory.path(), options, &is_over);
             is_over.store(true, Relaxed);
             manifest
         });

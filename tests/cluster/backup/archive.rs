@@ -114,7 +114,7 @@ fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]
     assert!(left.is_some_and(|it| it < Duration::from_secs(3_600)), "{left:?}");
 }
 
-fn archiving(cluster: &TestCluster, archive: &Path, options: &[&str]) -> Child {
+pub fn archiving(cluster: &TestCluster, archive: &Path, options: &[&str]) -> Child {
     let mut command = cluster.client("ops");
     command.args(["admin", "archive"]).arg(archive).args(options);
     command.stderr(Stdio::piped()).spawn().expect("the binary runs")

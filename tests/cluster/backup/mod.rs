@@ -1,6 +1,7 @@
 //! Backups, archives, restores and offline exports.
 
 pub mod archive;
+mod archive_size;
 mod collections;
 mod export;
 mod full_backups;

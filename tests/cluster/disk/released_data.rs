@@ -16,7 +16,7 @@ use tandem_local::resp::OwnedFrame;
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::backup::archive::{archiving_until, stop_cleanly, verified_ranges};
+use crate::cluster::backup::archive::{archiving, archiving_until, stop_cleanly, verified_ranges};
 use crate::cluster::harness::sidecar::Sidecar;
 use crate::cluster::harness::{
     TestCluster, client, one_server, path_text, served, small_cluster, unspawned, until_healthy,
@@ -295,20 +295,40 @@ fn assert_has_86ef5544(cluster: &TestCluster, normalize: fn(Vec<Value>) -> Vec<V
 }
 
 #[test]
-fn state_stored_by_86ef5544_opens_without_loss() {
+fn state_stored_by_86ef5544_opens_without_loss_and_its_archive_continues() {
     let rules = "[[keys]]\nprefix = 'cache/'\nack = 'primary'\n\
                  [access]\napp = { write = [''], stored = '1GiB' }\n\
                  [[cache]]\nprefix = 'page:'\nsize = '100MiB'";
     let settings = [D42ED80_SETTINGS, &[LIMITS_OF_86EF5544, rules]].concat();
     let plan = ClusterSpec { name: "kept".to_owned(), standbys: 2, ..unspawned(3, 16, &settings) };
     let mut cluster = TestCluster::create(&plan);
-    unpack("86ef5544", cluster.directory(), &["state"]);
+    unpack("86ef5544", cluster.directory(), &["state", "archive"]);
     cluster.start_all().expect("the binary starts");
     for standby in [2, 3] {
         cluster.start_metaserver(standby, None).expect("the binary starts");
     }
     until_healthy(&client(&cluster));
     assert_has_86ef5544(&cluster, |records| records);
+
+    // The segment continues, unless the servers no longer have the changes since its checkpoint.
+    let archive = cluster.directory().join("archive");
+    let before = verified_ranges(&cluster, &archive).pop().expect("a segment");
+    let archiver = archiving(&cluster, &archive, &["--full-every", "100y", "--keep", "100y"]);
+    cluster.run_ok(CLIENT, &["put", "after the upgrade", &"compressible".repeat(100)]);
+    wait::until("a new checkpoint", Duration::from_secs(120), || {
+        let ranges = verified_ranges(&cluster, &archive);
+        if ranges.last().is_some_and(|it| it["to"] != before["to"]) {
+            Ok(())
+        } else {
+            Err(format!("{ranges:?}"))
+        }
+    });
+    stop_cleanly(archiver);
+    assert!(verified_ranges(&cluster, &archive).iter().any(|it| it["from"] == before["from"]));
+    let restore = ["admin", "restore", path_text(&archive), "--prefix", "after the upgrade"];
+    cluster.run_ok(CLIENT, &["delete", "after the upgrade"]);
+    cluster.run_ok(ADMIN, &restore);
+    assert!(cluster.run_ok(CLIENT, &["get", "after the upgrade"]).contains("compressible"));
 }
 
 fn assert_restores_86ef5544(source: &str) {

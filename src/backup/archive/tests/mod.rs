@@ -2,6 +2,8 @@
 //! deletes nothing that it does not own or still needs.
 //! Method: small archives written by the real writer with given clock readings, then damaged.
 
+mod size;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -394,7 +396,11 @@ fn a_segment_does_not_claim_the_times_that_the_wall_clock_skipped() {
     writer.checkpoint(stepped.monotonic, "position", stepped).expect("writable");
     assert!(writer.has_clock_stepped());
     assert_eq!(writer.complete_ms(), Some(T0 + 1_400));
-    let policy = super::RetentionPolicy { keep: Duration::from_secs(1), full_every: Duration::MAX };
+    let policy = super::RetentionPolicy {
+        keep: Duration::from_secs(1),
+        full_every: Duration::MAX,
+        bytes_max: None,
+    };
     assert_eq!(policy.since_ms(now(0), stepped), T0 + 400, "retention does not follow it either");
 }
 

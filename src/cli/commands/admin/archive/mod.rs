@@ -1,6 +1,10 @@
 //! `tandem admin archive`: continuously archives all changes for point-in-time recovery.
 
+mod metrics;
+
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -9,6 +13,7 @@ use tandem_backup::text::format_time;
 use tandem_server::Exit;
 use tandem_server::process::inherited;
 
+use self::metrics::ArchiverMetrics;
 use crate::command::{ClientTask, TaskProfile, TaskWorkload};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -39,6 +44,13 @@ pub struct Args {
     #[arg(long, value_name = "TIME", default_value = "1d")]
     #[arg(value_parser = values::duration)]
     full_every: Duration,
+    /// Size limit, such as 50GiB. The oldest history is deleted to meet it, even within the
+    /// retention period [default: the space on the disk]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_size: Option<u64>,
+    /// Serve /metrics, /livez and /readyz over HTTP, such as on 0.0.0.0:9720 [default: off]
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
 }
 
 const EXAMPLES: &str = "\
@@ -49,6 +61,12 @@ Point-in-time recovery:
   tandem admin verify-backup ./archive          # show the restorable range
   tandem admin restore ./archive --at 15m       # as of 15 minutes ago";
 
+/// A unit is required, because a limit of 50 bytes instead of 50 GiB would delete all history.
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = tandem_config::bytes_of(text).filter(|&bytes| bytes > 0);
+    bytes.ok_or("expected a size such as 500MiB, 50GiB or 1TiB")
+}
+
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         // An archiver that waits for a CPU records late commit times.
@@ -56,11 +74,24 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let policy = RetentionPolicy { keep: self.keep, full_every: self.full_every };
+        let policy = RetentionPolicy {
+            keep: self.keep,
+            full_every: self.full_every,
+            bytes_max: self.max_size,
+        };
+        let status = Arc::default();
+        let serve_metrics = |address| {
+            let cluster = context.credentials.identity.cluster.clone();
+            let source = ArchiverMetrics { cluster, status: Arc::clone(&status) };
+            tandem_server::metrics::listen(address, None, source).map_err(|error| {
+                CommandError::usage(format!("cannot serve metrics on {address}: {error}"))
+            })
+        };
+        let _metrics = self.metrics.map(serve_metrics).transpose()?;
         inherited::restrict_umask();
         let listen = || signals::interruption().map_err(terminal::signal_error);
         let ArchiverShutdownResult { complete_ms, incomplete } =
-            archive::run(&context.for_backup(), &self.directory, policy, listen)?;
+            archive::run(&context.for_backup(), &self.directory, policy, &status, listen)?;
         let complete = complete_ms.map(format_time);
         match (context.format, &complete) {
             (OutputFormat::Json, _) => output::json(&json!({ "complete": complete }))?,
