@@ -35,7 +35,7 @@ impl Restore<'_> {
             items_max: 1,
             bytes_max: 1,
             keys_only: true,
-            may_skip: false,
+            may_skip: true,
         };
         let scans = (0..revisions.len()).map(first_key).collect();
         let pages = block_on(self.context.session().engine().execute_all(scans));
