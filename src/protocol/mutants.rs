@@ -429,6 +429,8 @@ mutants! {
         "a count does not wait for intents";
     PageDatedAtStart "page-dated-at-start"
         "a page that a slow store has read contains writes that are later than its position";
+    StalledCopyKept "stalled-copy-kept"
+        "a copy that makes no progress keeps its receiver, although another server could take it";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

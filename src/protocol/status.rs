@@ -49,6 +49,7 @@ pub struct SetStatus {
     pub state: SetState,
     /// The key set has its full number of replicas.
     pub redundant: bool,
-    /// The primary's heartbeat reports that it serves requests.
+    /// The primary serves requests, according to its heartbeat. If the metaserver does not reach
+    /// the primary, the secondaries' leases count instead.
     pub open: bool,
 }

@@ -270,6 +270,9 @@ pub enum ToMeta {
     /// From a primary, each time that it finds that no member has one of its damaged ranges (rule
     /// 76). Requires `FEATURE_SCRUB`.
     RepairImpossible(KeySet),
+    /// Every second while this worker has learners: the bytes of the chunks that each has received
+    /// since the last report (rule 80). Requires `FEATURE_OBSTACLES`.
+    CopyProgress(Vec<(KeySet, u64)>),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

@@ -47,3 +47,26 @@ pub struct ClusterDetails {
     /// The only metaserver, if its state is in a file. Otherwise see `Overview::metaservers`.
     pub sole_metaserver: Option<MetaserverStatus>,
 }
+
+/// How the cluster is deployed, as far as the remedy for a failed process depends on it.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Deployment {
+    /// That of the active metaserver.
+    pub installation: Installation,
+    /// The address of each server in `cluster.toml`. Unlike a server's own report of its host, it
+    /// is known while the server is down.
+    pub server_addresses: Vec<(ServerId, String)>,
+}
+
+/// The way in which a process was installed.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum Installation {
+    /// Started by hand, or by an unknown supervisor.
+    #[default]
+    Manual,
+    /// The packaged systemd units.
+    Systemd,
+    /// The same units, from a bundle of `tandem setup`.
+    Setup,
+    Kubernetes,
+}

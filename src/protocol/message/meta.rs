@@ -363,6 +363,24 @@ pub enum ClusterRefusal {
     Autoscaling,
     /// At format 1, a server may be too old to enforce the change.
     FormatNotFinalized,
+    /// This server cannot receive the replica that an administrator wants to move.
+    CannotReceive {
+        server: ServerId,
+        reason: ReceiverRefusal,
+    },
+}
+
+/// The reason that a server cannot receive a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum ReceiverRefusal {
+    HasReplica,
+    /// It is down, drained or a spare.
+    Inactive,
+    NoSpace,
+    /// Another replica is in its zone.
+    SameZone,
+    /// A copy from the primary to this server has just stalled (rule 80).
+    CopyStalled,
 }
 
 /// The missing replicas of one server.

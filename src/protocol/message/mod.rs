@@ -28,6 +28,7 @@ mod lease;
 mod location;
 mod meta;
 mod metaservers;
+mod obstacles;
 mod outcome;
 mod overview;
 mod peer;
@@ -62,10 +63,10 @@ pub use control::{
     ReconfigurationRefusal, Registration, RegistrationDelayReason, RegistrationRefusal,
     ReplicaActivity, ReplicaHeartbeat, SizeLimits, StaleReplica, ToMeta, ToServer,
 };
-pub use details::{ClusterDetails, ServerActivity, ServerDetails};
+pub use details::{ClusterDetails, Deployment, Installation, ServerActivity, ServerDetails};
 pub use elastic::{
     ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, KeySetLoad, Membership, Move,
-    MoveCommand, ScalingReason,
+    MoveCommand, ReplicaMove, ScalingReason,
 };
 pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
@@ -82,10 +83,11 @@ pub use location::ProcessLocation;
 pub use meta::WriteStatus as Fate;
 pub use meta::{
     CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
-    CredentialsReport, KeyTtls, MetaserverSpace, ProcessExit, ReplicaShortage, ReplicationChange,
-    SetLoss, ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
+    CredentialsReport, KeyTtls, MetaserverSpace, ProcessExit, ReceiverRefusal, ReplicaShortage,
+    ReplicationChange, SetLoss, ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
+pub use obstacles::{BlockedKeySets, Obstacle};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};
 pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};

@@ -124,6 +124,9 @@ sections! {
     56 "clock_skews" clock_skews: Vec<super::ClockSkew>,
     /// The scrubs, repairs and damage of the connected servers.
     55 "integrity" integrity: Vec<(ServerId, super::IntegrityReport)>,
+    /// The key sets whose repair or move cannot proceed.
+    60 "obstacles" obstacles: Vec<super::BlockedKeySets>,
+    61 "deployment" deployment: super::Deployment,
 }
 
 /// A section that the reader could not get.

@@ -9,8 +9,8 @@ use super::released::MetaRefusal;
 use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_DAMAGED_LOGS,
     FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS,
-    FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_SCRUB, FormatStatus, PeerMessage,
-    Registration, ToMeta,
+    FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_SCRUB, FormatStatus,
+    MoveCommand, PeerMessage, Registration, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -21,6 +21,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
+        ToMeta::CopyProgress(_) if features & FEATURE_OBSTACLES == 0 => None,
         // This metaserver would pass on the predecessor's roles in all key sets, or in none.
         ToMeta::RegisterAfterLoss { registration, disk, sets, .. }
             if features & FEATURE_DAMAGED_LOGS == 0 =>
@@ -87,7 +88,13 @@ pub fn upgrade_cluster_request(request: ClusterRequest) -> ClusterRequest {
 /// Whether a metaserver with these features has an answer to `request`.
 #[must_use]
 pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
-    !matches!(request, ClusterRequest::Scrub(_)) || features & FEATURE_SCRUB != 0
+    match request {
+        ClusterRequest::Scrub(_) => features & FEATURE_SCRUB != 0,
+        ClusterRequest::Elastic(
+            ElasticRequest::Move(_) | ElasticRequest::Plan(MoveCommand::Move(_)),
+        ) => features & FEATURE_OBSTACLES != 0,
+        _ => true,
+    }
 }
 
 /// The form of `answer` for a client with these features.
@@ -172,6 +179,20 @@ mod tests {
         let latest = answer(FormatVersion::V3);
         assert_eq!(answer_for(FEATURES, latest.clone()), latest);
         assert_eq!(answer_for(FEATURE_FORMAT_3 - 1, latest), answer(FormatVersion::V2));
+    }
+
+    #[test]
+    fn an_older_metaserver_gets_no_progress_report_or_move() {
+        let older = FEATURES & !FEATURE_OBSTACLES;
+        assert!(for_metaserver(older, &ToMeta::CopyProgress(Vec::new())).is_none());
+        let wanted =
+            crate::message::ReplicaMove { set: KeySet(0), from: ServerId(1), to: ServerId(2) };
+        for request in
+            [ElasticRequest::Move(wanted), ElasticRequest::Plan(MoveCommand::Move(wanted))]
+        {
+            let request = ClusterRequest::Elastic(request);
+            assert!(is_known_request(FEATURES, &request) && !is_known_request(older, &request));
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod disks;
 mod losses;
 mod majority;
 mod meta;
+mod obstacles;
 mod overview;
 mod repairs;
 mod revisions;
@@ -236,6 +237,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(repairs::all());
     samples.extend(sizes::all());
     samples.extend(scrubs::all());
+    samples.extend(obstacles::all());
     samples.extend(majority::all());
     samples.extend(overview::all());
     samples.extend(rows::all());

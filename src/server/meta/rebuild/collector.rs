@@ -172,6 +172,7 @@ impl RebuildReportCollector {
             | ToMeta::EvictedKeys(_)
             | ToMeta::Integrity(_)
             | ToMeta::RepairImpossible(_)
+            | ToMeta::CopyProgress(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
