@@ -144,6 +144,16 @@ impl ClusterStateRef<'_> {
             && target.iter().all(|&server| configuration.members().any(|it| it.server == server))
     }
 
+    /// The available servers in the target of `set` that are not members.
+    pub(crate) fn missing_replicas(self, set: KeySet) -> impl Iterator<Item = Member> {
+        let configuration = self.ledger.configuration(set);
+        let is_missing = move |server: &ServerId| {
+            configuration.is_some_and(|it| it.members().all(|member| member.server != *server))
+        };
+        let target = self.ledger.target(set).iter().copied();
+        target.filter(is_missing).filter_map(move |server| self.available(server))
+    }
+
     /// Whether `server` is neither a member of `set` nor in its target. False for a lost key set.
     pub(crate) fn is_outsider(&self, set: KeySet, server: ServerId) -> bool {
         let configuration = self.ledger.configuration(set);

@@ -51,6 +51,8 @@ pub struct FakeServer {
     pub receives_heartbeats: BTreeSet<ServerId>,
     /// The followers from which it receives nothing.
     pub misses: BTreeSet<ServerId>,
+    /// The learners to which its copies never finish.
+    pub stalled_learners: BTreeSet<ServerId>,
     /// Its last prepared op, in every key set.
     pub last_op: Op,
     /// Whether its probe reports show a complete copy.
@@ -306,6 +308,7 @@ impl MetaHarness {
             up: true,
             receives_heartbeats: BTreeSet::new(),
             misses: BTreeSet::new(),
+            stalled_learners: BTreeSet::new(),
             last_op: Op(0),
             serves: true,
             obeys: true,
@@ -587,6 +590,9 @@ impl FakeServer {
             return;
         }
         let (sets, kind) = match message {
+            ToServer::Copy { learner, .. } if self.stalled_learners.contains(&learner.server) => {
+                return;
+            }
             ToServer::Copy { recovery, learner, sets } => {
                 (sets, ReconfigurationKind::Add { learner: *learner, recovery: *recovery })
             }

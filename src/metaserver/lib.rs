@@ -34,10 +34,10 @@
 //! | `rebuild/` | `RebuildRound` | recovering lost state |
 //! | `stop` | `ClusterStop` | a planned stop of the whole cluster |
 //!
-//! `announce` and `status` have no state: they turn the components' state into updates and replies.
-//! `replication` has the overrides of `admin set`, whose state is in the ledger. `majority/` is a
-//! separate state machine, which replicates the rows among several metaservers. `sidecars/` is
-//! another, which keeps the reports of the Redis sidecars.
+//! `announce`, `status` and `obstacles` have no state: they turn the components' state into updates
+//! and replies. `replication` has the overrides of `admin set`, whose state is in the ledger.
+//! `majority/` is a separate state machine, which replicates the rows among several metaservers.
+//! `sidecars/` is another, which keeps the reports of the Redis sidecars.
 
 mod announce;
 mod catch_up;
@@ -50,6 +50,7 @@ mod format;
 #[cfg(any(test, feature = "harness"))]
 pub mod harness;
 pub mod majority;
+mod obstacles;
 mod options;
 mod placement;
 mod raise;

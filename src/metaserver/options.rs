@@ -43,7 +43,19 @@ pub struct MetaOptions {
     pub wall_ahead_ms: u64,
 }
 
+/// A disk can stall for seconds and recover, so a short `replace_after` must not end a copy.
+const STALL_TIMEOUT_MIN: Span = Span::from_millis(10_000);
+
+/// A long `replace_after` is meant for servers that are down, not for repairs that are stuck.
+const STALL_TIMEOUT_MAX: Span = Span::from_millis(60_000);
+
 impl MetaOptions {
+    /// How long a copy or a handover may make no progress before it gets a second choice (rule 80).
+    #[must_use]
+    pub fn stall_timeout(&self) -> Span {
+        self.replace_after.clamp(STALL_TIMEOUT_MIN, STALL_TIMEOUT_MAX).max(self.timing.stuck())
+    }
+
     /// The Unix time at `now`, in milliseconds.
     pub(crate) fn unix_ms(&self, now: Time) -> u64 {
         self.wall_ahead_ms + now.0 / 1_000_000

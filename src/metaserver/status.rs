@@ -29,6 +29,8 @@ pub(crate) struct StatusReporter<'a> {
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
     pub(crate) wall_clocks: &'a WallClocks,
+    /// The metaserver cannot persist changes. `state` may then have only the durable rows.
+    pub(crate) is_disk_full: bool,
 }
 
 impl StatusReporter<'_> {
@@ -50,7 +52,7 @@ impl StatusReporter<'_> {
 
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
-        let StatusReporter { state, placement, repair, settings, wall_clocks } = *self;
+        let StatusReporter { state, placement, repair, settings, wall_clocks, .. } = *self;
         let status = self.status();
         let replicas = state.ledger.cluster().replicas;
         let min_write_copies = crate::replication::write_floor(state.options, state.ledger);
@@ -68,7 +70,8 @@ impl StatusReporter<'_> {
             server_details: ids().map(|id| server_details(state, id, location(id))).collect(),
             server_hosts: ids().filter_map(|id| Some((id, location(id)?.host.clone()?))).collect(),
             cluster_details: Some(cluster),
-            paused_sets: state.ledger.key_sets().filter(|&set| is_paused(state, set)).collect(),
+            paused_sets: state.ledger.key_sets().filter(|&set| self.is_paused(set)).collect(),
+            obstacles: self.obstacles(),
             status,
             losses: repair.losses(state),
             lost_writes: repair.lost_writes(),
@@ -92,9 +95,46 @@ impl StatusReporter<'_> {
             cluster: ledger.cluster().cluster,
             version: ledger.cluster().version,
             servers: servers.map(|id| server_status(self.state, id)).collect(),
-            sets: ledger.key_sets().map(|set| set_status(self.state, set)).collect(),
+            sets: ledger.key_sets().map(|set| self.set_status(set)).collect(),
             recoveries: crate::repair::failures(ledger).cloned().collect(),
         }
+    }
+
+    fn set_status(&self, set: KeySet) -> SetStatus {
+        let state = self.state;
+        let row = state.ledger.set(set).filter(|row| row.configuration.is_some());
+        let open = self.is_open(set);
+        let is_served = open || state.is_serving(set) || self.is_paused(set);
+        SetStatus {
+            set,
+            configuration: row.and_then(|row| row.configuration.clone()),
+            state: match row.map_or(SetState::Unborn, |row| row.state) {
+                SetState::Available if !is_served => SetState::Unavailable,
+                stored => stored,
+            },
+            redundant: state.is_fully_replicated(set),
+            open,
+        }
+    }
+
+    /// Whether `set` accepts requests, according to its primary or to its secondaries (rule 81).
+    pub(crate) fn is_open(&self, set: KeySet) -> bool {
+        self.state.is_open(set) || self.repair.is_open_unseen(self.state, set)
+    }
+
+    /// Whether `set` is not open, but only delays its requests: it was open a moment ago, and no
+    /// member has failed. Every change of epoch looks like this, and so does a restart of the
+    /// metaserver, until the primary's next heartbeat (rule 52).
+    fn is_paused(&self, set: KeySet) -> bool {
+        let state = self.state;
+        let is_intact = |it: &Configuration| {
+            it.members().all(|member| state.is_up(member))
+                || self.repair.is_primary_vouched_for(state, set)
+        };
+        let is_recent = |at| state.now.since(at) < state.options.timing.stuck();
+        !self.is_open(set)
+            && state.ledger.configuration(set).is_some_and(is_intact)
+            && state.detector.last_open(set).is_some_and(is_recent)
     }
 
     /// The target replicas that are missing or down, grouped by server and by the next action.
@@ -184,32 +224,5 @@ fn server_details(
         downtime: state.downtime(id),
         is_port_closed: state.detector.is_port_closed(id),
         activity: None,
-    }
-}
-
-/// Whether `set` is not open, but only delays its requests: it was open a moment ago, and no member
-/// has failed. Every change of epoch looks like this, and so does a restart of the metaserver,
-/// until the primary's next heartbeat (rule 52).
-fn is_paused(state: ClusterStateRef, set: KeySet) -> bool {
-    let is_intact = |it: &Configuration| it.members().all(|member| state.is_up(member));
-    let is_recent = |at| state.now.since(at) < state.options.timing.stuck();
-    !state.is_open(set)
-        && state.ledger.configuration(set).is_some_and(is_intact)
-        && state.detector.last_open(set).is_some_and(is_recent)
-}
-
-fn set_status(state: ClusterStateRef, set: KeySet) -> SetStatus {
-    let row = state.ledger.set(set).filter(|row| row.configuration.is_some());
-    SetStatus {
-        set,
-        configuration: row.and_then(|row| row.configuration.clone()),
-        state: match row.map_or(SetState::Unborn, |row| row.state) {
-            SetState::Available if !state.is_serving(set) && !is_paused(state, set) => {
-                SetState::Unavailable
-            }
-            stored => stored,
-        },
-        redundant: state.is_fully_replicated(set),
-        open: state.is_open(set),
     }
 }

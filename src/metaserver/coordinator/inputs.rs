@@ -213,6 +213,10 @@ impl MetaServer {
                 self.repair.on_copies_cancelled(cx, &self.placement, cancelled);
                 false
             }
+            ToMeta::CopyProgress(received) => {
+                self.repair.on_copy_progress(cx.state(), &self.placement, member, &received);
+                false
+            }
             ToMeta::RepairImpossible(set) => {
                 self.repair.on_repair_impossible(cx.state(), agenda, member, set)
             }

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use tandem_protocol::message::Obstacle;
 #[cfg(test)]
 use tandem_protocol::message::{Overview, SettingsStatus};
 use tandem_protocol::row::FormatVersion;
@@ -69,6 +70,12 @@ impl MetaServer {
     pub fn doubts(&self, set: KeySet, member: Member) -> bool {
         self.detector.is_suspected(&self.ledger, member)
             || self.repair.is_invalidating(&self.ledger, set, member)
+    }
+
+    /// What the repair or the move of `set` waits for, if it cannot proceed (rule 81).
+    #[must_use]
+    pub fn obstacle(&self, now: Time, set: KeySet) -> Option<Obstacle> {
+        self.reporter(self.state(now)).obstacle(set)
     }
 
     /// The size of `set`. `None` if the key set is lost, or no member has reported it.

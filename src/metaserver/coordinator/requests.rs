@@ -167,7 +167,7 @@ impl MetaServer {
     }
 
     fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
-        let cx = context!(self, now);
+        let mut cx = context!(self, now);
         match request {
             ElasticRequest::Report => {
                 ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
@@ -176,6 +176,9 @@ impl MetaServer {
                 self.placement.dry_run(cx.state(), &self.repair, command)
             }
             ElasticRequest::Rebalance => self.placement.rebalance(cx.state(), &self.repair),
+            ElasticRequest::Move(wanted) => {
+                self.placement.move_on_request(&mut cx, &self.repair, wanted)
+            }
             ElasticRequest::Cancel => {
                 self.placement.cancel_rebalance();
                 ClusterAnswer::Noted
@@ -235,6 +238,7 @@ impl MetaServer {
             repair: &self.repair,
             settings: &self.settings,
             wall_clocks: &self.wall_clocks,
+            is_disk_full: self.ledger.is_disk_full(),
         }
     }
 }

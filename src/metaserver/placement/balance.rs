@@ -1,28 +1,40 @@
-//! Rebalancing: evens out the servers' replica counts, primary counts and loads (rule 26).
+//! Rebalancing: evens out the servers' data, replica counts, primary counts and loads (rule 26).
 //!
 //! The algorithm is greedy, and moves a few key sets at a time while all target servers are
 //! available.
 //!
-//! Invariant: a move for load makes the loads more even, and no move for counts makes them less
-//! even. An exchange for workers changes no count, and makes no server hot. So under a steady load,
-//! rebalancing terminates.
+//! Invariant: the goals have an order: load, data (`sizes`), replica counts, the primaries of major
+//! key sets (`major`), primary counts, and workers (`workers`). A move improves one goal, and
+//! worsens no earlier one. So under a steady load, rebalancing terminates.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{ElasticAction, ElasticDecision};
+use tandem_protocol::message::{ElasticAction, ElasticDecision, ReplicaMove};
 use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::load::DebounceTimer;
+use super::load::{DebounceTimer, ServerLoads};
+use super::major::MajorKeySets;
+use super::second_choice::prefer_primary;
 use super::shares::{ServerAllocation, ServerAllocations};
 use super::targets::without;
-use super::workers::WorkerShares;
 use super::{Placement, PlacementPass};
 use crate::state::Ledger;
 
 /// A move for load must reduce the hot server's load by at least this percentage.
 const RELIEF_PERCENT: u64 = 5;
+
+/// The same for a move that copies at least `COSTLY_COPY_BYTES`.
+const COSTLY_RELIEF_PERCENT: u64 = 25;
+const COSTLY_COPY_BYTES: u64 = 1 << 30;
+
+/// Automatic balancing ignores a smaller difference between servers, and a smaller key set's role.
+const AUTOMATIC_BYTES_MIN: u64 = 64 << 20;
+
+/// Automatic balancing moves a key set for its size at most this often, because a queue can grow
+/// and shrink faster than it is worth following.
+const SIZE_MOVE_INTERVAL: Span = Span::from_millis(3_600_000);
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Balancer {
@@ -30,8 +42,30 @@ pub(super) struct Balancer {
     /// left to move.
     requested: Option<BalanceGoal>,
     hot_timer: DebounceTimer,
+    size_timer: DebounceTimer,
+    /// `size_timer` has fired, and its moves are not finished.
+    is_evening_sizes: bool,
+    moved_for_size: BTreeMap<KeySet, Time>,
     /// The key sets whose primary an administrator has chosen. Balancing does not swap their roles.
     pinned: BTreeSet<KeySet>,
+    /// The key sets that an administrator has moved. Balancing leaves their replicas where they are.
+    placed: BTreeSet<KeySet>,
+}
+
+/// The differences in size that a rebalance acts on.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum SizeTolerance {
+    /// Only large differences.
+    Automatic,
+    /// Every difference that is worth a copy.
+    Requested,
+}
+
+/// One decision of a rebalance.
+pub(super) enum BalanceStep {
+    Move(ReplicaMove),
+    /// Key sets with their new primaries.
+    Handovers(Vec<(KeySet, ServerId)>),
 }
 
 /// The quantity that a rebalance equalizes.
@@ -53,6 +87,14 @@ impl Balancer {
 
     pub(super) fn is_pinned(&self, set: KeySet) -> bool {
         self.pinned.contains(&set)
+    }
+
+    pub(super) fn keep_in_place(&mut self, set: KeySet) {
+        self.placed.insert(set);
+    }
+
+    pub(super) fn release_placed(&mut self) {
+        self.placed.clear();
     }
 }
 
@@ -81,10 +123,35 @@ impl Placement {
             _ if stays_hot && !is_dry => BalanceGoal::CountsAndLoad,
             requested => requested.unwrap_or(BalanceGoal::Counts),
         };
+        let tolerance = self.size_tolerance(pass, &movable, &shares);
         let limit = pass.moves_max() - in_progress.len();
-        if self.even_out(pass, movable, &mut shares, limit, goal) == 0 && in_progress.is_empty() {
+        let moved = self.even_out(pass, movable, &mut shares, limit, goal, tolerance);
+        if moved == 0 && in_progress.is_empty() {
             self.balancer.requested = None;
+            self.balancer.is_evening_sizes = false;
         }
+    }
+
+    /// Whether sizes are balanced now: on request, or once they have been uneven for `hold`.
+    fn size_tolerance(
+        &mut self,
+        pass: &PlacementPass,
+        movable: &[KeySet],
+        shares: &ServerAllocations,
+    ) -> Option<SizeTolerance> {
+        let (now, ledger) = (pass.cx.now, &*pass.cx.ledger);
+        self.balancer.moved_for_size.retain(|_, at| now.since(*at) < SIZE_MOVE_INTERVAL);
+        if self.balancer.requested == Some(BalanceGoal::CountsAndLoad) {
+            return Some(SizeTolerance::Requested);
+        }
+        let tolerance = SizeTolerance::Automatic;
+        let major = self.major_key_sets(ledger, shares);
+        let is_uneven = self.elastic.is_automatic
+            && (self.even_sizes(ledger, movable, shares, tolerance).is_some()
+                || self.even_major(ledger, movable, shares, &major, tolerance).is_some());
+        self.balancer.is_evening_sizes |=
+            self.balancer.size_timer.update(now, is_uneven, self.elastic.hold);
+        self.balancer.is_evening_sizes.then_some(tolerance)
     }
 
     /// Changes the targets of at most `limit` of the `movable` key sets. Returns how many it
@@ -96,7 +163,9 @@ impl Placement {
         shares: &mut ServerAllocations,
         limit: usize,
         goal: BalanceGoal,
+        tolerance: Option<SizeTolerance>,
     ) -> usize {
+        movable.retain(|&set| !self.has_failed_handover(pass.cx.now, set));
         // Zones can make an even distribution impossible.
         let tolerated_spread = match shares.spread(|it| it.replicas) {
             0 | 1 => 1,
@@ -104,133 +173,86 @@ impl Placement {
         };
         let mut count = 0;
         while count < limit {
-            let mut moved = None;
-            if shares.spread(|it| it.replicas) > tolerated_spread {
-                moved = self.even_replicas(pass, &movable, shares);
+            let ledger = &*pass.cx.ledger;
+            let major = self.major_key_sets(ledger, shares);
+            let mut step = tolerance.and_then(|it| self.even_sizes(ledger, &movable, shares, it));
+            if let Some(BalanceStep::Move(wanted)) = &step {
+                self.balancer.moved_for_size.insert(wanted.set, pass.cx.now);
             }
-            if moved.is_none() && shares.spread(|it| it.primaries) > 1 {
-                moved = self.even_primaries(pass.cx.ledger, &movable, shares);
+            if step.is_none() && shares.spread(|it| it.replicas) > tolerated_spread {
+                step = self.best_replica_move(ledger, &movable, shares).map(BalanceStep::Move);
             }
-            if moved.is_none() && goal == BalanceGoal::CountsAndLoad {
-                moved = self.even_load(pass, &movable, shares);
+            if step.is_none() && shares.spread(|it| it.primaries) > 1 {
+                step = self.even_primaries(ledger, &movable, shares, &major);
             }
-            let moved = match moved {
-                Some(set) => vec![set],
-                None if limit - count >= 2 => self.even_workers(pass.cx.ledger, &movable, shares),
-                None => Vec::new(),
-            };
-            if moved.is_empty() {
-                break;
+            if step.is_none() && goal == BalanceGoal::CountsAndLoad {
+                step = self.even_load(pass, &movable, shares);
             }
+            let ledger = &*pass.cx.ledger;
+            let step = step
+                .or_else(|| self.even_major(ledger, &movable, shares, &major, tolerance?))
+                .or_else(|| self.even_workers(ledger, &movable, shares, &major));
+            let Some(step) = step.filter(|step| step.sets().len() <= limit - count) else { break };
+            let moved = step.sets();
+            step.apply(pass, shares);
             movable.retain(|it| !moved.contains(it));
             count += moved.len();
         }
         count
     }
 
-    /// Moves one replica from the server with the most to the server with the fewest that has
-    /// space.
-    fn even_replicas(
+    /// Whether balancing may make this move, given that the receiver has space.
+    pub(super) fn may_move(
         &self,
-        pass: &mut PlacementPass,
-        movable: &[KeySet],
-        shares: &mut ServerAllocations,
-    ) -> Option<KeySet> {
-        let (set, from, to) = self.best_replica_move(pass.cx.ledger, movable, shares)?;
-        shares.move_replica(set, from, to, true);
-        if pass.cx.ledger.target(set).first() == Some(&from) {
-            shares.move_primary(from, to);
-        }
-        pass.move_replica(set, from, to);
-        Some(set)
+        ledger: &Ledger,
+        loads: &ServerLoads,
+        ReplicaMove { set, from, to }: ReplicaMove,
+    ) -> bool {
+        let target = ledger.target(set);
+        target.contains(&from)
+            && !target.contains(&to)
+            && !self.balancer.placed.contains(&set)
+            && self.stalls.allows(ledger, set, to)
+            && !self.zones.conflicts(to, &without(target, from))
+            && (target.first() != Some(&from) || loads.tolerates_move(self.loads.of(set), from, to))
     }
 
-    /// A key set, the server that gives up its replica, and the receiver.
-    fn best_replica_move(
+    fn even_sizes(
         &self,
         ledger: &Ledger,
         movable: &[KeySet],
         shares: &ServerAllocations,
-    ) -> Option<(KeySet, ServerId, ServerId)> {
-        let mut receivers = shares.all().to_vec();
-        receivers.sort_by_key(|it| (it.replicas, it.primaries, it.server));
-        let mut donors = shares.all().to_vec();
-        donors.sort_by_key(|it| (Reverse(it.replicas), Reverse(it.primaries), it.server));
-        for to in receivers {
-            // The server with the most replicas may be the only one in its zone.
-            let donors = || donors.iter().take_while(|it| it.replicas >= to.replicas + 2);
-            let best_among = |sets: &[KeySet]| {
-                donors().find_map(|from| {
-                    Some((self.set_to_move(ledger, sets, from, &to)?, from.server, to.server))
-                })
-            };
-            // The next receiver is tried only if this one lacks space.
-            if shares.accepts_any(&to) || donors().next().is_none() {
-                return best_among(movable);
-            }
-            let fitting = movable.iter().copied().filter(|&set| shares.accepts(&to, set));
-            if let Some(found) = best_among(&fitting.collect::<Vec<_>>()) {
-                return Some(found);
-            }
+        tolerance: SizeTolerance,
+    ) -> Option<BalanceStep> {
+        let mut sets = movable.to_vec();
+        let mut gap_min = 0;
+        if tolerance == SizeTolerance::Automatic {
+            sets.retain(|set| !self.balancer.moved_for_size.contains_key(set));
+            gap_min = AUTOMATIC_BYTES_MIN;
         }
-        None
+        self.best_move_for_size(ledger, &sets, shares, gap_min).map(BalanceStep::Move)
     }
 
-    /// A key set that can move from one server to another, preferably one that also evens out their
-    /// primary counts, and then the shares of their workers.
-    fn set_to_move(
+    fn even_major(
         &self,
         ledger: &Ledger,
-        sets: &[KeySet],
-        from: &ServerAllocation,
-        to: &ServerAllocation,
-    ) -> Option<KeySet> {
-        let loads = self.loads.by_server(ledger);
-        let moves_primary = |set| ledger.target(set).first() == Some(&from.server);
-        let may_move = |&set: &KeySet| {
-            let target = ledger.target(set);
-            target.contains(&from.server)
-                && !target.contains(&to.server)
-                && !self.zones.conflicts(to.server, &without(target, from.server))
-                && (!moves_primary(set)
-                    || loads.tolerates_move(self.loads.of(set), from.server, to.server))
-        };
-        let mut sets = sets.iter().copied().filter(may_move).peekable();
-        sets.peek()?;
-        let prefers_primary = from.primaries > to.primaries;
-        let workers = WorkerShares::new(ledger, &[from.server, to.server]);
-        sets.min_by_key(|&set| {
-            let excess = match moves_primary(set) {
-                true => workers.excess_primaries(set, from.server, to.server),
-                false => workers.excess_replicas(set, from.server, to.server),
-            };
-            (moves_primary(set) != prefers_primary, Reverse(excess))
-        })
-    }
-
-    /// Makes another server of one target the preferred primary, if it has at least two fewer
-    /// primaries.
-    fn even_primaries(
-        &self,
-        ledger: &mut Ledger,
         movable: &[KeySet],
-        shares: &mut ServerAllocations,
-    ) -> Option<KeySet> {
-        let primaries = |server| shares.of(server).map_or(0, |share| share.primaries);
-        let loads = self.loads.by_server(ledger);
-        let mut unpinned = movable.iter().filter(|set| !self.balancer.is_pinned(**set));
-        let (set, from, index) = unpinned.find_map(|&set| {
-            let target = ledger.target(set);
-            let from = *target.first()?;
-            let index = (1..target.len()).min_by_key(|&index| primaries(target[index]))?;
-            let is_better = primaries(from) >= primaries(target[index]) + 2
-                && loads.tolerates_move(self.loads.of(set), from, target[index]);
-            is_better.then_some((set, from, index))
-        })?;
-        let row = ledger.set_mut(set)?;
-        row.target.swap(0, index);
-        shares.move_primary(from, row.target[0]);
-        Some(set)
+        shares: &ServerAllocations,
+        major: &MajorKeySets,
+        tolerance: SizeTolerance,
+    ) -> Option<BalanceStep> {
+        let mut sets = movable.to_vec();
+        if tolerance == SizeTolerance::Automatic {
+            // Dry-run mode makes no decision that is based on load.
+            let busy = self.loads.busy_sets(ledger.cluster().sets);
+            let busy: BTreeSet<_> = busy.filter(|_| !self.elastic.is_dry).collect();
+            let footprints = shares.footprints();
+            sets.retain(|&set| {
+                busy.contains(&set)
+                    || (footprints.is_large(set) && footprints.of(set) >= AUTOMATIC_BYTES_MIN)
+            });
+        }
+        BalanceStep::handovers(self.best_major_handovers(ledger, &sets, shares, major))
     }
 
     /// Gives one key set of the hot server another preferred primary.
@@ -238,21 +260,15 @@ impl Placement {
         &mut self,
         pass: &mut PlacementPass,
         movable: &[KeySet],
-        shares: &mut ServerAllocations,
-    ) -> Option<KeySet> {
+        shares: &ServerAllocations,
+    ) -> Option<BalanceStep> {
         let choice = self.best_relief(pass.cx.ledger, movable, shares)?;
         let ElasticAction::Relieve { set, from, to, .. } = choice else { return None };
         self.record_decision(&mut pass.cx, ElasticDecision { choice, is_dry: false });
-        shares.move_primary(from, to);
-        let row = pass.cx.ledger.set_mut(set)?;
-        match row.target.iter().position(|&it| it == to) {
-            Some(index) => row.target.swap(0, index),
-            None => {
-                shares.move_replica(set, from, to, true);
-                pass.move_replica(set, from, to);
-            }
-        }
-        Some(set)
+        Some(match pass.cx.ledger.target(set).contains(&to) {
+            true => BalanceStep::Handovers(vec![(set, to)]),
+            false => BalanceStep::Move(ReplicaMove { set, from, to }),
+        })
     }
 
     /// The move that relieves the hot server most. A role swap is preferred to a copy.
@@ -273,13 +289,53 @@ impl Placement {
                 let peak = (loads.of(from) - load).max(loads.of(to) + load);
                 let needs_copy = !secondaries.contains(&to);
                 let fits = !needs_copy
-                    || (shares.accepts(share, set) && !self.zones.conflicts(to, secondaries));
-                if fits && peak * 100 <= loads.of(from) * (100 - RELIEF_PERCENT) {
-                    moves.push((needs_copy, peak, loads.of(to), set, to, load));
+                    || (shares.accepts(share, set)
+                        && !self.zones.conflicts(to, secondaries)
+                        && !self.balancer.placed.contains(&set));
+                let is_costly =
+                    needs_copy && shares.footprints().known(set) >= Some(COSTLY_COPY_BYTES);
+                let relief = if is_costly { COSTLY_RELIEF_PERCENT } else { RELIEF_PERCENT };
+                if fits
+                    && self.stalls.allows(ledger, set, to)
+                    && peak * 100 <= loads.of(from) * (100 - relief)
+                {
+                    moves.push((needs_copy, is_costly, peak, loads.of(to), set, to, load));
                 }
             }
         }
         let (.., set, to, load) = moves.into_iter().min()?;
         Some(ElasticAction::Relieve { set, load, from, to })
+    }
+}
+
+impl BalanceStep {
+    pub(super) fn handovers(handovers: Vec<(KeySet, ServerId)>) -> Option<BalanceStep> {
+        (!handovers.is_empty()).then_some(BalanceStep::Handovers(handovers))
+    }
+
+    fn sets(&self) -> Vec<KeySet> {
+        match self {
+            BalanceStep::Move(wanted) => vec![wanted.set],
+            BalanceStep::Handovers(handovers) => handovers.iter().map(|&(set, _)| set).collect(),
+        }
+    }
+
+    fn apply(self, pass: &mut PlacementPass, shares: &mut ServerAllocations) {
+        match self {
+            BalanceStep::Move(ReplicaMove { set, from, to }) => {
+                shares.move_replica(set, from, to, true);
+                if pass.cx.ledger.target(set).first() == Some(&from) {
+                    shares.move_primary(from, to);
+                }
+                pass.move_replica(set, from, to);
+            }
+            BalanceStep::Handovers(handovers) => {
+                for (set, to) in handovers {
+                    let Some(&from) = pass.cx.ledger.target(set).first() else { continue };
+                    shares.move_primary(from, to);
+                    prefer_primary(pass.cx.ledger, set, to);
+                }
+            }
+        }
     }
 }

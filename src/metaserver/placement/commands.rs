@@ -3,14 +3,20 @@
 //! Each command is idempotent, and replies with the number of key sets that still have to change.
 //! The client repeats it to poll for completion.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, MoveCommand};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, MoveCommand, ReceiverRefusal, ReplicaMove,
+};
 use tandem_protocol::records::{ReplicationRow, SetRow};
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Placement;
 use super::balance::BalanceGoal;
+use super::second_choice::prefer_primary;
+use super::targets::without;
 use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
-use crate::repair::Repair;
+use crate::effect::MetaEvent;
+use crate::repair::{Repair, ServerPair};
 use crate::replication;
 use crate::state::Ledger;
 
@@ -84,21 +90,73 @@ impl Placement {
         set: KeySet,
         server: ServerId,
     ) -> ClusterAnswer {
-        let Some(index) = ledger.target(set).iter().position(|&it| it == server) else {
+        if !ledger.target(set).contains(&server) {
             return ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server });
-        };
-        if index > 0
-            && let Some(row) = ledger.set_mut(set)
-        {
-            row.target.swap(0, index);
         }
+        prefer_primary(ledger, set, server);
         self.balancer.pin(set);
         let is_done = ledger.configuration(set).is_some_and(|it| it.primary.server == server);
         ClusterAnswer::Moving { left: u16::from(!is_done) }
     }
 
-    /// Starts a rebalance of counts and load.
+    /// Moves one replica, and keeps balancing from moving the key set again.
+    pub(crate) fn move_on_request(
+        &mut self,
+        cx: &mut MetaContext,
+        repair: &Repair,
+        wanted: ReplicaMove,
+    ) -> ClusterAnswer {
+        let ReplicaMove { set, from, to } = wanted;
+        let target = cx.ledger.target(set);
+        if target.contains(&from) {
+            if let Some(reason) = self.check_receiver(cx.state(), repair, wanted) {
+                return ClusterAnswer::Refused(ClusterRefusal::CannotReceive {
+                    server: to,
+                    reason,
+                });
+            }
+            let target = cx.ledger.set_mut(set).into_iter().flat_map(|row| &mut row.target);
+            target.filter(|it| **it == from).for_each(|it| *it = to);
+            cx.outbox.log(MetaEvent::Moving { set, from, to });
+        } else if !target.contains(&to) {
+            return ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: from });
+        }
+        self.balancer.keep_in_place(set);
+        let members = || cx.ledger.configuration(set).into_iter().flat_map(|it| it.members());
+        let is_done = members().any(|it| it.server == to) && members().all(|it| it.server != from);
+        ClusterAnswer::Moving { left: u16::from(!is_done) }
+    }
+
+    /// The reason that a move would fail, or that placement would have to undo it.
+    fn check_receiver(
+        &self,
+        state: ClusterStateRef,
+        repair: &Repair,
+        ReplicaMove { set, from, to }: ReplicaMove,
+    ) -> Option<ReceiverRefusal> {
+        let target = state.ledger.target(set);
+        let shares = self.shares(state);
+        let primary = state.ledger.configuration(set).map_or(from, |it| it.primary.server);
+        let others = without(target, from);
+        Some(if target.contains(&to) {
+            ReceiverRefusal::HasReplica
+        } else if state.available(to).is_none() || !self.is_active(state, to) {
+            ReceiverRefusal::Inactive
+        } else if !shares.of(to).is_some_and(|share| shares.fits(share, set, SpaceLevel::High)) {
+            ReceiverRefusal::NoSpace
+        } else if self.zones.conflicts(to, &others) && !self.zones.conflicts(from, &others) {
+            ReceiverRefusal::SameZone
+        } else if repair.links().has_just_stalled(state, ServerPair::new(primary, to)) {
+            ReceiverRefusal::CopyStalled
+        } else {
+            return None;
+        })
+    }
+
+    /// Starts a rebalance of sizes, counts and load, which includes the key sets that an
+    /// administrator has moved.
     pub(crate) fn rebalance(&mut self, state: ClusterStateRef, repair: &Repair) -> ClusterAnswer {
+        self.balancer.release_placed();
         let ClusterAnswer::Plan(moves) = self.dry_run(state, repair, MoveCommand::Rebalance) else {
             unreachable!("a rebalance is never refused");
         };

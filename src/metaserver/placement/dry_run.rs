@@ -3,7 +3,7 @@
 
 use tandem_protocol::message::{ClusterAnswer, Move, MoveCommand};
 
-use super::balance::BalanceGoal;
+use super::balance::{BalanceGoal, SizeTolerance};
 use super::{Placement, PlacementPass, commands};
 use crate::context::{ClusterStateRef, MetaContext};
 use crate::repair::Repair;
@@ -37,7 +37,12 @@ impl Placement {
             detector,
         };
         let answer = match command {
-            MoveCommand::Rebalance | MoveCommand::Membership(..) => ClusterAnswer::Noted,
+            MoveCommand::Rebalance => {
+                placement.balancer.release_placed();
+                ClusterAnswer::Noted
+            }
+            MoveCommand::Membership(..) => ClusterAnswer::Noted,
+            MoveCommand::Move(wanted) => placement.move_on_request(&mut cx, repair, wanted),
             MoveCommand::Drain { server, drained } => commands::drain(&mut cx, server, drained),
             MoveCommand::SetCopies { copies } => commands::set_replicas(&mut cx, copies),
             MoveCommand::ChoosePrimary { set, server } => {
@@ -68,6 +73,7 @@ impl Placement {
     /// Makes all target changes at once that real passes would make over time.
     fn converge(&mut self, pass: &mut PlacementPass, goal: Option<BalanceGoal>) {
         pass.sweep();
+        self.stalls.update(pass);
         // Each call activates at most one spare.
         let spares = self.scaler.spares().len();
         for _ in 0..=spares {
@@ -76,10 +82,14 @@ impl Placement {
         self.make_required_changes(pass);
         let Some(goal) = goal.filter(|_| pass.are_targets_available()) else { return };
         let sets: Vec<_> = pass.agenda.sets().collect();
+        let tolerance = Some(match goal {
+            BalanceGoal::Counts => SizeTolerance::Automatic,
+            BalanceGoal::CountsAndLoad => SizeTolerance::Requested,
+        });
         // A key set may move once for each replica, and once more for its primary.
         for _ in 0..=pass.cx.ledger.cluster().replicas {
             let mut shares = self.shares(pass.state());
-            if self.even_out(pass, sets.clone(), &mut shares, sets.len(), goal) == 0 {
+            if self.even_out(pass, sets.clone(), &mut shares, sets.len(), goal, tolerance) == 0 {
                 break;
             }
         }

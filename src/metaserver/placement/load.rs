@@ -15,6 +15,9 @@ const REPORT_TTL: Span = Span::from_millis(2_500);
 /// A server with less load than this is not worth relieving.
 const LOAD_MIN: u64 = 1_000;
 
+/// A key set with less load than this is never busy.
+const BUSY_MIN: u64 = LOAD_MIN / 2;
+
 /// A server is hot at this percentage of the mean load.
 const HOT_PERCENT: u64 = 130;
 
@@ -42,6 +45,13 @@ impl KeySetLoads {
 
     pub(super) fn of(&self, set: KeySet) -> u64 {
         self.0.get(&set).map_or(0, |it| it.0)
+    }
+
+    /// The key sets with at least twice the mean load of all `sets` key sets.
+    pub(super) fn busy_sets(&self, sets: u16) -> impl Iterator<Item = KeySet> {
+        let mean = self.0.values().map(|it| it.0).sum::<u64>() / u64::from(sets.max(1));
+        let busy = self.0.iter().filter(move |(_, (load, _))| *load >= BUSY_MIN.max(2 * mean));
+        busy.map(|(&set, _)| set)
     }
 
     /// The load of each server once every key set has its preferred primary.

@@ -5,9 +5,13 @@
 //! |---|---|
 //! | `creation` | the cluster is new |
 //! | `targets` | the replication factor changes, or a server must be vacated |
+//! | `second_choice` | a copy or a handover has missed its deadline |
 //! | `offload` | a server is nearly full |
 //! | `zones` | two replicas are in the same zone |
-//! | `balance` | servers differ in their number of replicas or in their load |
+//! | `balance` | servers differ in their load; it also orders the next four |
+//! | `counts` | servers differ in their number of replicas or of primaries |
+//! | `sizes` | servers differ in their amount of data |
+//! | `major` | a server or a worker leads too many of the large or busy key sets |
 //! | `workers` | the primaries of a server are unevenly spread over its workers |
 //! | `scaling` | the cluster needs more or fewer active servers |
 //! | `commands`, `dry_run` | an administrator requests it, or asks what a request would change |
@@ -21,12 +25,16 @@
 
 mod balance;
 mod commands;
+mod counts;
 mod creation;
 mod dry_run;
 mod load;
+mod major;
 mod offload;
 mod scaling;
+mod second_choice;
 mod shares;
+mod sizes;
 mod targets;
 mod usage;
 mod workers;
@@ -50,6 +58,7 @@ use crate::state::Ledger;
 use balance::Balancer;
 use load::KeySetLoads;
 use scaling::Autoscaler;
+use second_choice::RecentStalls;
 use shares::ServerAllocations;
 use usage::ClusterSpaceUsage;
 use zones::Zones;
@@ -78,6 +87,7 @@ pub(crate) struct Placement {
     loads: KeySetLoads,
     scaler: Autoscaler,
     balancer: Balancer,
+    stalls: RecentStalls,
     /// The latest decisions of scaling and balancing, oldest first.
     decisions: VecDeque<(Time, ElasticDecision)>,
 }
@@ -101,6 +111,7 @@ impl Placement {
             loads: KeySetLoads::default(),
             scaler: Autoscaler::default(),
             balancer: Balancer::default(),
+            stalls: RecentStalls::default(),
             decisions: VecDeque::new(),
         }
     }
@@ -128,6 +139,7 @@ impl Placement {
         }
         let pass = &mut PlacementPass { cx, agenda, repair };
         self.loads.expire(pass.cx.now);
+        self.stalls.update(pass);
         self.scale(pass);
         self.make_required_changes(pass);
         pass.agenda.add_changed(pass.cx.ledger);
@@ -137,13 +149,13 @@ impl Placement {
     }
 
     /// The target changes that do not wait for other moves to finish.
-    fn make_required_changes(&self, pass: &mut PlacementPass) {
+    fn make_required_changes(&mut self, pass: &mut PlacementPass) {
         if crate::replication::is_everywhere(pass.cx.options, pass.cx.ledger) {
             self.match_replicas_to_servers(pass);
         }
         self.grow_targets(pass);
         self.shrink_targets(pass);
-        self.cancel_stuck_moves(pass);
+        self.take_second_choices(pass);
         self.offload_full_servers(pass);
         self.reassign_replicas(pass);
     }
@@ -184,8 +196,9 @@ impl Placement {
     ) -> Option<Member> {
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
         self.receivers(state).filter(is_new).min_by_key(|it| {
-            let is_too_large = self.usage.is_too_large(state, set, it.server);
-            (is_too_large, state.ledger.replica_count(it.server), it.server)
+            let is_too_large = self.usage.would_reach(state, set, it.server, SpaceLevel::High);
+            let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
+            (is_too_large, has_stalled, state.ledger.replica_count(it.server), it.server)
         })
     }
 

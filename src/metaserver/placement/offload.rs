@@ -64,36 +64,13 @@ impl Placement {
             staying.iter().find_map(|&set| {
                 let others = without(ledger.target(set), from);
                 let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
-                let mut new = fitting.map(|it| it.server).filter(|&to| state.is_outsider(set, to));
+                let mut new = fitting.map(|it| it.server).filter(|&to| {
+                    state.is_outsider(set, to) && self.stalls.allows(ledger, set, to)
+                });
                 let first = new.clone().next();
                 let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);
                 to.filter(|_| pass.repair.is_healthy(state, set)).map(|to| (set, to))
             })
         })
-    }
-
-    /// Cancels the moves whose receiver has become full or stays down. The target returns to a
-    /// member that still holds the key set.
-    pub(super) fn cancel_stuck_moves(&self, pass: &mut PlacementPass) {
-        let state = pass.state();
-        let is_stuck = |server: ServerId| {
-            self.usage.level(server) >= SpaceLevel::Hard
-                || state.downtime(server) >= state.options.replace_after
-        };
-        let cancellation = |row: &SetRow| {
-            let configuration = row.configuration.as_ref()?;
-            let is_member = |server| configuration.members().any(|it| it.server == server);
-            let receiver = row.target.iter().copied().find(|&it| !is_member(it) && is_stuck(it))?;
-            let source = configuration.members().find(|&it| {
-                !row.target.contains(&it.server)
-                    && self.is_active(state, it.server)
-                    && state.is_available(it)
-            })?;
-            Some((row.set, receiver, source.server))
-        };
-        let cancellations: Vec<_> = pass.rows().filter_map(cancellation).collect();
-        for (set, receiver, source) in cancellations {
-            pass.move_replica(set, receiver, source);
-        }
     }
 }

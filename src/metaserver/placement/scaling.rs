@@ -124,11 +124,14 @@ impl Placement {
         }
     }
 
-    /// Whether a key set that could be copied still has a vacating server in its target.
+    /// Whether a key set that could be copied still has a vacating or blocked server in its target.
     fn has_unassigned_replicas(&self, pass: &PlacementPass) -> bool {
         let state = pass.state();
         let is_vacating = |&id: &ServerId| self.is_vacating(state, id);
-        pass.rows().any(|row| row.target.iter().any(is_vacating) && state.has_member_up(row))
+        pass.rows().any(|row| {
+            (row.target.iter().any(is_vacating) && state.has_member_up(row))
+                || self.blocked_receiver(pass, row.set).is_some()
+        })
     }
 
     /// An available spare with space, preferably in an unused zone.
@@ -156,6 +159,10 @@ impl Placement {
     /// Whether each replica of `server` with a known size fits on another server. Enough total
     /// space is not sufficient for a large key set, and the server would only be activated again.
     fn has_receivers(&self, state: ClusterStateRef, server: ServerId) -> bool {
+        // The server may have been activated because the others do not reach each other.
+        if self.stalls.has_links() {
+            return false;
+        }
         let mut shares = self.shares(state);
         let has_size = |&set: &KeySet| self.usage.size_of(state.ledger, set).is_some();
         let mut sets: Vec<_> = state.ledger.sets_placed_on(server).filter(has_size).collect();

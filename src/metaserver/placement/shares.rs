@@ -22,6 +22,8 @@ pub(super) struct ServerAllocation {
     pub(super) replicas: usize,
     /// The number of targets in which the server is the preferred primary.
     pub(super) primaries: usize,
+    /// The sum of the weights of its target replicas.
+    pub(super) bytes: u64,
     /// The replicas that the server gave up would only fill it again.
     was_recently_full: bool,
     /// A replica is in transit to the server, or is too new to be in its reported space.
@@ -43,6 +45,7 @@ pub(super) struct ServerAllocations {
 struct ServerReplicaTotals {
     replicas: usize,
     primaries: usize,
+    bytes: u64,
     /// The footprint of the target replicas that the server does not hold yet, if there are any.
     in_transit: Option<u64>,
 }
@@ -57,7 +60,7 @@ impl ServerAllocations {
         let footprints = usage.footprints(state.ledger);
         let totals = totals(state.ledger, &footprints);
         let share = |server: ServerId| {
-            let ServerReplicaTotals { replicas, primaries, in_transit } =
+            let ServerReplicaTotals { replicas, primaries, bytes, in_transit } =
                 totals.get(&server).copied().unwrap_or_default();
             let arrivals =
                 usage.unmeasured_arrivals(state.now, server).map(|set| footprints.of(set));
@@ -66,6 +69,7 @@ impl ServerAllocations {
                 server,
                 replicas,
                 primaries,
+                bytes,
                 was_recently_full: usage.was_recently_full(state.now, server),
                 is_receiving: !incoming.is_empty(),
                 space: usage.space(server).map(|space| SpaceUsage {
@@ -113,7 +117,17 @@ impl ServerAllocations {
         })
     }
 
-    /// The candidate with the fewest replicas that stays below a level with a replica of `set`. A
+    /// Orders the receivers of `set`: by their data if the key set is large, and then by their
+    /// number of replicas.
+    pub(super) fn burden(&self, share: &ServerAllocation, set: KeySet) -> (u64, usize) {
+        (if self.footprints.is_large(set) { share.bytes } else { 0 }, share.replicas)
+    }
+
+    pub(super) fn mean_bytes(&self) -> u64 {
+        saturating_sum(self.servers.iter().map(|it| it.bytes)) / self.servers.len().max(1) as u64
+    }
+
+    /// The candidate with the least burden that stays below a level with a replica of `set`. A
     /// current member is preferred, and needs no space.
     pub(super) fn receiver(
         &self,
@@ -124,8 +138,8 @@ impl ServerAllocations {
     ) -> Option<ServerId> {
         let fits = |it: &&ServerAllocation| is_member(it) || self.fits(it, set, below);
         let candidates = self.servers.iter().filter(|it| is_candidate(it)).filter(fits);
-        let best =
-            candidates.min_by_key(|it| (!is_member(it), it.replicas, it.primaries, it.server));
+        let best = candidates
+            .min_by_key(|it| (!is_member(it), self.burden(it, set), it.primaries, it.server));
         best.map(|it| it.server)
     }
 
@@ -162,6 +176,7 @@ impl ServerAllocations {
     ) {
         if let Some(share) = self.servers.iter_mut().find(|it| it.server == from) {
             share.replicas = share.replicas.saturating_sub(1);
+            share.bytes = share.bytes.saturating_sub(self.footprints.weight(set));
         }
         self.add_replica(set, to, needs_copy);
     }
@@ -170,6 +185,7 @@ impl ServerAllocations {
     pub(super) fn add_replica(&mut self, set: KeySet, to: ServerId, needs_copy: bool) {
         let Some(share) = self.servers.iter_mut().find(|it| it.server == to) else { return };
         share.replicas += 1;
+        share.bytes += self.footprints.weight(set);
         share.is_receiving |= needs_copy;
         if let Some(space) = share.space.as_mut().filter(|_| needs_copy) {
             space.used = space.used.saturating_add(self.footprints.of(set));
@@ -212,6 +228,7 @@ fn totals(ledger: &Ledger, footprints: &ReplicaSizeEstimates) -> ServerMap<Serve
         for (index, &server) in row.target.iter().enumerate() {
             let totals = all.entry_or(server, ServerReplicaTotals::default);
             totals.replicas += 1;
+            totals.bytes += footprints.weight(row.set);
             totals.primaries += usize::from(index == 0);
             if members().all(|it| it.server != server) {
                 let before = totals.in_transit.unwrap_or(0);

@@ -36,7 +36,7 @@ impl Placement {
         }
     }
 
-    /// Extends short targets with the servers that have the fewest replicas and enough space.
+    /// Extends short targets with the servers that hold the least and have enough space.
     pub(super) fn grow_targets(&self, pass: &mut PlacementPass) {
         let replicas = usize::from(pass.cx.ledger.cluster().replicas);
         let short = pass.rows().filter(|row| row.target.len() < replicas);
@@ -51,9 +51,10 @@ impl Placement {
                 let is_member =
                     |it: &ServerAllocation| members().any(|member| member.server == it.server);
                 let candidates = shares.all().iter().filter(|it| !target.contains(&it.server));
-                let best = candidates
-                    .filter(|it| is_member(it) || shares.may_repair(it, set))
-                    .min_by_key(|it| (self.zones.conflicts(it.server, target), it.replicas));
+                let best =
+                    candidates.filter(|it| is_member(it) || shares.may_repair(it, set)).min_by_key(
+                        |it| (self.zones.conflicts(it.server, target), shares.burden(it, set)),
+                    );
                 let Some(&share) = best else { break };
                 shares.add_replica(set, share.server, !is_member(&share));
                 let Some(row) = ledger.set_mut(set) else { break };

@@ -23,6 +23,12 @@ const ARRIVAL_DELAY: Span = Span::from_millis(5_000);
 /// For this long after it was nearly full, a server receives no replicas just for balance.
 const FULL_COOLDOWN: Span = Span::from_millis(600_000);
 
+/// A smaller replica counts as empty when sizes are balanced.
+const WEIGHT_MIN: u64 = 256 << 10;
+
+/// Keeps the sums over all replicas from overflowing.
+const WEIGHT_MAX: u64 = 1 << 44;
+
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ClusterSpaceUsage {
     /// The servers whose latest incarnation has reported its space.
@@ -79,6 +85,20 @@ impl ReplicaSizeEstimates {
 
     pub(super) fn largest(&self) -> u64 {
         self.largest
+    }
+
+    /// The footprint, as far as it matters for balance.
+    pub(super) fn weight(&self, set: KeySet) -> u64 {
+        Some(self.of(set).min(WEIGHT_MAX)).filter(|&bytes| bytes >= WEIGHT_MIN).unwrap_or(0)
+    }
+
+    /// Whether `set` has at least twice the mean size, so that counting replicas misjudges it.
+    pub(super) fn is_large(&self, set: KeySet) -> bool {
+        self.weight(set) > 0 && self.of(set) / 2 >= self.estimate
+    }
+
+    pub(super) fn are_all_known(&self) -> bool {
+        self.known.iter().all(Option::is_some)
     }
 }
 
@@ -214,17 +234,17 @@ impl ClusterSpaceUsage {
             / replicas.max(1)
     }
 
-    /// Whether `set` alone is known to make `server` nearly full.
-    pub(super) fn is_too_large(
+    /// Whether `set` alone is known to fill `server` to `level`.
+    pub(crate) fn would_reach(
         &self,
         state: ClusterStateRef,
         set: KeySet,
         server: ServerId,
+        level: SpaceLevel,
     ) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
             let used = space.used.saturating_add(size.footprint());
-            state.options.thresholds.level(used, space.capacity, SpaceLevel::High)
-                >= SpaceLevel::High
+            state.options.thresholds.level(used, space.capacity, level) >= level
         })
     }
 }

@@ -33,20 +33,34 @@ struct WorkerShare {
 
 impl WorkerShares {
     pub(super) fn new(ledger: &Ledger, servers: &[ServerId]) -> WorkerShares {
+        WorkerShares::of_sets(ledger, servers, ledger.key_sets())
+    }
+
+    /// Counts only `sets`.
+    pub(super) fn of_sets(
+        ledger: &Ledger,
+        servers: &[ServerId],
+        sets: impl Iterator<Item = KeySet>,
+    ) -> WorkerShares {
         let workers = count(ledger, servers.iter().copied());
         let mut shares = ServerMap::default();
         for &server in servers {
             shares.insert(server, vec![WorkerShare::default(); workers.into()]);
         }
-        for row in ledger.sets() {
-            for (index, server) in row.target.iter().enumerate() {
+        for set in sets {
+            for (index, server) in ledger.target(set).iter().enumerate() {
                 let Some(shares) = shares.get_mut(server) else { continue };
-                let share = &mut shares[usize::from(worker(row.set, workers).0)];
+                let share = &mut shares[usize::from(worker(set, workers).0)];
                 share.replicas += 1;
                 share.primaries += i32::from(index == 0);
             }
         }
         WorkerShares { workers, servers: shares }
+    }
+
+    /// The primaries of all workers of `server`.
+    pub(super) fn primaries(&self, server: ServerId) -> i32 {
+        self.servers.get(&server).into_iter().flatten().map(|it| it.primaries).sum()
     }
 
     /// How many more primaries the worker of `set` has on `from` than on `to`.
@@ -72,34 +86,45 @@ struct RoleSwap {
     gain: i32,
     load: Reverse<u64>,
     set: KeySet,
-    /// The secondary's position in the target.
-    index: usize,
+    to: ServerId,
 }
 
 impl Placement {
-    /// Lets two servers exchange the primary roles of two key sets that both hold, if that evens
-    /// out their workers. Returns the key sets whose targets it changed.
-    pub(super) fn even_workers(
+    /// The handovers that balancing may choose among `sets`: a key set, its preferred primary, and
+    /// the successor.
+    pub(super) fn possible_handovers<'a>(
+        &'a self,
+        ledger: &'a Ledger,
+        sets: &'a [KeySet],
+        shares: &'a ServerAllocations,
+    ) -> impl Iterator<Item = (KeySet, ServerId, ServerId)> + 'a {
+        let unpinned = sets.iter().copied().filter(|&set| !self.balancer.is_pinned(set));
+        let targets = unpinned.filter_map(|set| Some((set, ledger.target(set).split_first()?)));
+        let all =
+            targets.flat_map(|(set, (&from, rest))| rest.iter().map(move |&to| (set, from, to)));
+        all.filter(|&(set, from, to)| {
+            shares.of(from).and(shares.of(to)).is_some() && self.stalls.allows(ledger, set, to)
+        })
+    }
+
+    /// Two of `sets` whose primary roles two servers can exchange to even out `workers`, each with
+    /// its new primary.
+    pub(super) fn best_exchange(
         &self,
-        ledger: &mut Ledger,
-        movable: &[KeySet],
+        ledger: &Ledger,
+        sets: &[KeySet],
         shares: &ServerAllocations,
-    ) -> Vec<KeySet> {
-        let servers: Vec<_> = shares.all().iter().map(|it| it.server).collect();
-        if count(ledger, servers.iter().copied()) == 1 {
+        workers: &WorkerShares,
+    ) -> Vec<(KeySet, ServerId)> {
+        if workers.workers == 1 {
             return Vec::new();
         }
-        let workers = WorkerShares::new(ledger, &servers);
+        let servers = shares.all();
         let mut best: BTreeMap<(ServerId, ServerId), RoleSwap> = BTreeMap::new();
-        for &set in movable.iter().filter(|&&set| !self.balancer.is_pinned(set)) {
-            let target = ledger.target(set).iter().copied().enumerate();
-            let mut target = target.filter(|&(_, server)| shares.of(server).is_some());
-            let Some((0, from)) = target.next() else { continue };
-            for (index, to) in target {
-                let gain = workers.excess_primaries(set, from, to) - 1;
-                let swap = RoleSwap { gain, load: Reverse(self.loads.of(set)), set, index };
-                best.entry((from, to)).and_modify(|it| *it = swap.max(*it)).or_insert(swap);
-            }
+        for (set, from, to) in self.possible_handovers(ledger, sets, shares) {
+            let gain = workers.excess_primaries(set, from, to) - 1;
+            let swap = RoleSwap { gain, load: Reverse(self.loads.of(set)), set, to };
+            best.entry((from, to)).and_modify(|it| *it = swap.max(*it)).or_insert(swap);
         }
         let loads = self.loads.by_server(ledger);
         let exchanges = best.iter().filter_map(|(&(from, to), &there)| {
@@ -110,15 +135,8 @@ impl Placement {
                 loads.tolerates_move(load, from, to) || loads.has_headroom(to, load, servers.len());
             (is_tolerated && there.gain + back.gain > 0).then_some([there, back])
         });
-        let Some(swaps) = exchanges.max_by_key(|[there, back]| there.gain + back.gain) else {
-            return Vec::new();
-        };
-        for RoleSwap { set, index, .. } in swaps {
-            if let Some(row) = ledger.set_mut(set) {
-                row.target.swap(0, index);
-            }
-        }
-        swaps.map(|it| it.set).to_vec()
+        let best = exchanges.max_by_key(|[there, back]| there.gain + back.gain);
+        best.into_iter().flatten().map(|swap| (swap.set, swap.to)).collect()
     }
 }
 

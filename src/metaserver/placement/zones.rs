@@ -105,7 +105,9 @@ impl Placement {
             let target = pass.cx.ledger.target(set);
             let others = without(target, from);
             let is_apart = |it: &ServerAllocation| {
-                !target.contains(&it.server) && !zones.conflicts(it.server, &others)
+                !target.contains(&it.server)
+                    && !zones.conflicts(it.server, &others)
+                    && self.stalls.allows(pass.cx.ledger, set, it.server)
             };
             let Some(to) = shares.receiver(set, SpaceLevel::Soft, is_apart, |_| false) else {
                 continue;

@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{CopyRunId, Epoch, KeySet, LinkId, Member, ServerId};
+use tandem_protocol::types::{CopyRunId, Epoch, KeySet, LinkId, Member};
 
 use super::Repair;
 use super::batch::{BatchHeader, MessageBatch};
@@ -49,8 +48,8 @@ impl Repair {
     ) {
         // A partial copy from an earlier epoch is not reported. Outside the target, `NotInTarget`
         // deletes it. In the target, it could keep its server too full for the next copy.
-        let full = state.ledger.target(set).iter().filter(|&&it| is_full(placement, it));
-        let full = full.filter_map(|&it| state.available(it));
+        let full = state.missing_replicas(set);
+        let full = full.filter(|&it| self.lacks_space(state, placement, set, it));
         let mut abandoned: Vec<_> = self.epoch(set).learners.keys().copied().chain(full).collect();
         abandoned.retain(|&it| self.is_abandoned(state, placement, set, it));
         let learners = &mut self.epoch_mut(set).learners;
@@ -104,10 +103,6 @@ impl Repair {
         state.ledger.is_live(learner)
             && configuration.members().all(|it| it.server != learner.server)
             && self.epoch(set).copy.is_none_or(|it| it.subject != learner)
-            && (!is_wanted || is_full(placement, learner.server))
+            && (!is_wanted || self.lacks_space(state, placement, set, learner))
     }
-}
-
-fn is_full(placement: &Placement, server: ServerId) -> bool {
-    placement.usage().level(server) >= SpaceLevel::Hard
 }

@@ -7,13 +7,12 @@
 //!
 //! A key set has at most one learner, and a learner receives at most `copies_max` key sets at a
 //! time. The two steps decide which queued copies start. A learner that makes no progress costs
-//! messages, but never an epoch.
+//! messages, but never an epoch. `progress` has its deadline.
 
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::ReplicaActivity;
-use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
+use tandem_protocol::types::{KeySet, Member, RecoveryId};
 
 use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, copy_secondary, recovery};
@@ -63,10 +62,12 @@ impl Repair {
         let now = cx.now;
         let timing = &cx.options.timing;
         for set in agenda.sets() {
+            self.check_progress(cx.state(), placement, set);
             self.cancel_abandoned_copies(cx.state(), placement, set, batch);
             let learner = self.choose_learner(cx.state(), placement, set);
             self.cancel_obsolete_copy(cx.state(), set, learner, batch);
             let Some(learner) = learner else { continue };
+            let is_stalled = self.is_stalled(cx.state(), set, learner);
             let Some(command) = &mut self.epoch_mut(set).copy else {
                 queue.waiting.push((set, learner));
                 continue;
@@ -74,7 +75,7 @@ impl Repair {
             // A copy that does not get going must not block the learner's other copies.
             let is_active =
                 is_learning(cx.state(), learner, set) || now.since(command.issued) < timing.resign;
-            *queue.active.entry(learner).or_default() += usize::from(is_active);
+            *queue.active.entry(learner).or_default() += usize::from(is_active && !is_stalled);
             if command.retry(now, timing) {
                 copy_secondary::ensure_recovery(cx, set, learner);
                 send_copy(cx.state(), set, learner, batch);
@@ -91,6 +92,7 @@ impl Repair {
         learner: Member,
         batch: &mut MessageBatch,
     ) {
+        self.start_timer(state, set, learner);
         let command = RetriedCommand::new(state.now, learner, &state.options.timing);
         self.epoch_mut(set).copy = Some(command);
         self.epoch_mut(set).learners.entry(learner).or_default();
@@ -108,13 +110,16 @@ impl Repair {
         if !state.is_serving(set) || self.epoch(set).has_resigned {
             return None;
         }
-        let is_missing = |server: &ServerId| configuration.members().all(|it| it.server != *server);
-        // A nearly full server still receives its target replicas. A full one could only wait.
-        let has_space = |server: &ServerId| placement.usage().level(*server) < SpaceLevel::Hard;
-        let wanted =
-            self.possible_sources(state, set).chain(state.ledger.target(set).iter().copied());
-        let mut missing = wanted.filter(is_missing).filter(has_space);
-        missing.find_map(|server| state.available(server)).or_else(|| {
+        let sources = self.possible_sources(state, set).filter_map(|id| state.available(id));
+        let wanted = sources.map(|it| (it, true));
+        let wanted = wanted.chain(state.missing_replicas(set).map(|it| (it, false)));
+        let wanted = wanted.filter(|&(it, _)| !self.lacks_space(state, placement, set, it));
+        // A stalled copy must not hold up the key set's other missing replicas.
+        let current = self.epoch(set).copy.map(|command| command.subject);
+        let best = wanted.min_by_key(|&(it, is_source)| {
+            (self.is_stalled(state, set, it), !is_source, Some(it) != current)
+        });
+        best.map(|(learner, _)| learner).or_else(|| {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
                 && !configuration.members().any(|it| state.is_available(it));
@@ -123,7 +128,7 @@ impl Repair {
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only
-    /// suspected keeps its copy, because its primary decides about that.
+    /// suspected keeps its copy. So does a full one, until its deadline.
     fn cancel_obsolete_copy(
         &mut self,
         state: ClusterStateRef,
@@ -131,7 +136,7 @@ impl Repair {
         wanted: Option<Member>,
         batch: &mut MessageBatch,
     ) {
-        let copy = &mut self.epoch_mut(set).copy;
+        let copy = self.epoch(set).copy;
         let Some(learner) = copy.map(|it| it.subject).filter(|&it| Some(it) != wanted) else {
             return;
         };
@@ -140,8 +145,8 @@ impl Repair {
             ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server));
         let is_needed = may_substitute || ledger.target(set).contains(&learner.server);
         let may_resume = is_needed && ledger.is_live(learner) && !ledger.is_leaving(learner.server);
-        if wanted.is_some() || !may_resume {
-            *copy = None;
+        if wanted.is_some() || !may_resume || self.ran_out_of_space(state, set, learner) {
+            self.epoch_mut(set).copy = None;
             batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });
         }
     }

@@ -13,6 +13,8 @@
 //! |---|---|
 //! | `recovery`, `causes` | the durable record of each recovery; failure or planned work |
 //! | `learners` | the copy commands that steps 2 and 3 share |
+//! | `progress`, `links` | the deadline of a copy; the servers between which copies have stalled |
+//! | `cut_off` | members that only the metaserver does not reach |
 //! | `abandoned` | deleting the data of copies that were cancelled |
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
@@ -37,11 +39,14 @@ mod changes;
 mod copy_primary;
 mod copy_secondary;
 mod crashes;
+mod cut_off;
 mod former_members;
 mod invalidate;
 mod learners;
+mod links;
 mod losses;
 mod lost_writes;
+mod progress;
 mod recovery;
 mod restart;
 mod resume;
@@ -64,6 +69,7 @@ use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 use batch::MessageBatch;
 use crashes::CrashHistory;
+use links::StalledLinks;
 use lost_writes::LostWriteLog;
 use set_state::{EpochRepairState, KeySetRepairState};
 use surplus::SurplusReplicaNotices;
@@ -72,6 +78,7 @@ pub(crate) use abandoned::CancelledCopies;
 pub(crate) use causes::{causes_report, expire_outcomes, failures, record_failure, record_stop};
 pub(crate) use changes::ConfigChangeRequest;
 pub use crashes::CRASH_BACKOFF;
+pub(crate) use links::ServerPair;
 pub(crate) use losses::accept_loss;
 #[cfg(test)]
 pub(crate) use resume::HANDOVERS_MAX;
@@ -91,6 +98,9 @@ pub(crate) struct Repair {
     surplus_notices: SurplusReplicaNotices,
     lost_writes: LostWriteLog,
     crashes: CrashHistory,
+    links: StalledLinks,
+    /// The servers whose version reports the progress of copies.
+    progress_reporters: BTreeSet<ServerId>,
 }
 
 impl Repair {
@@ -105,6 +115,8 @@ impl Repair {
             surplus_notices: SurplusReplicaNotices::default(),
             lost_writes: LostWriteLog::default(),
             crashes: CrashHistory::default(),
+            links: StalledLinks::default(),
+            progress_reporters: BTreeSet::new(),
         }
     }
 

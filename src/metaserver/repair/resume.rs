@@ -8,7 +8,8 @@
 
 use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::records::Recovery;
-use tandem_protocol::types::{KeySet, Member};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, recovery};
@@ -55,6 +56,17 @@ impl Repair {
         }
     }
 
+    /// The successor in a handover of `set` that is in progress, and how long that has lasted.
+    pub(crate) fn handover(&self, now: Time, set: KeySet) -> Option<(ServerId, Span)> {
+        self.epoch(set).handover.map(|it| (it.subject.server, now.since(it.issued)))
+    }
+
+    /// Whether `set` has missing replicas, and the copies of all of them have stalled.
+    fn are_copies_stalled(&self, state: ClusterStateRef, set: KeySet) -> bool {
+        let mut missing = state.missing_replicas(set).peekable();
+        missing.peek().is_some() && missing.all(|learner| self.is_stalled(state, set, learner))
+    }
+
     /// The secondary that should take over `set` now, if any.
     fn next_primary(
         &self,
@@ -84,10 +96,13 @@ impl Repair {
                 )
             });
         }
+        // Another primary may reach a learner that this one does not (rule 80).
+        let is_copying = (!state.is_fully_replicated(set)
+            || recovery::awaits_copies(state.ledger, set))
+            && !self.are_copies_stalled(state, set);
         let must_wait = is_mass_failure
             || state.now < self.set(set).resume_after
-            || !state.is_fully_replicated(set)
-            || recovery::awaits_copies(state.ledger, set)
+            || is_copying
             || self.awaits_former_member(state, set);
         if must_wait || target.first() == Some(&configuration.primary.server) {
             return None;

@@ -12,6 +12,7 @@ use tandem_protocol::types::{Epoch, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
 use super::former_members::FormerMembers;
+use super::progress::LatestCopy;
 use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -31,6 +32,7 @@ pub(super) struct KeySetRepairState {
     /// The end of the log that each restarted server recovered, until the key set opens again.
     pub(super) recovered_logs: BTreeMap<ServerId, (Epoch, Op)>,
     pub(super) former_members: FormerMembers,
+    pub(super) latest_copy: LatestCopy,
 }
 
 impl KeySetRepairState {

@@ -67,6 +67,7 @@ impl InputSchedulingClass {
                 ToMeta::Heartbeat { .. } => (true, true),
                 ToMeta::Idle { .. }
                 | ToMeta::CopyCancelled { .. }
+                | ToMeta::CopyProgress(_)
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }

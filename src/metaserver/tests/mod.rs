@@ -2,11 +2,13 @@
 
 mod abandoned;
 mod availability;
+mod balance;
 mod causes;
 mod clock;
 mod cluster_stop;
 mod copies;
 mod damaged_logs;
+mod deadlines;
 mod disks;
 mod durability;
 mod elastic;

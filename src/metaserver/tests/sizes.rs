@@ -34,7 +34,7 @@ fn sized(copies: u16, used: &[u64], sizes: &[u64]) -> MetaHarness {
     cluster
 }
 
-fn holders(cluster: &mut MetaHarness, set: u16) -> Vec<u16> {
+pub(super) fn holders(cluster: &mut MetaHarness, set: u16) -> Vec<u16> {
     let mut holders: Vec<_> = cluster.configuration(set).members().map(|it| it.server.0).collect();
     holders.sort_unstable();
     holders

@@ -1,0 +1,270 @@
+//! Goal: a repair that makes no progress gets a second choice, or else an obstacle, and one that
+//! makes progress is left alone (rules 80 and 81).
+//! Method: fake servers whose copies to some learners never finish, or that are full or cut off.
+
+use tandem_protocol::message::{Obstacle, ReplicaActivity, ReplicaHeartbeat};
+use tandem_protocol::space::DataSize;
+
+use super::sizes::holders;
+use super::targets::is_settled;
+use super::*;
+
+const SET: KeySet = KeySet(0);
+const SECOND: Span = Span::from_millis(1_000);
+
+fn obstacles(cluster: &MetaHarness) -> Vec<Obstacle> {
+    cluster.meta.overview(cluster.now).obstacles.iter().map(|it| it.obstacle).collect()
+}
+
+fn moves(cluster: &MetaHarness) -> usize {
+    cluster.notes.iter().filter(|it| matches!(it, MetaEvent::Moving { .. })).count()
+}
+
+fn stalled(from: u16, to: u16) -> Obstacle {
+    Obstacle::CopyStalled { from: ServerId(from), to: ServerId(to) }
+}
+
+/// Cuts the link between two servers, whose primaries complain about their secondaries.
+fn cut(cluster: &mut MetaHarness, first: u16, second: u16) {
+    for (server, other) in [(first, second), (second, first)] {
+        cluster.fake(server).misses.insert(ServerId(other));
+        cluster.fake(server).stalled_learners.insert(ServerId(other));
+    }
+    complain(cluster, &[(first, second), (second, first)]);
+}
+
+/// Each primary complains about a secondary for as long as its removal takes.
+fn complain(cluster: &mut MetaHarness, pairs: &[(u16, u16)]) {
+    let sets = cluster.status().sets.into_iter();
+    let sets: Vec<_> = sets.filter_map(|it| Some((it.set, it.configuration?.epoch))).collect();
+    for _ in 0..4 {
+        for &(primary, secondary) in pairs {
+            let member = cluster.member(secondary);
+            cluster.send(primary, ToMeta::FollowerUnresponsive { member, sets: sets.clone() });
+        }
+        cluster.run(cluster.settings.timing.complain);
+    }
+}
+
+fn report_level(cluster: &mut MetaHarness, server: u16, level: SpaceLevel) {
+    let used = if level == SpaceLevel::Hard { 970 } else { 100 };
+    let space = SpaceUsage { level, used, capacity: 1_000, ..SpaceUsage::default() };
+    cluster.send(server, ToMeta::Space(space));
+}
+
+#[test]
+fn a_third_server_takes_the_replicas_behind_a_cut_link() {
+    // More key sets than a learner has slots.
+    let mut cluster = MetaHarness::initialized(settings(3, 120, 2));
+    cut(&mut cluster, 1, 3);
+    assert!(!cluster.is_redundant());
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    assert!(cluster.is_redundant());
+    cluster.until("all key sets are settled", is_settled);
+    assert_eq!(obstacles(&cluster), []);
+    cluster.run(SECOND.scaled(5, 1));
+    let before = cluster.status().sets;
+    cluster.run(SECOND.scaled(30, 1));
+    assert_eq!(cluster.status().sets, before, "balancing avoids the link");
+}
+
+#[test]
+fn without_a_second_choice_the_link_is_named_and_retried() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
+    cut(&mut cluster, 1, 2);
+    assert_eq!(obstacles(&cluster), []);
+    for _ in 0..3 {
+        cluster.run(cluster.settings.stall_timeout());
+        assert_eq!(cluster.meta.obstacle(cluster.now, SET), Some(stalled(1, 2)));
+    }
+    cluster.fake(1).stalled_learners.clear();
+    cluster.until("the link works again", MetaHarness::is_redundant);
+    assert_eq!(obstacles(&cluster), []);
+}
+
+#[test]
+fn hopeless_receivers_take_turns_until_one_works() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cut(&mut cluster, 1, 2);
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 1));
+    for _ in 0..50 {
+        cluster.run(SECOND);
+        assert!([[stalled(1, 2)], [stalled(1, 3)]].map(Vec::from).contains(&obstacles(&cluster)));
+    }
+    assert!(moves(&cluster) <= 7, "one change per deadline");
+    cluster.fake(1).stalled_learners.remove(&ServerId(2));
+    cluster.until("the first receiver is tried again", |it| holders(it, 0) == [1, 2]);
+}
+
+#[test]
+fn another_primary_reaches_the_learner_if_every_server_is_needed() {
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 3));
+    cut(&mut cluster, 1, 3);
+    cluster.until("the key sets have all replicas", is_settled);
+    cluster.run(SECOND.scaled(30, 1));
+    for set in 0..6 {
+        let moved = cluster.configuration(set);
+        // Server 2 led two key sets from the start, and the others have lost a secondary.
+        assert_eq!((moved.primary.server, moved.copies()), (ServerId(2), 3));
+    }
+}
+
+/// Server 2 is a learner for `seconds`, and reports `bytes` in each.
+fn learn(cluster: &mut MetaHarness, seconds: u32, bytes: u64) {
+    for _ in 0..seconds {
+        cluster.send(2, ToMeta::CopyProgress(vec![(SET, bytes)]));
+        cluster.run(SECOND);
+    }
+}
+
+#[test]
+fn a_slow_copy_continues_until_it_stalls_or_exceeds_the_size() {
+    for last_bytes in [0, 1 << 30] {
+        let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+        cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 1 << 30 })]));
+        cut(&mut cluster, 1, 2);
+        for _ in 0..4 {
+            learn(&mut cluster, 20, 1 << 20);
+            learn(&mut cluster, 4, 0);
+        }
+        assert_eq!((moves(&cluster), obstacles(&cluster)), (0, Vec::new()));
+        learn(&mut cluster, 15, last_bytes);
+        assert_eq!(holders(&mut cluster, 0), [1, 3], "{last_bytes} bytes per second");
+    }
+}
+
+#[test]
+fn a_learner_of_an_older_version_is_trusted_until_it_is_complete() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cut(&mut cluster, 1, 2);
+    let (epoch, op) = (cluster.configuration(0).epoch, Op(0));
+    for (complete, expected) in [(false, 0), (true, 1)] {
+        let activity = ReplicaActivity::Learner { complete };
+        let report = ReplicaHeartbeat { set: SET, epoch, activity, committed: op, prepared: op };
+        for _ in 0..600 {
+            cluster.send(2, ToMeta::Heartbeat { sequence: u64::MAX, sets: vec![report] });
+            cluster.step();
+        }
+        assert_eq!(moves(&cluster), expected);
+    }
+}
+
+#[test]
+fn restarts_of_the_learner_do_not_reset_the_deadline() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cut(&mut cluster, 1, 2);
+    for _ in 0..4 {
+        cluster.start(ServerId(2));
+        cluster.run(SECOND.scaled(3, 1));
+    }
+    assert_eq!(holders(&mut cluster, 0), [1, 3]);
+}
+
+#[test]
+fn a_server_that_keeps_losing_its_replica_is_replaced() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.fake(1).misses.insert(ServerId(2));
+    for _ in 0..5 {
+        complain(&mut cluster, &[(1, 2)]);
+        assert_eq!(holders(&mut cluster, 0), [1, 2]);
+    }
+    complain(&mut cluster, &[(1, 2)]);
+    cluster.until("the replica has moved", |it| holders(it, 0) == [1, 3]);
+}
+
+#[test]
+fn a_drain_takes_another_receiver_or_names_its_obstacle() {
+    let mut cluster = MetaHarness::initialized(settings(4, 1, 2));
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    until_moved(&mut cluster, "the drain", drain(2, true));
+    assert_eq!(holders(&mut cluster, 0), [1, 4]);
+
+    report_level(&mut cluster, 3, SpaceLevel::Hard);
+    cluster.ask(drain(4, true));
+    cluster.run(SECOND);
+    assert_eq!(obstacles(&cluster), [Obstacle::NoReceiver]);
+}
+
+#[test]
+fn a_stalled_handover_is_withdrawn_or_named() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
+    cluster.fake(1).obeys = false;
+    cluster.ask(ClusterRequest::ChoosePrimary { set: SET, server: ServerId(2) });
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    cluster.fake(1).obeys = true;
+    cluster.run(SECOND.scaled(10, 1));
+    assert_eq!(cluster.configuration(0).primary.server, ServerId(1));
+
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 1));
+    cluster.ask(drain(1, true));
+    cluster.until("the copy", |it| holders(it, 0) == [1, 2]);
+    cluster.fake(1).obeys = false;
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    let (from, to) = (ServerId(1), ServerId(2));
+    assert_eq!(obstacles(&cluster), [Obstacle::HandoverStalled { from, to }]);
+}
+
+#[test]
+fn a_full_server_gets_back_the_replicas_that_it_still_has() {
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
+    (1..=3).for_each(|server| report_level(&mut cluster, server, SpaceLevel::Hard));
+    cut(&mut cluster, 1, 2);
+    assert!(!cluster.is_redundant());
+    cluster.restart_meta();
+    for server in 1..=3 {
+        report_level(&mut cluster, server, SpaceLevel::Hard);
+        cluster.fake(server).stalled_learners.clear();
+    }
+    cluster.until("the replicas are back", MetaHarness::is_redundant);
+    assert_eq!(moves(&cluster), 0);
+}
+
+#[test]
+fn a_copy_that_stalls_on_a_full_server_waits_for_space_anywhere() {
+    for freed in [2, 3] {
+        let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+        (2..=3).for_each(|server| report_level(&mut cluster, server, SpaceLevel::Hard));
+        cut(&mut cluster, 1, 2);
+        cluster.run(cluster.settings.stall_timeout());
+        cluster.fake(1).stalled_learners.clear();
+        cluster.run(SECOND.scaled(10, 1));
+        assert_eq!(obstacles(&cluster), [Obstacle::ServerFull { server: ServerId(2) }]);
+        cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 0, bytes: 10 })]));
+        report_level(&mut cluster, freed, SpaceLevel::Ok);
+        cluster.until("the repair", |it| holders(it, 0) == [1, freed]);
+    }
+}
+
+#[test]
+fn dead_servers_without_a_replacement_are_named() {
+    let options = MetaOptions { durable: true, ..settings(2, 1, 2) };
+    let mut cluster = MetaHarness::initialized(options);
+    cluster.kill(2);
+    cluster.run(cluster.settings.replace_after + SECOND);
+    assert_eq!(obstacles(&cluster), [Obstacle::ServerDown { server: ServerId(2) }]);
+    cluster.fake(1).serves = false;
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    assert_eq!(obstacles(&cluster), [Obstacle::NotOpen { primary: ServerId(1) }]);
+    cluster.disconnect(1);
+    cluster.run(SECOND);
+    assert_eq!(obstacles(&cluster), [Obstacle::MembersDown { primary: ServerId(1) }]);
+}
+
+#[test]
+fn a_server_that_only_the_metaserver_misses_serves_until_it_is_replaced() {
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
+    for server in 2..=3 {
+        cluster.fake(server).receives_heartbeats.insert(ServerId(1));
+    }
+    cluster.disconnect(1);
+    cluster.run(SECOND);
+    let sets = cluster.status().sets;
+    assert!(sets.iter().all(|it| it.open && it.state == SetState::Available), "{sets:?}");
+    assert_eq!(cluster.configuration(0).primary.server, ServerId(1));
+    cluster.until("the other servers hold all key sets", |it| {
+        assert!((0..6).all(|set| it.configuration(set).copies() >= 2));
+        (0..6).all(|set| holders(it, set) == [2, 3])
+    });
+    cluster.until("the recovery is over", |it| it.recovery_step() == Some(RecoveryStep::Done));
+}
