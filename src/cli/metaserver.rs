@@ -6,7 +6,7 @@ use std::time::Duration;
 use tandem_client::{AskError, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, SettingsReport, SettingsRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ReceiverRefusal, SettingsReport, SettingsRequest,
 };
 use tandem_protocol::status::Status;
 use tandem_protocol::time::Span;
@@ -193,6 +193,18 @@ fn explain(refusal: ClusterRefusal) -> String {
             "the cluster is at format 1; run `tandem admin finalize-format` first, or change the \
              setting in cluster.toml and restart"
                 .to_owned()
+        }
+        ClusterRefusal::CannotReceive { server, reason } => {
+            let reason = match reason {
+                ReceiverRefusal::HasReplica => "it has one already",
+                ReceiverRefusal::Inactive => "it is unknown, down, drained or a spare",
+                ReceiverRefusal::NoSpace => "its usage would exceed `space_high`",
+                ReceiverRefusal::SameZone => "another replica is in its zone",
+                ReceiverRefusal::CopyStalled => {
+                    "the copy to it made no progress; check its network and its disk"
+                }
+            };
+            format!("server {} cannot receive the replica: {reason}", server.0)
         }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {

@@ -1,11 +1,15 @@
-//! The section of the status about missing replicas.
+//! The section of the status about missing replicas, and what their repair waits for.
 
 use std::time::Duration;
 
 use tandem_client::block_on;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ReplicaShortage, ShortageAction};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRequest, Overview, ReplicaShortage, ShortageAction,
+};
 use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_server::Exit;
+use tandem_server::status::hosts::DownHost;
+use tandem_server::status::obstacles;
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -27,10 +31,28 @@ pub fn fetch(
 
 /// Lines to append to a message that replicas are missing.
 pub fn explain(context: &CommandContext, within: Duration) -> String {
-    match fetch(context, within) {
-        Ok(shortages) => table(&shortages).trim_end().to_owned(),
+    match block_on(super::fetch(context, within)) {
+        Ok(overview) => section(&overview).trim_end().to_owned(),
         Err(failure) => format!("\nthe cause is unknown: {}", failure.message),
     }
+}
+
+/// The hosts that are down, the missing replicas, and the obstacles.
+pub fn section(overview: &Overview) -> String {
+    let mut shortages = overview.shortages.clone();
+    for shortage in shortages.iter_mut().filter(|it| it.next == ShortageAction::Copied) {
+        shortage.sets.retain(|&set| !obstacles::is_blocked(overview, set));
+    }
+    shortages.retain(|shortage| !shortage.sets.is_empty());
+    let mut text = String::new();
+    for host in DownHost::find(overview) {
+        text += &format!("\n{}. {}\n", host.summary(), host.remedy(overview));
+    }
+    text += &table_with_servers(&shortages, &overview.status.servers);
+    for (summary, remedy) in obstacles::unexplained(overview).map(obstacles::describe) {
+        text += &format!("\n{summary} {remedy}\n");
+    }
+    text
 }
 
 /// A line for each server whose replicas are missing, with the next step of the repair.
@@ -39,7 +61,7 @@ pub fn table(shortages: &[ReplicaShortage]) -> String {
 }
 
 /// Like `table`, but does not ask for the return of one of `servers` that is running.
-pub fn table_with_servers(shortages: &[ReplicaShortage], servers: &[ServerStatus]) -> String {
+fn table_with_servers(shortages: &[ReplicaShortage], servers: &[ServerStatus]) -> String {
     let mut text = String::new();
     for ReplicaShortage { server, sets, next } in shortages {
         let is_up = servers.iter().any(|it| it.id == *server && it.state == ServerState::Up);

@@ -61,7 +61,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
         text += &format!("primary-only acknowledgement: at least {writes} lost in {failovers}\n");
     }
     overview.process_exits.iter().for_each(|it| exit_line(&mut text, it));
-    text.push_str(&shortages::table_with_servers(&overview.shortages, &status.servers));
+    text.push_str(&shortages::section(overview));
     text.push_str(&losses::table(&overview.losses));
     text.push_str(&integrity::damage_table(overview));
     text.extend(overview.causes.as_ref().map(planned::table));

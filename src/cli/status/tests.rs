@@ -2,8 +2,8 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    MetaserverSpace, Overview, ProcessExit, ReplicaShortage, SetLoss, ShortageAction,
-    UnknownSection,
+    BlockedKeySets, MetaserverSpace, Obstacle, Overview, ProcessExit, ReplicaShortage, SetLoss,
+    ShortageAction, UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
@@ -156,4 +156,22 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     assert_eq!(json["shortages"][1]["within_ms"], 47_100);
     assert_eq!(json["recoveries"][0]["took_ms"]["copy_primary"], 300);
     assert_eq!((&json["ready"], &json["sets"][1]["state"]), (&false.into(), &"lost".into()));
+}
+
+#[test]
+fn a_blocked_repair_is_shown_with_its_obstacle() {
+    let (server, sets) = (ServerId(3), vec![KeySet(0), KeySet(1)]);
+    let obstacle = Obstacle::CopyStalled { from: ServerId(1), to: server };
+    let overview = Overview {
+        status: healthy(),
+        shortages: vec![ReplicaShortage { server, sets, next: ShortageAction::Copied }],
+        obstacles: vec![BlockedKeySets { obstacle, sets: vec![KeySet(1)] }],
+        ..Overview::default()
+    };
+    let table = table(&overview, false);
+    assert!(table.contains("server 3: rebuilding 1 replica\n"), "{table}");
+    assert!(table.contains("1 key set is blocked: the copy from server 1 to server 3"), "{table}");
+    let shown = &json(&overview)["obstacles"][0];
+    assert_eq!(shown["obstacle"], "copy-stalled");
+    assert_eq!((&shown["servers"], &shown["sets"]), (&vec![1, 3].into(), &vec![1].into()));
 }

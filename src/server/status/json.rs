@@ -11,12 +11,13 @@ use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
 
-use super::integrity;
+use super::hosts::{DownHost, configured_address};
 use super::tolerance::{DeploymentRisk, ToleratedFailures, metaserver_location, server_host};
 use super::{
     CertificateStatusReport, ServerSummary, is_in_etcd, is_ready, last_backup, metaservers,
     of_server, resource, server_state, set_state, step, timestamp, total_size,
 };
+use super::{integrity, obstacles};
 
 /// All sections of the status.
 pub fn overview(overview: &Overview) -> Value {
@@ -46,6 +47,7 @@ pub fn overview(overview: &Overview) -> Value {
                 "server": it.id.0,
                 "health": summary.health.name(),
                 "address": summary.address().map(|it| it.to_string()),
+                "configured_address": configured_address(overview, it.id),
                 "host": server_host(overview, it.id),
                 "zone": summary.zone(),
                 "clock_skew_ms": clock_skew_ms(overview, ClockOwner::Server(it.id)),
@@ -141,6 +143,8 @@ pub fn overview(overview: &Overview) -> Value {
         "sidecars": Vec::from_iter(overview.sidecars.iter().map(|it| sidecar(it, certificates))),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
+        "obstacles": Vec::from_iter(overview.obstacles.iter().map(obstacles::json)),
+        "down_hosts": Vec::from_iter(DownHost::find(overview).iter().map(|it| down_host(overview, it))),
         "failures": causes.map(|it| it.failures),
         "planned_work": causes.map(planned_work).unwrap_or_default(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),
@@ -174,6 +178,15 @@ fn sidecar(sidecar: &SidecarStatus, certificates: Option<&CertificateStatusRepor
         "errors_per_minute": report.errors_per_minute,
         "errors": report.errors,
         "certificate": certificates.zip(report.certificate).map(|(all, facts)| all.json(&facts)),
+    })
+}
+
+fn down_host(overview: &Overview, host: &DownHost) -> Value {
+    json!({
+        "host": host.name,
+        "servers": host.servers.iter().map(|id| id.0).collect::<Vec<u16>>(),
+        "metaservers": host.metaservers,
+        "remedy": host.remedy(overview),
     })
 }
 

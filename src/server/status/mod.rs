@@ -2,8 +2,10 @@
 //! JSON form, and the names of states.
 
 mod certificates;
+pub mod hosts;
 pub mod integrity;
 pub mod json;
+pub mod obstacles;
 mod servers;
 mod tolerance;
 

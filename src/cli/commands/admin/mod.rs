@@ -10,6 +10,7 @@ mod fence;
 mod finalize_format;
 mod meta;
 mod move_primary;
+mod move_replica;
 mod moves;
 mod raise;
 mod rebalance;
@@ -56,6 +57,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<remove::Args>("remove").under(SERVERS),
     CommandEntry::group::<servers::Args>("servers", servers::COMMANDS).under(SERVERS),
     CommandEntry::command::<rebalance::Args>("rebalance").under(PLACEMENT),
+    CommandEntry::command::<move_replica::Args>("move").under(PLACEMENT),
     CommandEntry::command::<move_primary::Args>("move-primary").under(PLACEMENT),
     CommandEntry::command::<set::Args>("set").under(PLACEMENT),
     CommandEntry::group::<config::Args>("config", config::COMMANDS).under(SETTINGS),

@@ -19,6 +19,7 @@ use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::values;
+use crate::status::shortages;
 
 /// The default timeout of a command that waits while data is copied.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -79,9 +80,10 @@ pub fn complete(context: &CommandContext, request: &ClusterRequest) -> Result<u1
         let time = Duration::from(deadline.since(clock::now()));
         if time.is_zero() {
             progress.finish_and_clear();
+            let obstacles = shortages::explain(context, REQUEST_TIMEOUT);
             let message = format!(
                 "timed out with {left} of {key_sets} remaining; the operation continues in the \
-                 background, and `tandem status` shows its progress",
+                 background, and `tandem status` shows its progress{obstacles}",
                 key_sets = counted(all, "key set")
             );
             return Err(CommandError::unavailable(message));

@@ -1,4 +1,4 @@
-//! `tandem admin rebalance`: balances replicas, primaries and load, or cancels a rebalance.
+//! `tandem admin rebalance`: balances data, primaries and load, or cancels a rebalance.
 
 use serde_json::json;
 use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand};
@@ -11,7 +11,7 @@ use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::counted;
 
-/// Balance replicas, primaries and load across servers.
+/// Balance data, replicas, primaries and load across servers.
 ///
 /// Waits until the moves finish. Client requests do not fail during the moves. The cluster
 /// rebalances automatically unless cluster.toml sets `balance = "manual"`. The default timeout

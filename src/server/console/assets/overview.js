@@ -77,7 +77,8 @@ function format({ format }) {
 function tolerance({ tolerated_failures: tolerated }) {
   if (!tolerated) return figure("Tolerated failures", UNKNOWN, "not known yet");
   const zones = tolerated.zones === null ? "no zones set" : `or ${counted(tolerated.zones, "zone")}`;
-  return figure("Tolerated failures", counted(tolerated.hosts, "host"), zones, tolerated.hosts === 0 ? "warning" : "");
+  if (tolerated.hosts === 0) return figure("Tolerated failures", "0 hosts", "no host may fail now", "warning");
+  return figure("Tolerated failures", counted(tolerated.hosts, "host"), zones);
 }
 
 function backup({ last_backup, now, problems }) {

@@ -19,11 +19,16 @@ function health(server) {
   return state(SERVER_TONES[server.health] ?? "neutral", server.health + note);
 }
 
+// The host name of cluster.toml, if there is one, and what it has resolved to.
+function address({ configured_address: configured, address }) {
+  return [...new Set([configured, address])].filter(Boolean).join(" ") || null;
+}
+
 // `value` orders a column. `format` shows a number, and `cell` replaces the value altogether.
 const COLUMNS = [
   { title: "Server", value: (it) => it.server },
   { title: "State", value: (it) => it.health, cell: health },
-  { title: "Address", value: (it) => it.address, wide: true },
+  { title: "Address", value: address, wide: true },
   { title: "Zone", value: (it) => it.zone, wide: true },
   { title: "Version", value: (it) => it.version },
   { title: "Uptime", value: (it) => it.uptime_seconds, format: duration },

@@ -22,10 +22,11 @@ use tandem_protocol::view::SetState;
 
 use super::counted;
 use crate::safety::ETCD_REMEDY;
+use crate::status::hosts::{DownHost, start_metaserver};
 use crate::status::{
     CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST,
-    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, read_only_sets,
-    unavailable_sets,
+    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, of_server,
+    read_only_sets, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -84,6 +85,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
         let summary = format!("The cluster has no metaserver: {STATE_LOST}.");
         return vec![Problem::critical("state-lost", summary, STATE_LOST_REMEDY)];
     }
+    let hosts = DownHost::find(overview);
     let mut found = Vec::new();
     found.extend(unavailable(overview));
     found.extend(read_only(overview));
@@ -91,9 +93,9 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(lost_writes(&overview.losses));
     found.extend(integrity::find(overview, now));
     found.extend(metaserver_space(overview));
-    found.extend(servers::find(overview));
+    found.extend(servers::find(overview, &hosts));
     found.extend(blocked_transactions(overview));
-    found.extend(standbys(overview));
+    found.extend(standbys(overview, &hosts));
     found.extend(certificates(overview, now));
     found.extend(overview.clock_skews.iter().filter_map(clock_skew));
     found.extend(settings(overview));
@@ -115,6 +117,10 @@ pub fn headline(overview: &Overview) -> String {
     let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
     let read_only = read_only_sets(overview).len();
     let damaged = crate::status::integrity::failing_sets(overview).len();
+    let is_full =
+        |id| of_server(&overview.spaces, id).is_some_and(|it| it.level == SpaceLevel::Hard);
+    let configurations = sets.iter().filter_map(|it| it.configuration.as_ref());
+    let full = configurations.filter(|it| it.members().any(|it| is_full(it.server))).count();
     if sets.is_empty() {
         "The cluster has no key sets yet".to_owned()
     } else if unavailable > 0 {
@@ -125,6 +131,8 @@ pub fn headline(overview: &Overview) -> String {
         format!("{} lost acknowledged writes", counted(with_losses, "key set"))
     } else if read_only > 0 {
         format!("{read_only} of {all} read-only")
+    } else if full > 0 {
+        format!("{full} of {all} on a full server: writes that add data are rejected")
     } else if short > 0 {
         format!("All key sets available; {short} under-replicated")
     } else {
@@ -227,23 +235,26 @@ fn blocked_transactions(overview: &Overview) -> Option<Problem> {
     (!sets.is_empty()).then(|| Problem::warning("transactions", summary, remedy))
 }
 
-fn standbys(overview: &Overview) -> Vec<Problem> {
+/// The metaservers of `hosts` have no problem of their own.
+fn standbys(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
     let with = |state| overview.metaservers.iter().filter(move |it| it.state == state);
-    let missing = with(MetaserverState::Missing).map(|it| {
+    let is_alone = |id| hosts.iter().all(|host| !host.metaservers.contains(&id));
+    let missing = with(MetaserverState::Missing).filter(|it| is_alone(it.id)).map(|it| {
         let id = it.id;
+        let start = start_metaserver(overview, id, it.address.as_deref());
         if overview.majority.is_some() {
             let summary =
                 format!("Metaserver {id} is unreachable or not up to date, and cannot vote.");
             let remedy = format!(
-                "Start it with `tandem --role meta --id {id}`, or check its log. If its disk is \
-                 lost, start it with an empty state directory."
+                "{start}, or check its log. If its disk is lost, start it with an empty state \
+                 directory."
             );
             return Problem::warning(format!("metaserver-{id}"), summary, remedy);
         }
         let summary = format!("Metaserver {id} is not registered in etcd, and cannot take over.");
         let remedy = format!(
-            "Start it with `tandem --role meta --id {id}`, or check its log for etcd errors. If \
-             it is permanently gone, delete it from cluster.toml."
+            "{start}, or check its log for etcd errors. If it is permanently gone, delete it \
+             from cluster.toml."
         );
         Problem::warning(format!("metaserver-{id}"), summary, remedy)
     });

@@ -1,18 +1,70 @@
-//! The problems of single servers: downtime, missing replicas and lack of space.
+//! The problems of hosts and servers: downtime, missing replicas and lack of space.
 
-use tandem_protocol::message::{Overview, ReplicaShortage, ShortageAction};
+use tandem_protocol::message::{BlockedKeySets, Overview, ReplicaShortage, ShortageAction};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Problem;
 use crate::console::counted;
-use crate::status::{ServerCondition, ServerSummary, resource};
+use crate::status::hosts::{DownHost, start_server};
+use crate::status::{ServerCondition, ServerSummary, obstacles, resource};
 
-pub fn find(overview: &Overview) -> Vec<Problem> {
-    let down = overview.status.servers.iter().filter_map(|it| down(overview, it));
-    let full = overview.spaces.iter().filter_map(|(server, usage)| space(*server, usage));
-    down.chain(rebuilding(overview)).chain(full).collect()
+/// The servers of `hosts` have no problem of their own.
+pub fn find(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
+    let is_alone = |it: &&ServerStatus| hosts.iter().all(|host| !host.servers.contains(&it.id));
+    let servers = overview.status.servers.iter().filter(is_alone);
+    let mut found: Vec<_> = hosts.iter().map(|host| down_host(overview, host)).collect();
+    found.extend(servers.filter_map(|server| down(overview, server)));
+    found.extend(obstacles::unexplained(overview).map(blocked));
+    found.extend(rebuilding(overview));
+    found.extend(overview.spaces.iter().filter_map(|(server, usage)| space(*server, usage)));
+    found
+}
+
+/// The replicas that some servers should have, but do not.
+struct MissingReplicas {
+    count: usize,
+    /// The seconds until other servers take over.
+    replaced_within: Option<u64>,
+    has_no_room: bool,
+}
+
+impl MissingReplicas {
+    fn of(overview: &Overview, servers: &[ServerId]) -> MissingReplicas {
+        let shortages = || overview.shortages.iter().filter(|it| servers.contains(&it.server));
+        MissingReplicas {
+            count: shortages().map(|it| it.sets.len()).sum(),
+            replaced_within: shortages().find_map(|it| match it.next {
+                ShortageAction::Replaced { within } => Some(within.as_millis().div_ceil(1_000)),
+                _ => None,
+            }),
+            has_no_room: shortages().any(|it| it.next == ShortageAction::NoRoom),
+        }
+    }
+
+    /// Completes the sentence `failure` with its consequences.
+    fn summary(&self, failure: &str) -> String {
+        let next = match self.replaced_within {
+            Some(seconds @ ..120) => format!(" Other servers take over in {seconds} s."),
+            Some(seconds) => format!(" Other servers take over in {} min.", seconds.div_ceil(60)),
+            None if self.has_no_room => {
+                " Every other running server is full or already a replica.".to_owned()
+            }
+            None => String::new(),
+        };
+        match self.count {
+            0 => format!("{failure}."),
+            count => format!("{failure}: {} missing.{next}", counted(count, "replica")),
+        }
+    }
+}
+
+fn down_host(overview: &Overview, host: &DownHost) -> Problem {
+    let summary = MissingReplicas::of(overview, &host.servers).summary(&host.summary());
+    let detail = host.servers.iter().find_map(|&server| last_exit(overview, server));
+    let id = format!("host-{}", host.name);
+    Problem { detail, ..Problem::warning(id, summary, host.remedy(overview)) }
 }
 
 /// A server that is not running, with the consequence for its replicas.
@@ -25,37 +77,35 @@ fn down(overview: &Overview, server: &ServerStatus) -> Option<Problem> {
         ServerCondition::Suspected => "does not respond",
         ServerCondition::Dead => "is dead",
     };
-    let shortages = || overview.shortages.iter().filter(|it| it.server == server.id);
-    let missing: usize = shortages().map(|it| it.sets.len()).sum();
-    let mut summary = format!("Server {id} {state}.");
-    if missing > 0 {
-        summary = format!("Server {id} {state}: {} missing.", counted(missing, "replica"));
-    }
-    let replaced_within = shortages().find_map(|it| match it.next {
-        ShortageAction::Replaced { within } => Some(within.as_millis().div_ceil(1_000)),
-        _ => None,
-    });
-    let remedy = if let Some(seconds) = replaced_within {
-        let left = match seconds {
-            ..120 => format!("{seconds} s"),
-            _ => format!("{} min", seconds.div_ceil(60)),
-        };
-        summary.push_str(&format!(" Other servers take over in {left}."));
-        format!("Start server {id}. If it is permanently lost, run `tandem admin replace {id}`.")
-    } else if shortages().any(|it| it.next == ShortageAction::NoRoom) {
-        summary.push_str(" Every other running server is full or already a replica.");
-        format!("Start server {id}, add a server, or free space.")
-    } else if missing > 0 {
-        format!("Start server {id} with its state directory intact.")
+    let missing = MissingReplicas::of(overview, &[server.id]);
+    let start = start_server(overview, server.id);
+    let remedy = if missing.replaced_within.is_some() {
+        format!("{start}. If it is permanently lost, run `tandem admin replace {id}`.")
+    } else if missing.has_no_room {
+        format!("{start}, add a server, or free space.")
+    } else if missing.count > 0 {
+        format!("{start} with its state directory intact.")
     } else {
-        format!("Start server {id}. To decommission it, run `tandem admin remove {id}`.")
+        format!("{start}. To decommission it, run `tandem admin remove {id}`.")
     };
-    let exit = overview.process_exits.iter().find(|it| it.server == server.id);
-    let detail = exit.map(|it| match it.words.as_str() {
+    let summary = missing.summary(&format!("Server {id} {state}"));
+    let detail = last_exit(overview, server.id);
+    Some(Problem { detail, ..Problem::warning(format!("server-{id}"), summary, remedy) })
+}
+
+fn last_exit(overview: &Overview, server: ServerId) -> Option<String> {
+    let exit = overview.process_exits.iter().find(|it| it.server == server);
+    exit.map(|it| match it.words.as_str() {
         "" => format!("Its last process exited ({}). Its log is {}", it.status, it.log),
         line => format!("Its last process exited ({}). {} ends with: {line}", it.status, it.log),
-    });
-    Some(Problem { detail, ..Problem::warning(format!("server-{id}"), summary, remedy) })
+    })
+}
+
+fn blocked(blocked: &BlockedKeySets) -> Problem {
+    let servers = blocked.obstacle.servers().into_iter().map(|id| format!("-{}", id.0));
+    let id = format!("{}{}", blocked.obstacle.name(), servers.collect::<String>());
+    let (summary, remedy) = obstacles::describe(blocked);
+    Problem::warning(id, summary, remedy)
 }
 
 /// Copies that restore redundancy. A copy for a fully replicated key set is planned work.
@@ -64,7 +114,8 @@ fn rebuilding(overview: &Overview) -> Option<Problem> {
     let is_short = |set: &&KeySet| sets.get(usize::from(set.0)).is_some_and(|it| !it.redundant);
     let is_copied = |it: &&ReplicaShortage| it.next == ShortageAction::Copied;
     let copies = overview.shortages.iter().filter(is_copied).flat_map(|it| &it.sets);
-    let count = copies.filter(is_short).count();
+    let count =
+        copies.filter(is_short).filter(|&&set| !obstacles::is_blocked(overview, set)).count();
     let summary = format!("Rebuilding {}.", counted(count, "replica"));
     let remedy = "No action is needed. Do not stop a server until `tandem wait` returns.";
     (count > 0).then(|| Problem::warning("rebuilding", summary, remedy))

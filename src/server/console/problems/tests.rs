@@ -2,8 +2,9 @@
 //! Method: a healthy overview, with one fault at a time.
 
 use tandem_protocol::message::{
-    CertificateValidity, ClusterDetails, CredentialsReport, DamagedReplica, IntegrityReport,
-    MetaserverSpace, MetaserverStatus, ReplicaShortage, SettingsStatus, TransactionReport,
+    BlockedKeySets, CertificateValidity, ClusterDetails, CredentialsReport, DamagedReplica,
+    Deployment, Installation, IntegrityReport, MetaserverSpace, MetaserverStatus, Obstacle,
+    ReplicaShortage, SettingsStatus, TransactionReport,
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::space::{Resource, SpaceUsage};
@@ -207,4 +208,56 @@ fn a_running_server_need_not_be_started() {
     overview.status.servers[0].state = ServerState::Up;
     let problem = unavailable(&overview).expect("the key set is closed");
     assert!(!problem.remedy.contains("Start server 2"), "{problem:?}");
+}
+
+#[test]
+fn a_blocked_repair_is_not_shown_as_in_progress() {
+    let mut overview = healthy();
+    overview.status.sets[0].redundant = false;
+    lack(&mut overview, ShortageAction::Copied);
+    let obstacle = Obstacle::CopyStalled { from: ServerId(1), to: ServerId(2) };
+    overview.obstacles = vec![BlockedKeySets { obstacle, sets: vec![KeySet(0)] }];
+    let expected = "1 key set is blocked: the copy from server 1 to server 2 makes no progress.";
+    let found = find(&overview, NOW);
+    assert_eq!(Vec::from_iter(found.iter().map(|it| &it.summary)), [expected]);
+}
+
+#[test]
+fn a_dead_host_is_one_problem_with_the_remedy_of_its_installation() {
+    let mut overview = healthy();
+    kill(&mut overview, ShortageAction::NoRoom);
+    let (address, state) = (Some("node-2:4700".to_owned()), MetaserverState::Missing);
+    overview.metaservers = vec![MetaserverStatus { id: 2, address, state, process: None }];
+    for (installation, remedy) in [
+        (Installation::Setup, "`tandem setup --replace node-2=NEW_HOST`"),
+        (Installation::Systemd, "`systemctl status"),
+        (Installation::Kubernetes, "`kubectl get pods"),
+        (Installation::Manual, "`tandem admin replace 2`"),
+    ] {
+        let server_addresses = vec![(ServerId(2), "node-2:4710".to_owned())];
+        overview.deployment = Deployment { installation, server_addresses };
+        let found = find(&overview, NOW);
+        let [problem] = &found[..] else { panic!("{found:?}") };
+        let summary = "Host node-2 (server 2, metaserver 2) does not respond: 1 replica missing.";
+        assert!(problem.summary.starts_with(summary), "{problem:?}");
+        assert!(problem.remedy.contains(remedy), "{problem:?}");
+    }
+
+    // A host with a running process is not dead.
+    overview.deployment.installation = Installation::Setup;
+    overview.metaservers[0].state = MetaserverState::Standby;
+    let remedy = &find(&overview, NOW)[0].remedy;
+    assert!(remedy.starts_with("Run `systemctl restart tandem-server@2` on node-2"), "{remedy}");
+    overview.metaservers[0].state = MetaserverState::Missing;
+    overview.status = healthy().status;
+    let remedy = &find(&overview, NOW)[0].remedy;
+    assert!(remedy.starts_with("Run `systemctl start tandem-meta` on node-2"), "{remedy}");
+}
+
+#[test]
+fn the_headline_shows_rejected_writes() {
+    let mut overview = healthy();
+    overview.status.sets[0].configuration = Some(configuration(1, 2, &[]));
+    overview.spaces = vec![(ServerId(2), usage(SpaceLevel::Hard))];
+    assert!(headline(&overview).starts_with("1 of 1 key set on a full server"));
 }

@@ -5,6 +5,7 @@ pub(super) mod backups;
 pub(super) mod certificates;
 pub(super) mod cluster_metrics;
 pub(super) mod console;
+pub(super) mod deployment;
 mod history;
 pub(super) mod http;
 pub(super) mod integrity;

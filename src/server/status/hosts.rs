@@ -1,0 +1,135 @@
+//! The hosts on which no process runs, and how to start a process in this installation.
+//!
+//! A host is named as in `cluster.toml`, which is also the name that `tandem setup` expects.
+//! Commands are enclosed in backticks.
+
+use std::collections::BTreeMap;
+
+use tandem_config::Address;
+use tandem_protocol::message::{Installation, MetaserverState, Overview};
+use tandem_protocol::types::ServerId;
+
+use super::{ServerCondition, ServerSummary};
+
+/// A host whose processes are all silent.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct DownHost<'a> {
+    pub name: &'a str,
+    pub servers: Vec<ServerId>,
+    pub metaservers: Vec<u16>,
+}
+
+impl<'a> DownHost<'a> {
+    /// A host that reports a closed port is up, even if its processes are not.
+    #[must_use]
+    pub fn find(overview: &'a Overview) -> Vec<DownHost<'a>> {
+        let mut hosts: BTreeMap<&str, DownHost> = BTreeMap::new();
+        let mut responsive = Vec::new();
+        for server in &overview.status.servers {
+            let Some(name) = configured_host(overview, server.id) else { continue };
+            let summary = ServerSummary::of(overview, server);
+            hosts.entry(name).or_default().servers.push(server.id);
+            if summary.health.is_running() || summary.details.is_some_and(|it| it.is_port_closed) {
+                responsive.push(name);
+            }
+        }
+        for metaserver in super::metaservers(overview) {
+            let Some(name) = metaserver.address.as_deref().and_then(host_of) else { continue };
+            hosts.entry(name).or_default().metaservers.push(metaserver.id);
+            if metaserver.state != MetaserverState::Missing {
+                responsive.push(name);
+            }
+        }
+        // A single process that has stopped gracefully says nothing about its host.
+        let is_stopped = |host: &DownHost| {
+            let own = overview.status.servers.iter().filter(|it| host.servers == [it.id]);
+            let mut conditions = own.map(|server| ServerSummary::of(overview, server).health);
+            host.metaservers.is_empty() && conditions.any(|it| it == ServerCondition::Stopped)
+        };
+        hosts.retain(|name, host| {
+            !responsive.contains(name) && !host.servers.is_empty() && !is_stopped(host)
+        });
+        hosts.into_iter().map(|(name, host)| DownHost { name, ..host }).collect()
+    }
+
+    /// One sentence, without its period.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let servers = self.servers.iter().map(|id| format!("server {}", id.0));
+        let metaservers = self.metaservers.iter().map(|id| format!("metaserver {id}"));
+        let processes: Vec<String> = servers.chain(metaservers).collect();
+        format!("Host {} ({}) does not respond", self.name, processes.join(", "))
+    }
+
+    #[must_use]
+    pub fn remedy(&self, overview: &Overview) -> String {
+        let name = self.name;
+        let replace = self.servers.iter().map(|id| format!("`tandem admin replace {}`", id.0));
+        let replace = replace.collect::<Vec<String>>().join(" and ");
+        match overview.deployment.installation {
+            Installation::Setup => format!(
+                "Start {name}, or check its network and `systemctl status 'tandem-*'`. If it is \
+                 permanently lost, run `tandem setup --replace {name}=NEW_HOST`, and then the new \
+                 bundles."
+            ),
+            Installation::Systemd => format!(
+                "Start {name}, or check its network and `systemctl status 'tandem-*'`. If it is \
+                 permanently lost, run {replace}."
+            ),
+            Installation::Kubernetes => format!(
+                "Check its pod and node with `kubectl get pods -o wide`. If its volume is \
+                 permanently lost, run {replace}."
+            ),
+            Installation::Manual => format!(
+                "Start {name} and its processes, or check its network. If it is permanently lost, \
+                 run {replace}."
+            ),
+        }
+    }
+}
+
+/// The address of `server` in `cluster.toml`.
+pub fn configured_address(overview: &Overview, server: ServerId) -> Option<&str> {
+    let mut addresses = overview.deployment.server_addresses.iter();
+    addresses.find(|(id, _)| *id == server).map(|(_, address)| address.as_str())
+}
+
+fn configured_host(overview: &Overview, server: ServerId) -> Option<&str> {
+    host_of(configured_address(overview, server)?)
+}
+
+/// `None` for the local host, on which the active metaserver runs.
+fn host_of(address: &str) -> Option<&str> {
+    let parsed = Address::parse(address)?;
+    let is_remote = parsed.ip().map_or(parsed.may_be_remote_name(), |it| !it.ip().is_loopback());
+    Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])).filter(|_| is_remote)
+}
+
+/// An instruction, without its period.
+pub fn start_server(overview: &Overview, server: ServerId) -> String {
+    let id = server.0;
+    let place = on_host(configured_host(overview, server));
+    match overview.deployment.installation {
+        Installation::Setup | Installation::Systemd => {
+            format!("Run `systemctl restart tandem-server@{id}`{place}")
+        }
+        Installation::Kubernetes => format!("Check the pod of server {id} with `kubectl get pods`"),
+        Installation::Manual => format!("Start server {id}{place}"),
+    }
+}
+
+/// An instruction, without its period.
+pub fn start_metaserver(overview: &Overview, id: u16, address: Option<&str>) -> String {
+    let place = on_host(address.and_then(host_of));
+    match overview.deployment.installation {
+        Installation::Setup | Installation::Systemd => {
+            format!("Run `systemctl start tandem-meta`{place}")
+        }
+        Installation::Kubernetes => "Check its pod with `kubectl get pods`".to_owned(),
+        Installation::Manual => format!("Start it with `tandem --role meta --id {id}`{place}"),
+    }
+}
+
+fn on_host(host: Option<&str>) -> String {
+    host.map(|host| format!(" on {host}")).unwrap_or_default()
+}
