@@ -153,6 +153,9 @@ impl MetaServer {
             ClusterRequest::ChoosePrimary { set, server } => {
                 (self.placement.choose_primary(cx.ledger, set, server), true)
             }
+            ClusterRequest::MoveReplica { wanted, dry_run } => {
+                (self.placement.move_on_request(cx, &self.repair, wanted, dry_run), !dry_run)
+            }
             ClusterRequest::Replace { server } => (self.replace(now, server), true),
             // A mistyped incarnation must not cost a healthy replica.
             ClusterRequest::Fence { member }
@@ -167,7 +170,7 @@ impl MetaServer {
     }
 
     fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
-        let mut cx = context!(self, now);
+        let cx = context!(self, now);
         match request {
             ElasticRequest::Report => {
                 ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
@@ -176,9 +179,6 @@ impl MetaServer {
                 self.placement.dry_run(cx.state(), &self.repair, command)
             }
             ElasticRequest::Rebalance => self.placement.rebalance(cx.state(), &self.repair),
-            ElasticRequest::Move(wanted) => {
-                self.placement.move_on_request(&mut cx, &self.repair, wanted)
-            }
             ElasticRequest::Cancel => {
                 self.placement.cancel_rebalance();
                 ClusterAnswer::Noted

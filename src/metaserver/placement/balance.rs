@@ -48,7 +48,7 @@ pub(super) struct Balancer {
     moved_for_size: BTreeMap<KeySet, Time>,
     /// The key sets whose primary an administrator has chosen. Balancing does not swap their roles.
     pinned: BTreeSet<KeySet>,
-    /// The key sets that an administrator has moved. Balancing leaves their replicas where they are.
+    /// The key sets that an administrator has moved. Balancing leaves their replicas in place.
     placed: BTreeSet<KeySet>,
 }
 

@@ -4,7 +4,7 @@
 //! The client repeats it to poll for completion.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, MoveCommand, ReceiverRefusal, ReplicaMove,
+    ClusterAnswer, ClusterRefusal, Move, MoveCommand, ReceiverRefusal, ReplicaMove,
 };
 use tandem_protocol::records::{ReplicationRow, SetRow};
 use tandem_protocol::space::SpaceLevel;
@@ -105,21 +105,26 @@ impl Placement {
         cx: &mut MetaContext,
         repair: &Repair,
         wanted: ReplicaMove,
+        is_dry_run: bool,
     ) -> ClusterAnswer {
         let ReplicaMove { set, from, to } = wanted;
-        let target = cx.ledger.target(set);
-        if target.contains(&from) {
-            if let Some(reason) = self.check_receiver(cx.state(), repair, wanted) {
-                return ClusterAnswer::Refused(ClusterRefusal::CannotReceive {
-                    server: to,
-                    reason,
-                });
-            }
-            let target = cx.ledger.set_mut(set).into_iter().flat_map(|row| &mut row.target);
-            target.filter(|it| **it == from).for_each(|it| *it = to);
-            cx.outbox.log(MetaEvent::Moving { set, from, to });
-        } else if !target.contains(&to) {
+        let old = cx.ledger.target(set).to_vec();
+        let new: Vec<_> = old.iter().map(|&it| if it == from { to } else { it }).collect();
+        // A repeated request finds the new target.
+        if !new.contains(&to) {
             return ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: from });
+        }
+        let is_new = old.contains(&from);
+        if is_new && let Some(reason) = self.check_receiver(cx.state(), repair, wanted) {
+            return ClusterAnswer::Refused(ClusterRefusal::CannotReceive { server: to, reason });
+        }
+        if is_dry_run {
+            let planned = is_new.then_some(Move { set, from: old, to: new });
+            return ClusterAnswer::Plan(planned.into_iter().collect());
+        }
+        if is_new && let Some(row) = cx.ledger.set_mut(set) {
+            row.target = new;
+            cx.outbox.log(MetaEvent::Moving { set, from, to });
         }
         self.balancer.keep_in_place(set);
         let members = || cx.ledger.configuration(set).into_iter().flat_map(|it| it.members());

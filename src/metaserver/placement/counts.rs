@@ -14,7 +14,7 @@ use super::workers::WorkerShares;
 use super::{Placement, sizes};
 use crate::state::Ledger;
 
-/// Among the key sets that can even out counts, those above this multiple of the smallest come last.
+/// Of the key sets that can even out counts, those above this multiple of the smallest come last.
 const SIMILAR_SIZE_FACTOR: u64 = 4;
 
 impl Placement {

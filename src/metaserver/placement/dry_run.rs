@@ -42,7 +42,6 @@ impl Placement {
                 ClusterAnswer::Noted
             }
             MoveCommand::Membership(..) => ClusterAnswer::Noted,
-            MoveCommand::Move(wanted) => placement.move_on_request(&mut cx, repair, wanted),
             MoveCommand::Drain { server, drained } => commands::drain(&mut cx, server, drained),
             MoveCommand::SetCopies { copies } => commands::set_replicas(&mut cx, copies),
             MoveCommand::ChoosePrimary { set, server } => {

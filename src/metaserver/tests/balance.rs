@@ -149,7 +149,7 @@ fn a_repair_sends_large_key_sets_to_the_servers_with_the_least_data() {
 
 fn move_first(from: u16, to: u16) -> ClusterRequest {
     let wanted = ReplicaMove { set: KeySet(0), from: ServerId(from), to: ServerId(to) };
-    ClusterRequest::Elastic(ElasticRequest::Move(wanted))
+    ClusterRequest::MoveReplica { wanted, dry_run: false }
 }
 
 #[test]
@@ -158,7 +158,9 @@ fn a_moved_key_set_stays_until_the_next_rebalance() {
     let other = (1..SETS).find(|&set| holders(&mut cluster, set) == [3, 4]).expect("a key set");
     report_sizes(&mut cluster, |set| if set == 0 || set == other { GIB } else { 0 });
     let wanted = ReplicaMove { set: KeySet(other), from: ServerId(3), to: ServerId(1) };
-    until_moved(&mut cluster, "the move", ClusterRequest::Elastic(ElasticRequest::Move(wanted)));
+    let plan = cluster.ask(ClusterRequest::MoveReplica { wanted, dry_run: true });
+    assert!(matches!(&plan, ClusterAnswer::Plan(moves) if moves.len() == 1), "{plan:?}");
+    until_moved(&mut cluster, "the move", ClusterRequest::MoveReplica { wanted, dry_run: false });
     until_moved(&mut cluster, "the move", move_first(2, 4));
     converge(&mut cluster);
     assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2]);

@@ -40,9 +40,6 @@ pub enum ElasticRequest {
     LostWrites,
     /// The old encoding of `ClusterRequest::SetMembership`; see `wire::compat`.
     Membership(ServerId, Membership),
-    /// Repeating the request returns whether the move is still pending. Administrators only.
-    /// Requires `FEATURE_OBSTACLES`.
-    Move(ReplicaMove),
 }
 
 /// The move of one replica to another server.
@@ -71,20 +68,10 @@ pub enum Membership {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum MoveCommand {
     Rebalance,
-    Drain {
-        server: ServerId,
-        drained: bool,
-    },
-    SetCopies {
-        copies: u16,
-    },
-    ChoosePrimary {
-        set: KeySet,
-        server: ServerId,
-    },
+    Drain { server: ServerId, drained: bool },
+    SetCopies { copies: u16 },
+    ChoosePrimary { set: KeySet, server: ServerId },
     Membership(ServerId, Membership),
-    /// Requires `FEATURE_OBSTACLES`.
-    Move(ReplicaMove),
 }
 
 /// The servers of a key set before and after a move, each with the primary first.

@@ -106,6 +106,9 @@ pub enum ClusterRequest {
     /// The answer is `Noted`. Repeat the request until the overview shows its result.
     /// Administrators only.
     Scrub(super::ScrubRequest),
+    /// Repeat the request until the answer is `Moving { left: 0 }`. The answer to a dry run is a
+    /// `Plan`. Administrators only. Requires `FEATURE_OBSTACLES`.
+    MoveReplica { wanted: super::ReplicaMove, dry_run: bool },
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -187,6 +190,7 @@ impl ClusterRequest {
             | ClusterRequest::SetReplication { .. }
             | ClusterRequest::SetMembership { .. }
             | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::MoveReplica { .. }
             | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }

@@ -90,6 +90,7 @@ pub fn overview(overview: &Overview) -> Value {
             })
         })
         .collect();
+    let down_hosts = DownHost::find(overview).into_iter().map(|it| down_host(overview, &it));
     let metaservers = metaservers(overview).iter().map(|it| metaserver(overview, it));
     json!({
         "settings": overview.settings.as_ref().map(settings),
@@ -144,7 +145,7 @@ pub fn overview(overview: &Overview) -> Value {
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
         "obstacles": Vec::from_iter(overview.obstacles.iter().map(obstacles::json)),
-        "down_hosts": Vec::from_iter(DownHost::find(overview).iter().map(|it| down_host(overview, it))),
+        "down_hosts": Vec::from_iter(down_hosts),
         "failures": causes.map(|it| it.failures),
         "planned_work": causes.map(planned_work).unwrap_or_default(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),

@@ -1,7 +1,7 @@
 //! `tandem admin move`: moves one replica of a key set to another server.
 
 use serde_json::json;
-use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand, ReplicaMove};
+use tandem_protocol::message::{ClusterRequest, ReplicaMove};
 use tandem_protocol::types::{KeySet, ServerId};
 use tandem_server::Exit;
 
@@ -44,10 +44,11 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let wanted = ReplicaMove { set: KeySet(self.set), from: self.from, to: self.to };
+        let request = ClusterRequest::MoveReplica { wanted, dry_run: self.dry_run };
         if self.dry_run {
-            return moves::dry_run(context, MoveCommand::Move(wanted));
+            return moves::print_plan(context, request);
         }
-        moves::complete(context, &ClusterRequest::Elastic(ElasticRequest::Move(wanted)))?;
+        moves::complete(context, &request)?;
         let (set, from, to) = (self.set, self.from.0, self.to.0);
         let text = format!("key set {set} has moved from server {from} to server {to}");
         context.succeed(|| json!({ "key_set": set, "from": from, "to": to }), &text)

@@ -10,7 +10,7 @@ use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_DAMAGED_LOGS,
     FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS,
     FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_SCRUB, FormatStatus,
-    MoveCommand, PeerMessage, Registration, ToMeta,
+    PeerMessage, Registration, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -90,9 +90,7 @@ pub fn upgrade_cluster_request(request: ClusterRequest) -> ClusterRequest {
 pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
     match request {
         ClusterRequest::Scrub(_) => features & FEATURE_SCRUB != 0,
-        ClusterRequest::Elastic(
-            ElasticRequest::Move(_) | ElasticRequest::Plan(MoveCommand::Move(_)),
-        ) => features & FEATURE_OBSTACLES != 0,
+        ClusterRequest::MoveReplica { .. } => features & FEATURE_OBSTACLES != 0,
         _ => true,
     }
 }
@@ -187,12 +185,8 @@ mod tests {
         assert!(for_metaserver(older, &ToMeta::CopyProgress(Vec::new())).is_none());
         let wanted =
             crate::message::ReplicaMove { set: KeySet(0), from: ServerId(1), to: ServerId(2) };
-        for request in
-            [ElasticRequest::Move(wanted), ElasticRequest::Plan(MoveCommand::Move(wanted))]
-        {
-            let request = ClusterRequest::Elastic(request);
-            assert!(is_known_request(FEATURES, &request) && !is_known_request(older, &request));
-        }
+        let request = ClusterRequest::MoveReplica { wanted, dry_run: false };
+        assert!(is_known_request(FEATURES, &request) && !is_known_request(older, &request));
     }
 
     #[test]

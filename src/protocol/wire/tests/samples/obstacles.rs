@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::message::{
-    BlockedKeySets, ClusterRefusal, Deployment, ElasticRequest, Installation, MoveCommand,
-    Obstacle, Overview, ReceiverRefusal, ReplicaMove,
+    BlockedKeySets, ClusterRefusal, Deployment, Installation, Obstacle, Overview, ReceiverRefusal,
+    ReplicaMove,
 };
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
@@ -23,14 +23,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let server_addresses = vec![(to, "node-2:4710".to_owned())];
     let deployment = Deployment { installation: Installation::Setup, server_addresses };
     let overview = |overview| Message::ClusterAnswer(ClusterAnswer::Overview(Box::new(overview)));
-    let elastic = |request| Message::ClusterRequest(ClusterRequest::Elastic(request));
     let wanted = ReplicaMove { set: SET, from, to };
+    let request = ClusterRequest::MoveReplica { wanted, dry_run: true };
     let refusal =
         ClusterRefusal::CannotReceive { server: to, reason: ReceiverRefusal::CopyStalled };
     vec![
         ("to_meta.copy_progress", Message::ToMeta(ToMeta::CopyProgress(vec![(SET, 300)]))),
-        ("cluster_request.move", elastic(ElasticRequest::Move(wanted))),
-        ("cluster_request.plan_move", elastic(ElasticRequest::Plan(MoveCommand::Move(wanted)))),
+        ("cluster_request.move_replica", Message::ClusterRequest(request)),
         ("cluster_answer.cannot_receive", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
         ("overview.obstacles", overview(Overview { obstacles, ..Overview::default() })),
         ("overview.deployment", overview(Overview { deployment, ..Overview::default() })),
