@@ -153,6 +153,9 @@ impl MetaServer {
             ClusterRequest::ChoosePrimary { set, server } => {
                 (self.placement.choose_primary(cx.ledger, set, server), true)
             }
+            ClusterRequest::MoveReplica { wanted, dry_run } => {
+                (self.placement.move_on_request(cx, &self.repair, wanted, dry_run), !dry_run)
+            }
             ClusterRequest::Replace { server } => (self.replace(now, server), true),
             // A mistyped incarnation must not cost a healthy replica.
             ClusterRequest::Fence { member }
@@ -235,6 +238,7 @@ impl MetaServer {
             repair: &self.repair,
             settings: &self.settings,
             wall_clocks: &self.wall_clocks,
+            is_disk_full: self.ledger.is_disk_full(),
         }
     }
 }

@@ -42,6 +42,14 @@ pub enum ElasticRequest {
     Membership(ServerId, Membership),
 }
 
+/// The move of one replica to another server.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ReplicaMove {
+    pub set: KeySet,
+    pub from: ServerId,
+    pub to: ServerId,
+}
+
 /// Whether a server belongs to the cluster (rule 29).
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Membership {

@@ -106,6 +106,9 @@ pub enum ClusterRequest {
     /// The answer is `Noted`. Repeat the request until the overview shows its result.
     /// Administrators only.
     Scrub(super::ScrubRequest),
+    /// Repeat the request until the answer is `Moving { left: 0 }`. The answer to a dry run is a
+    /// `Plan`. Administrators only. Requires `FEATURE_OBSTACLES`.
+    MoveReplica { wanted: super::ReplicaMove, dry_run: bool },
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -187,6 +190,7 @@ impl ClusterRequest {
             | ClusterRequest::SetReplication { .. }
             | ClusterRequest::SetMembership { .. }
             | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::MoveReplica { .. }
             | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
@@ -363,6 +367,24 @@ pub enum ClusterRefusal {
     Autoscaling,
     /// At format 1, a server may be too old to enforce the change.
     FormatNotFinalized,
+    /// This server cannot receive the replica that an administrator wants to move.
+    CannotReceive {
+        server: ServerId,
+        reason: ReceiverRefusal,
+    },
+}
+
+/// The reason that a server cannot receive a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum ReceiverRefusal {
+    HasReplica,
+    /// It is down, drained or a spare.
+    Inactive,
+    NoSpace,
+    /// Another replica is in its zone.
+    SameZone,
+    /// A copy from the primary to this server has just stalled (rule 80).
+    CopyStalled,
 }
 
 /// The missing replicas of one server.
