@@ -2,6 +2,7 @@
 //!
 //! This crate does no I/O, and reads no clock or random source. See [`tandem_protocol::Machine`].
 
+mod copy_progress;
 pub mod dedup;
 pub mod effect;
 pub mod expiries;

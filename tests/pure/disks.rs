@@ -4,6 +4,7 @@
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Member, Op, Value};
+use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
 use tandem_sim::storage::server_disk::ServerDisk;
@@ -98,4 +99,21 @@ fn shortest_log(disk: &ServerDisk) -> Op {
         disk.replicas().map(|it| it.log.last().map_or(it.applied, |last| last.0)).min()
     });
     ends.min().unwrap_or_default()
+}
+
+/// The successor must not wait for the stalled disk for a second timeout (rule 16).
+#[test]
+fn a_stalled_disk_of_the_primary_pauses_writes_for_one_timeout() {
+    let mut world = pair();
+    world.put("before");
+    let stalled = world.configuration().primary;
+    world.inject(Fault::Stall(stalled.server, Span::from_millis(10_000)));
+    let client = world.add_client(None, None);
+    let put = Command::Put { key: keys_for(1, 1).remove(0), value: "during".into() };
+    let put = world.submit(client, put, Span::from_millis(3_000));
+    let outcome = world.complete(client, put);
+    assert!(matches!(outcome, SessionCallOutcome::Done(_)), "{outcome:?}");
+    assert!(world.configuration().members().all(|it| it != stalled));
+    world.until_copies(2);
+    world.assert_sound();
 }

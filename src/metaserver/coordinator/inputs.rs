@@ -179,6 +179,10 @@ impl MetaServer {
                 QueryAttemptId { link, nonce },
                 &reports,
             ),
+            ToMeta::DiskStalled { set, epoch } => {
+                self.repair.on_disk_stalled(cx.state(), Resignation { set, epoch, member });
+                false
+            }
             ToMeta::Resigned { set, epoch, member } => {
                 self.repair.on_resigned(cx, agenda, Resignation { set, epoch, member })
             }

@@ -46,6 +46,8 @@ impl KeySetRepairState {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct EpochRepairState {
     pub(super) has_resigned: bool,
+    /// The primary has reported that it resigns because its disk does not respond.
+    pub(super) has_stalled_disk: bool,
     /// The primary has reported that it is open, so every secondary follows its log.
     pub(super) has_opened: bool,
     /// The primary has reported damage, which it does only once no earlier primary holds a lease.

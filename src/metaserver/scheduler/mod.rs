@@ -68,6 +68,7 @@ impl InputSchedulingClass {
                 ToMeta::Idle { .. }
                 | ToMeta::CopyCancelled { .. }
                 | ToMeta::CopyProgress(_)
+                | ToMeta::DiskStalled { .. }
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }

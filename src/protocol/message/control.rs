@@ -273,6 +273,12 @@ pub enum ToMeta {
     /// Every second while this worker has learners: the bytes of the chunks that each has received
     /// since the last report (rule 80). Requires `FEATURE_OBSTACLES`.
     CopyProgress(Vec<(KeySet, u64)>),
+    /// From a primary, before it resigns from `epoch` because its disk does not respond (rule 16).
+    /// Requires `FEATURE_OBSTACLES`.
+    DiskStalled {
+        set: KeySet,
+        epoch: Epoch,
+    },
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

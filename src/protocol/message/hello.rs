@@ -68,10 +68,11 @@ pub const FEATURE_SCRUB: u64 = 1 << 48;
 /// raises a lower one itself (rule 35).
 pub const FEATURE_AUTOMATIC_FORMAT: u64 = 1 << 49;
 
-/// A server that accepts the messages of resumable resyncs (rule 5).
+/// A server that accepts `PeerMessage::ResyncProgress`.
 pub const FEATURE_RESUMABLE_RESYNCS: u64 = 1 << 50;
 
-/// A metaserver that moves a key set on request, and reports what a repair waits for.
+/// A metaserver that accepts `ToMeta::CopyProgress`, `ToMeta::DiskStalled` and
+/// `ClusterRequest::MoveReplica`.
 pub const FEATURE_OBSTACLES: u64 = 1 << 51;
 
 /// A process that tells clients, or a client that learns, where the metaservers are.

@@ -20,6 +20,7 @@ use super::resolution_scheduler::ResolutionScheduler;
 use super::resync_scheduler::ResyncScheduler;
 use super::scan_scheduler::ScanScheduler;
 use super::slice_scheduler::SliceScheduler;
+use crate::copy_progress::ReceivedChunks;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
 use crate::space_claims::{RecentWrites, SpaceClaims};
@@ -126,6 +127,7 @@ pub struct WorkerCounters {
     /// The total of the bytes of all other committed entries (rule 16).
     pub written_plain_bytes: u64,
     pub recent_writes: RecentWrites,
+    pub received_chunks: ReceivedChunks,
 }
 
 impl WorkerCounters {
@@ -164,6 +166,7 @@ impl WorkerCounters {
     /// State-space reduction: see `explore`.
     pub fn canonicalize(&mut self, is_reading: bool) {
         self.beacons = 0;
+        self.received_chunks = ReceivedChunks::default();
         (self.written_plain_bytes, self.recent_writes) = Default::default();
         self.transactions = TransactionCounters::default();
         if !is_reading {

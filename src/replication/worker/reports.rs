@@ -18,6 +18,8 @@ impl Worker {
         let reports: Vec<ReplicaHeartbeat> =
             self.replicas.iter().filter_map(|it| it.report(now, &self.timing)).collect();
         self.meta.send_heartbeat(&reports, self.limits.datagram_sets_max, effects);
+        let progress = self.counters.received_chunks.report(now, &reports);
+        effects.extend(progress.map(|message| WorkerEffect::SendMeta { message }));
     }
 
     /// Reports this worker's stale replicas of the lost key sets among `sets` (rule 12).

@@ -20,7 +20,7 @@ use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::repair::batch::{BatchHeader, MessageBatch};
 use crate::repair::recovery::FailedMemberRole;
-use crate::repair::{Repair, learners, recovery};
+use crate::repair::{Repair, cut_off, learners, recovery};
 use crate::retry::QueryAttemptId;
 use crate::scheduler::ReconcileQueue;
 
@@ -44,6 +44,8 @@ enum PrimaryFault {
     Dead,
     /// The primary has reported its resignation.
     Resigned,
+    /// The primary has resigned because its disk does not respond (rule 16).
+    DiskStalled,
     /// The primary's server is suspected.
     Suspected,
     /// The primary's server is responsive, but does not report that it serves the key set.
@@ -104,7 +106,8 @@ impl Repair {
         }
         let repair = self.set_mut(set);
         if repair.epoch.has_resigned {
-            return Some(PrimaryFault::Resigned);
+            let is_disk = repair.epoch.has_stalled_disk;
+            return Some(if is_disk { PrimaryFault::DiskStalled } else { PrimaryFault::Resigned });
         }
         if state.is_serving(set) {
             repair.epoch.stalled_since = None;
@@ -148,7 +151,10 @@ impl Repair {
         let probe = |&member: &Member| Some((member, self.probe(state, failover, member, batch)?));
         let replies: Vec<_> = candidates.iter().filter_map(probe).collect();
         let is_unproven = matches!(failover.fault, PrimaryFault::Suspected | PrimaryFault::Stalled);
-        if is_unproven && replies.iter().any(|(_, report)| report.lease_may_be_held) {
+        if is_unproven
+            && replies.iter().any(|(_, report)| report.lease_may_be_held)
+            && !cut_off::is_replaced(state, failover.set, failover.configuration.primary)
+        {
             return;
         }
         let expected = candidates.iter().filter(|&&it| !state.is_suspected(it)).count();
@@ -159,8 +165,9 @@ impl Repair {
         }
         let epoch = failover.configuration.epoch;
         let target = state.ledger.target(failover.set);
-        let would_remove_data = failover.fault == PrimaryFault::Suspected
-            || failover.configuration.members().any(|it| state.may_return(it));
+        let would_remove_data =
+            matches!(failover.fault, PrimaryFault::Suspected | PrimaryFault::DiskStalled)
+                || failover.configuration.members().any(|it| state.may_return(it));
         // A member without a complete copy reports epoch 0.
         let eligible = replies.iter().filter(|(_, it)| it.epoch > Epoch(0) || !would_remove_data);
         match eligible.max_by_key(|(member, report)| rank(epoch, target, *member, report)) {
@@ -209,7 +216,7 @@ impl Repair {
     /// There is no successor: gives a resigned or stalled primary a new epoch, if its server is up.
     fn reinstate(&mut self, cx: &mut MetaContext, failover: &Failover) {
         let primary = failover.configuration.primary;
-        let is_alive = matches!(failover.fault, PrimaryFault::Resigned | PrimaryFault::Stalled);
+        let is_alive = !matches!(failover.fault, PrimaryFault::Dead | PrimaryFault::Suspected);
         if is_alive && cx.state().is_up(primary) {
             self.promote(cx, failover, primary);
         }
@@ -224,7 +231,12 @@ impl Repair {
             // A resignation is a sign of life, even if the heartbeats do not arrive.
             PrimaryFault::Resigned => state.is_up(old) || state.link_to(old, set).is_some(),
             PrimaryFault::Stalled => state.is_up(old),
-            PrimaryFault::Dead | PrimaryFault::Suspected => false,
+            PrimaryFault::Suspected => {
+                cut_off::is_replaced(state, set, old) && self.is_primary_vouched_for(state, set)
+            }
+            // The successor could not open before that disk responds.
+            PrimaryFault::DiskStalled => primary == old,
+            PrimaryFault::Dead => false,
         };
         // A reinstated primary that reports no role may have no complete copy.
         let is_unproven = primary == old && state.report(old, set).is_none();
@@ -294,6 +306,18 @@ impl Repair {
             }
         }
         is_expected
+    }
+
+    /// Records the cause of a resignation that follows.
+    pub(crate) fn on_disk_stalled(&mut self, state: ClusterStateRef, resignation: Resignation) {
+        let Resignation { set, epoch, member } = resignation;
+        if state
+            .ledger
+            .configuration(set)
+            .is_some_and(|it| (it.epoch, it.primary) == (epoch, member))
+        {
+            self.epoch_mut(set).has_stalled_disk = true;
+        }
     }
 
     /// Records and broadcasts a primary's statement that it has stopped serving an epoch. Any

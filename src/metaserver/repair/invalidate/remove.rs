@@ -15,7 +15,7 @@ use crate::effect::MetaEvent;
 use crate::repair::batch::{BatchHeader, MessageBatch};
 use crate::repair::recovery::FailedMemberRole;
 use crate::repair::set_state::SecondaryComplaintPeriod;
-use crate::repair::{Repair, recovery, surplus};
+use crate::repair::{Repair, cut_off, recovery, surplus};
 use crate::retry::QueryAttemptId;
 use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
@@ -49,7 +49,12 @@ impl Repair {
             if self.awaits_full_restart(state, member) {
                 continue;
             }
-            let header = if self.seems_faulty(state, set, member) {
+            // A secondary that is cut off from the metaserver cannot request its own removal.
+            let is_replaced =
+                cut_off::is_replaced(state, set, member) && surplus::is_surplus(state, set, member);
+            let header = if is_replaced {
+                BatchHeader::ConfirmLeave { link, member }
+            } else if self.seems_faulty(state, set, member) {
                 BatchHeader::ConfirmRemoval { link, member }
             } else if self.may_leave(state, set, configuration, member) {
                 BatchHeader::ConfirmLeave { link, member }

@@ -21,7 +21,11 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
-        ToMeta::CopyProgress(_) if features & FEATURE_OBSTACLES == 0 => None,
+        ToMeta::CopyProgress(_) | ToMeta::DiskStalled { .. }
+            if features & FEATURE_OBSTACLES == 0 =>
+        {
+            None
+        }
         // This metaserver would pass on the predecessor's roles in all key sets, or in none.
         ToMeta::RegisterAfterLoss { registration, disk, sets, .. }
             if features & FEATURE_DAMAGED_LOGS == 0 =>
@@ -184,6 +188,8 @@ mod tests {
     fn an_older_metaserver_gets_no_progress_report_or_move() {
         let older = FEATURES & !FEATURE_OBSTACLES;
         assert!(for_metaserver(older, &ToMeta::CopyProgress(Vec::new())).is_none());
+        let stalled = ToMeta::DiskStalled { set: KeySet(0), epoch: crate::types::Epoch(1) };
+        assert!(for_metaserver(older, &stalled).is_none());
         let wanted =
             crate::message::ReplicaMove { set: KeySet(0), from: ServerId(1), to: ServerId(2) };
         let request = ClusterRequest::MoveReplica { wanted, dry_run: false };

@@ -381,7 +381,7 @@ fn store_range(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, chunk: Ra
         let keys = KeyRange { after: after.clone(), through: through.clone() };
         mark_damaged(state, ctx, DamagedRange { keys, newest });
     }
-    count_written(ctx, &records);
+    count_written(ctx, state.set, &records);
     let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
     let set = state.set;
     let read_at = state.revision_at(read_at);
@@ -394,7 +394,7 @@ fn store_delta(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, chunk: De
         let newest = state.revision_at(Op(op.0.saturating_sub(1)));
         mark_damaged(state, ctx, DamagedRange { keys: KeyRange::ending_with(key), newest });
     }
-    count_written(ctx, &changes.records);
+    count_written(ctx, state.set, &changes.records);
     let set = state.set;
     let read_at = state.revision_at(read_at);
     let ChangedKeys { records, deleted, .. } = changes;
@@ -402,9 +402,10 @@ fn store_delta(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, chunk: De
 }
 
 /// Chunks count against the server's free space like writes, until it is measured again (rule 16).
-fn count_written(ctx: &mut ReplicaContext<'_>, rows: &[Row]) {
+fn count_written(ctx: &mut ReplicaContext<'_>, set: KeySet, rows: &[Row]) {
     let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
     ctx.counters.written_plain_bytes += bytes as u64;
+    ctx.counters.received_chunks.on_chunk(set, bytes);
 }
 
 fn mark_damaged(state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, range: DamagedRange) {

@@ -84,6 +84,7 @@ impl FailureDetectionTimers {
             && followers.secondaries().any(|it| it.accepted > state.log.appended())
             && ctx.meta.is_up()
         {
+            ctx.send_meta(ToMeta::DiskStalled { set: state.set, epoch: state.epoch() });
             return true;
         }
         if planted(Mutant::RemovesByItself) {

@@ -168,3 +168,11 @@ fn commits_wait_for_a_throttling_learner_until_its_resync_ends() {
     harness.peer(30, throttle);
     assert!(harness.sent().any(|it| *it == PeerMessage::ResyncCancelled { set: SET, run: RUN }));
 }
+
+#[test]
+fn a_full_learner_receives_the_writes_that_it_has_missed() {
+    let mut messages = learner_messages(2);
+    let level = tandem_protocol::space::SpaceLevel::Hard;
+    messages.push(PeerMessage::Space { set: SET, level });
+    assert!(is_incremental(messages));
+}

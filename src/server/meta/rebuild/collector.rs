@@ -173,6 +173,7 @@ impl RebuildReportCollector {
             | ToMeta::Integrity(_)
             | ToMeta::RepairImpossible(_)
             | ToMeta::CopyProgress(_)
+            | ToMeta::DiskStalled { .. }
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

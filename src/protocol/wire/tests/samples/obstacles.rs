@@ -29,6 +29,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ClusterRefusal::CannotReceive { server: to, reason: ReceiverRefusal::CopyStalled };
     vec![
         ("to_meta.copy_progress", Message::ToMeta(ToMeta::CopyProgress(vec![(SET, 300)]))),
+        (
+            "to_meta.disk_stalled",
+            Message::ToMeta(ToMeta::DiskStalled { set: SET, epoch: Epoch(7) }),
+        ),
         ("cluster_request.move_replica", Message::ClusterRequest(request)),
         ("cluster_answer.cannot_receive", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
         ("overview.obstacles", overview(Overview { obstacles, ..Overview::default() })),

@@ -142,11 +142,21 @@ impl<'a> ChunkSender<'a> {
     ) -> Option<Self> {
         let is_full = follower.is_full();
         let awaits_measurement = follower.awaits_measurement();
+        let lacks_reserve =
+            follower.is_exhausted || follower.free_space.is_some_and(|free| free.with_reserve == 0);
         let FollowerProgress { link, resync, last_heard, .. } = follower;
         let resync = resync.as_mut()?;
         // As with writes, the reserve covers what is less than a burst (rule 16).
-        let is_full =
-            is_full || awaits_measurement && resync.copied.bytes >= BURST_BYTES_MIN as u64;
+        let is_burst = resync.copied.bytes >= BURST_BYTES_MIN as u64;
+        let sends_ranges =
+            resync.chunks().is_some_and(|it| matches!(it.cursor, ResyncCursor::Records(_)));
+        // It also covers the writes that a returning replica has missed. Otherwise a full server
+        // that restarts could never rejoin (rule 80).
+        let is_full = if state.log.committed() == Op(0) || resync.base.is_some() && !sends_ranges {
+            lacks_reserve && is_burst
+        } else {
+            is_full || awaits_measurement && is_burst
+        };
         Some(ChunkSender { resync, state, learner, link: (*link)?, is_full, last_heard, reads })
     }
 
