@@ -86,11 +86,34 @@ fn a_connection_that_cannot_send_probes_is_closed() {
             world.net.heal_all();
             clock::now()
         };
-        // The lost value fills the congestion window. QUIC would retransmit it only seconds later.
-        let (put, healed) = tokio::join!(session.put("key", vec![7; 500_000]), heal);
-        put.expect("the operation completes before its timeout");
+        // The values fill the stream's flow control window, so no ping gets past them.
+        let put = || session.put("key", vec![7; 500_000]);
+        let puts = async { tokio::try_join!(put(), put(), put(), put(), put(), put()) };
+        let (puts, healed) = tokio::join!(puts, heal);
+        puts.expect("the operations complete before their timeout");
         let back = clock::now().since(healed);
         assert!(back < Span::from_millis(3_000), "{back:?}");
+    });
+}
+
+#[test]
+fn a_connection_with_a_full_congestion_window_resumes_with_its_path() {
+    run(Settings::new(24), async |world| {
+        let client = world.client(1);
+        until_healthy(&client).await;
+        let session = client.session();
+        session.put("key", "value").await.expect("the cluster is healthy");
+        cut_off(&world, 1);
+        let heal = async {
+            wait::pause(Span::from_millis(2_000)).await;
+            world.net.heal_all();
+            clock::now()
+        };
+        // QUIC alone would retransmit more than a second after the partition has healed.
+        let (put, healed) = tokio::join!(session.put("key", vec![7; 100_000]), heal);
+        put.expect("the operation completes before its timeout");
+        let back = clock::now().since(healed);
+        assert!(back < Span::from_millis(600), "{back:?}");
     });
 }
 

@@ -247,6 +247,12 @@ impl QuicConnection {
         self.shared.quinn.stats().udp_rx.datagrams
     }
 
+    /// Watches the delivery of what a client has just sent. While the peer acknowledges nothing,
+    /// this periodically calls `probe`, which sends new data, or returns false to stop.
+    pub async fn probe_until_acknowledged(&self, probe: impl FnMut() -> bool) {
+        super::probing::until_acknowledged(&self.shared.quinn, probe).await;
+    }
+
     /// The queueing delay: the smoothed round-trip time minus the minimum round-trip time. It
     /// includes the time in network queues and in the socket buffers of both sides.
     #[must_use]

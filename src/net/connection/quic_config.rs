@@ -20,6 +20,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tandem_protocol::overload::OVERLOAD;
 
 use crate::admission::dial_mode::DialMode;
+use crate::connection::probing::ProbingCubic;
 use crate::endpoint::EndpointOptions;
 
 /// The default idle timeout.
@@ -143,7 +144,7 @@ impl ConnectionProfile {
             acks.ack_eliciting_threshold(ACK_EVERY_CLIENT);
             let mut congestion = CubicConfig::default();
             congestion.initial_window(INITIAL_WINDOW_BYTES_CLIENT);
-            config.congestion_controller_factory(Arc::new(congestion));
+            config.congestion_controller_factory(Arc::new(ProbingCubic(Arc::new(congestion))));
         } else {
             acks.max_ack_delay(Some(ACK_DELAY_MAX)).ack_eliciting_threshold(ACK_EVERY);
         }

@@ -8,6 +8,7 @@ mod fixture;
 mod handshake;
 mod ip_versions;
 mod key_set_streams;
+mod probing;
 mod reload;
 mod revocation;
 mod startup_cost;
