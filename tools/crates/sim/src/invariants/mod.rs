@@ -173,7 +173,7 @@ pub struct RowInvariants {
     lease_lifecycle: lease_lifecycle::LeaseLifecycle,
     locks_hold: locks_hold::LocksHold,
     messages_once: messages_once::MessagesOnce,
-    no_deadlock: no_deadlock::NoDeadlock,
+    pub no_deadlock: no_deadlock::NoDeadlock,
     pages_owned: pages_owned::PagesOwned,
     parts_ordered: parts_ordered::PartsOrdered,
     popped_once: popped_once::PoppedOnce,
@@ -206,7 +206,6 @@ impl RowInvariants {
         check_either(&mut self.commits_visible, at, fact, commit, truth)?;
         check_either(&mut self.expires_on_time, at, fact, commit, truth)?;
         check_either(&mut self.lease_lifecycle, at, fact, commit, truth)?;
-        check_either(&mut self.no_deadlock, at, fact, commit, truth)?;
         check_either(&mut self.serializable, at, fact, commit, truth)?;
         check_either(&mut self.changes_dated, at, fact, commit, truth)?;
         check_either(&mut self.cuts_ordered, at, fact, commit, truth)?;

@@ -1,150 +1,242 @@
-//! The transactions that wait for locks never form a cycle (rule 37).
+//! The wait-for graph has no cycle (rules 37, 56, 61 and 62).
 //!
-//! An attempt waits for another if a primary has received its commit, a stage, or its prepare with
-//! permission to wait, and an intent of the other has a conflicting lock.
+//! ```text
+//!   attempt or reservation --has--> waiting request --waits for--> attempt: its locks
+//!                                                              +-> reservation
+//!                                                              +-> an earlier waiter
+//! ```
+//!
+//! The waits are read from each primary after its worker's tick. They are what the primary does,
+//! and not what the rules allow, so a request that waits without permission is an edge too.
+//!
+//! Rule 62 lets two-phase commit wait for any reservation, but only briefly. Such a wait becomes an
+//! edge when it has outlasted that timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{Batch, BatchRole, Command, TransactionNonce};
-use tandem_protocol::system::ResidentKey;
-use tandem_protocol::time::Time;
-use tandem_protocol::types::KeySet;
+use tandem_protocol::message::{BatchRole, Command, TransactionNonce};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{KeySet, ServerId};
+use tandem_replication::replica::{Wait, WaitParty};
 
-use super::Invariant;
-use crate::oracle::commits::Commit;
-use crate::oracle::uploads::Uploads;
-use crate::oracle::{Fact, GroundTruth};
+use crate::world::World;
+
+pub const NAME: &str = "no-deadlock";
+
+/// How long a request of two-phase commit may wait for a reservation (rule 62).
+const RESERVATION_WAIT_MAX: Span = Span::from_millis(100);
+
+/// Requests and tasks belong to one key set. Attempts and reservations span all of them.
+type Vertex = (Option<KeySet>, WaitParty);
 
 #[derive(Clone, Debug, Default)]
 pub struct NoDeadlock {
-    /// The unanswered requests that may wait.
-    requests: BTreeMap<TransactionNonce, BTreeMap<KeySet, WaitingRequest>>,
-    uploads: Uploads,
+    /// The last probe of each key set in which something waited.
+    primaries: BTreeMap<KeySet, PrimaryWaits>,
 }
 
 #[derive(Clone, Debug)]
-struct WaitingRequest {
-    /// The row that the request creates.
-    intent: ResidentKey,
-    batch: Batch,
+struct PrimaryWaits {
+    server: ServerId,
+    edges: BTreeSet<Wait>,
+    /// When each wait with a timeout was first seen, on the server's clock.
+    timed: BTreeMap<Wait, Time>,
 }
 
-/// The attempt and the intent's row of a request that may wait.
-fn waiter(command: &Command) -> Option<(TransactionNonce, ResidentKey)> {
-    let Command::Batch(command) = command else { return None };
-    match command.role {
-        BatchRole::Prepare { id, may_wait: true, .. } | BatchRole::Commit { id, .. } => {
-            Some((id.nonce, ResidentKey::Intent(id.nonce)))
-        }
-        BatchRole::Stage { id, first_part, .. } => {
-            Some((id.nonce, ResidentKey::IntentPart(id.nonce, first_part)))
-        }
-        BatchRole::Prepare { .. }
-        | BatchRole::Standalone
-        | BatchRole::Upload { .. }
-        | BatchRole::Script(_) => None,
-    }
+/// The waits of one primary at one reading of its clock.
+struct Probe<'a> {
+    set: KeySet,
+    server: ServerId,
+    now: Time,
+    /// A timeout is noticed at most this late.
+    timer_interval: Span,
+    /// Each wait, with the command of its request.
+    waits: Vec<(Wait, Option<&'a Command>)>,
 }
 
-impl Invariant for NoDeadlock {
-    const NAME: &'static str = "no-deadlock";
-
-    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
-        match *fact {
-            Fact::Received { set, command } => {
-                self.uploads.add(set, command);
-                let Some((nonce, intent)) = waiter(command) else { return Ok(()) };
-                let Some(batch) = self.uploads.whole_batch(set, command) else { return Ok(()) };
-                self.requests
-                    .entry(nonce)
-                    .or_default()
-                    .insert(set, WaitingRequest { intent, batch });
-                self.find_cycle(nonce, truth)
+impl World {
+    /// Probes the primaries of a worker that has just run its timers at the reading `now`.
+    pub(crate) fn probe_waits(&mut self, server: ServerId, now: Time) {
+        let running = self.servers.get(&server).and_then(|node| node.running.as_ref());
+        let Some(running) = running.filter(|_| self.is_checked) else { return };
+        let with_command = |wait: Wait| match wait.waiter {
+            WaitParty::Request(handle) => {
+                (wait, running.unanswered.get(&handle).map(|request| &request.command))
             }
-            Fact::Answered { set, request, .. } => {
-                if let Some((nonce, _)) = waiter(&request.command)
-                    && let Some(requests) = self.requests.get_mut(&nonce)
-                    && requests.remove(&set).is_some()
-                    && requests.is_empty()
-                {
-                    self.requests.remove(&nonce);
-                }
-                Ok(())
-            }
-            _ => Ok(()),
+            _ => (wait, None),
+        };
+        let timer_interval = self.settings.timing.lease.scaled(1, 6);
+        let mut primaries = running.worker.replicas().iter().filter(|it| it.is_primary());
+        let checked = primaries.try_for_each(|replica| {
+            let waits = replica.waits().into_iter().map(with_command).collect();
+            let probe = Probe { set: replica.set(), server, now, timer_interval, waits };
+            self.row_invariants.no_deadlock.check(probe)
+        });
+        if let Err(message) = checked {
+            self.violate(NAME, message);
         }
-    }
-
-    /// The entry that resolves an intent of a deadlock is the last chance to see that deadlock.
-    fn check_commit(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
-        let mut nonces = commit.entry.deleted_intents().filter_map(ResidentKey::intent_nonce);
-        nonces.try_for_each(|nonce| self.find_cycle(nonce, truth))
     }
 }
 
 impl NoDeadlock {
-    fn find_cycle(&self, start: TransactionNonce, truth: &GroundTruth) -> Result<(), String> {
-        let (mut reached, mut frontier) = (BTreeSet::new(), vec![start]);
-        while let Some(nonce) = frontier.pop() {
-            let holders = self.awaited_by(nonce, truth);
-            frontier.extend(holders.into_iter().filter(|it| reached.insert(*it)));
+    fn check(&mut self, probe: Probe<'_>) -> Result<(), String> {
+        let Probe { set, server, now, timer_interval, waits } = probe;
+        let before = self.primaries.remove(&set).filter(|it| it.server == server);
+        if waits.is_empty() {
+            return Ok(());
         }
-        if reached.contains(&start) {
-            return Err(format!("{start:?} waits for itself, through {reached:?}"));
+        let (mut edges, mut timed) = (BTreeSet::new(), BTreeMap::new());
+        for (wait, command) in waits {
+            let attempt = command.and_then(attempt_of).map(WaitParty::Attempt);
+            if attempt.is_some() && matches!(wait.blocker, WaitParty::Reservation(_)) {
+                let since =
+                    before.as_ref().and_then(|it| it.timed.get(&wait)).map_or(now, |it| *it);
+                timed.insert(wait, since);
+                if now.since(since) <= RESERVATION_WAIT_MAX + timer_interval {
+                    continue;
+                }
+            }
+            let reservation = command.and_then(reservation_of).map(WaitParty::Reservation);
+            let owners = attempt.into_iter().chain(reservation);
+            edges.extend(owners.map(|owner| Wait { waiter: owner, blocker: wait.waiter }));
+            edges.insert(wait);
         }
-        Ok(())
+        // Only a new edge can close a cycle.
+        let is_new = |edge: &&Wait| before.as_ref().is_none_or(|it| !it.edges.contains(edge));
+        let starts: BTreeSet<_> = edges.iter().filter(is_new).map(|it| it.waiter).collect();
+        self.primaries.insert(set, PrimaryWaits { server, edges, timed });
+        match starts.into_iter().find_map(|start| self.find_cycle(vertex(set, start))) {
+            Some(cycle) => Err(format!("each of these waits for the next: {cycle:?}")),
+            None => Ok(()),
+        }
     }
 
-    fn awaited_by(&self, nonce: TransactionNonce, truth: &GroundTruth) -> Vec<TransactionNonce> {
-        let attempt = truth.commits.attempts.get(&nonce);
-        let mut holders = Vec::new();
-        for (&set, WaitingRequest { intent, batch }) in
-            self.requests.get(&nonce).into_iter().flatten()
-        {
-            // A duplicate of a request that has succeeded does not wait.
-            if attempt
-                .is_some_and(|it| it.record.is_some() || it.intents.contains_key(&(set, *intent)))
-            {
-                continue;
-            }
-            let state = truth.state(set);
-            // A message does not lock the key that has the name of its channel (rule 56).
-            let steps = batch.steps.iter().filter(|step| step.message_row().is_none());
-            for key in batch.conditions.iter().map(|it| &it.key).chain(steps.map(|it| &it.key)) {
-                let is_exclusive = batch.steps.iter().any(|it| it.key == key && it.writes_key());
-                holders.extend(state.conflicts(key, is_exclusive).map(|it| it.id.nonce));
+    /// A depth-first search for a path from `start` to itself.
+    fn find_cycle(&self, start: Vertex) -> Option<Vec<Vertex>> {
+        let (mut predecessors, mut frontier) = (BTreeMap::new(), vec![start]);
+        while let Some(waiter) = frontier.pop() {
+            for blocker in self.blockers(waiter) {
+                if blocker == start {
+                    let back =
+                        std::iter::successors(Some(waiter), |it| predecessors.get(it).copied());
+                    let mut cycle = Vec::from_iter(back);
+                    cycle.reverse();
+                    return Some(cycle);
+                }
+                predecessors.entry(blocker).or_insert_with(|| {
+                    frontier.push(blocker);
+                    waiter
+                });
             }
         }
-        holders
+        None
     }
+
+    fn blockers(&self, (home, waiter): Vertex) -> impl Iterator<Item = Vertex> {
+        let primaries = self.primaries.iter().filter(move |it| home.is_none_or(|set| set == *it.0));
+        primaries.flat_map(move |(&set, primary)| {
+            let edges = primary.edges.iter().filter(move |edge| edge.waiter == waiter);
+            edges.map(move |edge| vertex(set, edge.blocker))
+        })
+    }
+}
+
+fn vertex(set: KeySet, party: WaitParty) -> Vertex {
+    match party {
+        WaitParty::Request(_) | WaitParty::Task(_) => (Some(set), party),
+        WaitParty::Attempt(_) | WaitParty::Reservation(_) => (None, party),
+    }
+}
+
+/// The attempt of two-phase commit that cannot end before `command` is answered.
+fn attempt_of(command: &Command) -> Option<TransactionNonce> {
+    let Command::Batch(command) = command else { return None };
+    match command.role {
+        BatchRole::Prepare { id, .. }
+        | BatchRole::Commit { id, .. }
+        | BatchRole::Stage { id, .. } => Some(id.nonce),
+        BatchRole::Upload { nonce, .. } => Some(nonce),
+        BatchRole::Standalone | BatchRole::Script(_) => None,
+    }
+}
+
+/// The transaction that keeps its reservations until `command` is answered.
+fn reservation_of(command: &Command) -> Option<TransactionNonce> {
+    let Command::Batch(command) = command else { return None };
+    command.batch.reservation().map(|(reservation, _)| reservation.nonce)
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: two transactions that wait for each other are found.
-    //! Method: each has an intent in one key set, and asks for the other's key.
+    //! Goal: cycles through locks, earlier waiters and reservations are found, and the brief wait
+    //! for a reservation is none.
+    //! Method: probes of two key sets by hand.
 
-    use tandem_protocol::message::{BatchCommand, Step};
+    use tandem_protocol::message::{
+        Batch, BatchCommand, Condition, Requirement, Reservation, ReservationUse,
+    };
+    use tandem_protocol::types::{LinkId, RequestHandle};
 
-    use super::super::tests::*;
+    use super::super::tests::transaction_id;
     use super::*;
 
+    const REQUEST: WaitParty = WaitParty::Request(RequestHandle { link: LinkId(1), request: 1 });
+
+    fn attempt(nonce: u128) -> WaitParty {
+        WaitParty::Attempt(transaction_id(nonce).nonce)
+    }
+
+    fn prepare(nonce: u128) -> Command {
+        let role = BatchRole::Prepare { id: transaction_id(nonce), may_wait: true, timeout_ms: 1 };
+        Command::Batch(Box::new(BatchCommand { batch: Batch::default(), role }))
+    }
+
+    fn reserving_read(nonce: TransactionNonce) -> Command {
+        let reservation = Reservation { since_us: 0, nonce, is_first_attempt: false };
+        let requires = Requirement::Reserved(reservation, ReservationUse::Extend);
+        let conditions = vec![Condition { key: "a".into(), requires }];
+        let batch = Batch { conditions, steps: Vec::new() };
+        Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+    }
+
+    /// `command` waits for the first of `chain`, that for the second, and so on.
+    fn probe<'a>(set: u16, at_ms: u64, command: &'a Command, chain: &[WaitParty]) -> Probe<'a> {
+        let waiters = [REQUEST].into_iter().chain(chain.iter().copied());
+        let waits = waiters.zip(chain).map(|(waiter, &blocker)| {
+            (Wait { waiter, blocker }, Some(command).filter(|_| waiter == REQUEST))
+        });
+        Probe {
+            set: KeySet(set),
+            server: ServerId(1),
+            now: Time(0) + Span::from_millis(at_ms),
+            timer_interval: Span::from_millis(25),
+            waits: waits.collect(),
+        }
+    }
+
     #[test]
-    fn a_cycle_is_found() {
-        let cross = |second_may_wait| {
-            let mut history = History::<NoDeadlock>::new();
-            history.commit(0, &[intent(1, "a")])?;
-            history.commit(1, &[intent(2, "b")])?;
-            let requests = [(1, 1, "b", true), (2, 0, "a", second_may_wait)];
-            requests.into_iter().try_for_each(|(nonce, set, key, may_wait)| {
-                let batch = Batch { conditions: Vec::new(), steps: vec![Step::get(key.into())] };
-                let role =
-                    BatchRole::Prepare { id: transaction_id(nonce), may_wait, timeout_ms: 1 };
-                let command = &Command::Batch(Box::new(BatchCommand { batch, role }));
-                history.fact(&Fact::Received { set: KeySet(set), command })
-            })
-        };
-        assert_eq!(cross(false), Ok(()));
-        assert!(cross(true).is_err());
+    fn a_cycle_through_locks_and_an_earlier_waiter_is_found() {
+        let mut graph = NoDeadlock::default();
+        assert_eq!(graph.check(probe(1, 0, &prepare(1), &[attempt(2)])), Ok(()));
+        assert_eq!(graph.check(probe(0, 0, &prepare(2), &[attempt(3)])), Ok(()));
+        assert!(graph.check(probe(0, 0, &prepare(2), &[WaitParty::Task(1), attempt(1)])).is_err());
+    }
+
+    #[test]
+    fn a_wait_that_has_ended_is_no_edge() {
+        let mut graph = NoDeadlock::default();
+        assert_eq!(graph.check(probe(1, 0, &prepare(1), &[attempt(2)])), Ok(()));
+        assert_eq!(graph.check(probe(1, 0, &prepare(1), &[])), Ok(()));
+        assert_eq!(graph.check(probe(0, 0, &prepare(2), &[attempt(1)])), Ok(()));
+    }
+
+    #[test]
+    fn the_wait_for_a_reservation_is_an_edge_after_its_timeout() {
+        let (mut graph, holder) = (NoDeadlock::default(), TransactionNonce(9));
+        let reservation = [WaitParty::Reservation(holder)];
+        assert_eq!(graph.check(probe(0, 0, &reserving_read(holder), &[attempt(1)])), Ok(()));
+        assert_eq!(graph.check(probe(1, 0, &prepare(1), &reservation)), Ok(()));
+        assert_eq!(graph.check(probe(1, 125, &prepare(1), &reservation)), Ok(()));
+        assert!(graph.check(probe(1, 126, &prepare(1), &reservation)).is_err());
     }
 }

@@ -52,7 +52,11 @@ impl World {
             let reading = it.host.clock.read(now);
             let Some(running) = it.running.as_mut() else { return };
             let mut effects = Vec::new();
+            let is_tick = matches!(input, WorkerInput::Tick);
             running.worker.handle(reading, input, &mut effects);
+            if is_tick {
+                self.probe_waits(server, reading);
+            }
             self.probe_slice(server);
             self.probe_new_entries(server, suspended, &effects);
             self.probe_admitted_writes(server, windows);
