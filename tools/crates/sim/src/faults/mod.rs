@@ -5,6 +5,7 @@
 
 pub(crate) mod clones;
 pub mod damage;
+pub mod lasting;
 pub mod majority;
 pub(crate) mod rebuild;
 pub mod registration;
@@ -23,6 +24,7 @@ use tandem_protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
 use tandem_replication::effect::ResyncCapacity;
 
 use self::damage::DamageFault;
+use self::lasting::LastingFault;
 use self::majority::MajorityFault;
 use super::world::{Event, World};
 use super::{Node, Process};
@@ -52,6 +54,10 @@ pub enum Fault {
     KillSoon(Node, u32),
     /// A power cut: kills all servers and the metaserver, and loses unsynced data.
     Power,
+    /// Kills the process and restarts its machine, which changes the directory ID (rule 11).
+    Reboot(ServerId),
+    /// A fault that stays until `World::end_faults`.
+    Lasting(LastingFault),
     Start(Node),
     Freeze(Node, Span),
     /// Pauses the active metaserver for this long, while a standby takes over.
@@ -171,6 +177,8 @@ pub struct FaultState {
     /// All faults, and all ends of faults, with their true times.
     pub injected: Vec<(Time, Fault)>,
     pub coverage: Coverage,
+    /// The lasting faults that are in force.
+    pub lasting: Vec<LastingFault>,
     /// Processes that were asked to stop.
     pub leaving: BTreeSet<Process>,
     /// The disk usage level of each server; empty if the world does not measure space.
@@ -204,6 +212,8 @@ impl FaultState {
             matches!(
                 fault,
                 Fault::Power
+                    | Fault::Reboot(_)
+                    | Fault::Lasting(_)
                     | Fault::TakeOver(_)
                     | Fault::Majority(_)
                     | Fault::Damage(.., DamageFault::Restore)
@@ -261,6 +271,8 @@ impl World {
             Fault::Damage(server, set, fault) => self.inject_damage(server, set, fault),
             Fault::KillSoon(node, effects) => self.set_crash_point(node, Some(effects)),
             Fault::Power => self.cut_power(),
+            Fault::Reboot(server) => self.reboot(server),
+            Fault::Lasting(fault) => self.impose(fault),
             Fault::Start(node) => self.start(node),
             Fault::Freeze(node, span) => self.freeze(node, span),
             Fault::TakeOver(span) => self.take_over(span),
@@ -341,6 +353,7 @@ impl World {
 
     /// Ends all faults: heals partitions, frees disk space and cancels scheduled faults.
     pub fn end_faults(&mut self) {
+        self.end_lasting_faults();
         // Nodes that are down must still start.
         let is_fault = |event: &Event| match event {
             Event::Fault(fault) => !matches!(fault, Fault::Start(_)),

@@ -65,7 +65,7 @@ pub fn unavailable(world: &World) -> Option<String> {
 }
 
 /// Whether `primary` would serve a read of `set` now, or after the read wakes it from idle.
-fn serves(world: &World, set: KeySet, primary: Member) -> bool {
+pub(super) fn serves(world: &World, set: KeySet, primary: Member) -> bool {
     let Some(node) = world.servers.get(&primary.server) else { return false };
     let reading = node.host.clock.read(world.now());
     let running = node.running.as_ref().filter(|it| it.member == Some(primary));

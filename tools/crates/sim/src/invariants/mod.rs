@@ -27,6 +27,7 @@ pub mod intents_fit;
 pub mod lease_lifecycle;
 pub mod leases_disjoint;
 pub mod linearizable;
+pub mod liveness;
 pub mod locks_hold;
 pub mod messages_once;
 pub mod monotonic;

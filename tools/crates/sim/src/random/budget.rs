@@ -16,6 +16,7 @@ use tandem_protocol::view::SetState;
 
 use crate::Node;
 use crate::faults::Fault;
+use crate::faults::lasting::LastingFault;
 use crate::world::World;
 
 impl World {
@@ -35,7 +36,15 @@ impl World {
                 self.lost_state.is_none() || self.has_witness_besides(Some(server))
             }
             Fault::Majority(fault) => self.allows_majority_fault(fault),
-            Fault::Power => self.settings.durable,
+            Fault::Power | Fault::Reboot(_) => self.settings.durable,
+            Fault::Start(node) => !self.is_dead_for_good(node),
+            // The data of these servers is out of reach for as long as the fault lasts.
+            Fault::Lasting(
+                LastingFault::DeadServer(victim)
+                | LastingFault::HungDisk(victim)
+                | LastingFault::CutFromMetaservers(victim),
+            ) => self.may_lose(victim),
+            Fault::Lasting(LastingFault::DeadMetaserver(_)) => self.majority_obstacle().is_none(),
             // The last servers cannot leave: no other server would hold their data. During a
             // rebuild, a server that stops may be the last one that knows the cluster.
             Fault::Stop(server) => {

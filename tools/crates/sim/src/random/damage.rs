@@ -36,6 +36,8 @@ pub(super) struct DamageFaults {
     next_comparison: Time,
     /// When the lost keys of each key set are restored.
     restorations: BTreeMap<KeySet, Time>,
+    /// A key set that is not restored before this server, which has its keys, has registered.
+    pub awaited: Option<(KeySet, ServerId)>,
 }
 
 impl DamageFaults {
@@ -49,6 +51,7 @@ impl DamageFaults {
             next_loss: Time(0),
             next_comparison: Time(0),
             restorations: BTreeMap::new(),
+            awaited: None,
             rng,
         }
     }
@@ -95,8 +98,9 @@ impl RandomDriver<'_> {
     pub(super) fn restore_lost_keys(&mut self) {
         let (now, world) = (self.world.now(), &mut self.world);
         let Some(faults) = &mut self.damage else { return };
+        faults.awaited.take_if(|(_, server)| world.servers[server].member().is_some());
         for set in (0..world.settings.key_sets).map(KeySet) {
-            if !world.note_lost_keys(set) {
+            if !world.note_lost_keys(set) || faults.awaited.is_some_and(|it| it.0 == set) {
                 faults.restorations.remove(&set);
                 continue;
             }

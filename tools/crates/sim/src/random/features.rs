@@ -80,6 +80,8 @@ named_enum! {
         /// Servers lose ranges of rows, and secondaries compare theirs. All servers are durable
         /// then.
         Damage = "damage",
+        /// Some faults outlast the others, and the cluster must recover in spite of them.
+        Liveness = "liveness",
     }
 }
 
@@ -134,7 +136,13 @@ impl Features {
             Feature::Images | Feature::Damage => share / 2,
             _ => share,
         };
-        Feature::ALL.into_iter().filter(|feature| rng.chance(share_of(*feature))).collect()
+        // Liveness follows the fault phase, and has its own generator so as not to change it.
+        let mut own = Rng::new(rng.clone().next_u64() ^ u64::from_be_bytes(*b"liveness"));
+        let is_drawn = |feature: &Feature| match feature {
+            Feature::Liveness => own.chance(500_000),
+            _ => rng.chance(share_of(*feature)),
+        };
+        Feature::ALL.into_iter().filter(is_drawn).collect()
     }
 }
 

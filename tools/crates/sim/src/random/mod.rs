@@ -1,8 +1,8 @@
 //! Randomized runs: a seed determines the world, its clients and its faults.
 //!
 //! ```text
-//! start -> fault phase -> heal partitions and restart all nodes
-//!       -> fully replicated again? -> history linearizable?
+//! start -> fault phase -> some faults stay: does the cluster recover around them?
+//!       -> heal partitions and restart all nodes -> fully replicated again? -> history linearizable?
 //! ```
 //!
 //! The same seed and options give the same run, input by input. All or some faults of a run can be
@@ -22,6 +22,7 @@ mod evictions;
 pub mod features;
 mod host_loss;
 mod idle;
+mod liveness;
 pub(crate) mod maintenance;
 mod majority;
 mod moves;
@@ -207,6 +208,9 @@ pub fn simulate_with(
     driver.begin();
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.run_fault_phase();
+    if has(Feature::Liveness) {
+        driver.check_liveness(seed);
+    }
     driver.heal();
     driver.check_comparison();
     driver.check_elections(seed);
@@ -249,17 +253,22 @@ impl RandomDriver<'_> {
         self.add_clients();
     }
 
-    /// Ends all faults, waits until the cluster has healed, and runs the final checks.
-    fn heal(&mut self) {
-        if self.world.violation.is_some() {
-            return;
-        }
+    /// Ends all faults, including the random loss and delay of messages.
+    fn stop_faults(&mut self) {
         self.script = None;
         self.world.end_faults();
         let quiet = NetworkSettings::quiet();
         let settings = &mut self.world.network.settings;
         (settings.drop_ppm, settings.tail_ppm) = (quiet.drop_ppm, quiet.tail_ppm);
         settings.late_ppm = quiet.late_ppm;
+    }
+
+    /// Ends all faults, waits until the cluster has healed, and runs the final checks.
+    fn heal(&mut self) {
+        if self.world.violation.is_some() {
+            return;
+        }
+        self.stop_faults();
         self.revert_write_floor();
         self.revert_moves();
         self.settle();

@@ -145,6 +145,12 @@ named_enum! {
         YieldsToReservations = "yields_to_reservations",
         /// Entries that gave a key the pages of another key.
         MovedCollections = "moved_collections",
+        /// Key sets that had to recover in spite of lasting faults.
+        RecoveriesUnderFaults = "recoveries_under_faults",
+        /// Key sets that lasting faults left without a placement, and whose obstacle was reported.
+        ObstaclesNamed = "obstacles_named",
+        /// Resyncs that were made to take longer than the period of their learner's disk stalls.
+        StalledResyncs = "stalled_resyncs",
         /// Replies to Redis clients, including errors.
         RedisReplies = "redis_replies",
         /// Replies of `TRYAGAIN` or `UNCERTAIN`.

@@ -41,6 +41,7 @@ impl World {
     /// Starts a process at a node that runs none.
     pub fn start(&mut self, node: Node) {
         match node {
+            _ if self.is_dead_for_good(node) => {}
             Node::Meta if self.alive_at(node).is_some() => {}
             Node::Meta if self.lost_state.is_some() => self.start_rebuild(),
             Node::Meta if self.metaservers.is_some() => {
@@ -129,6 +130,7 @@ impl World {
             syncs: VecDeque::new(),
             triggers: ProcessTriggers::default(),
         });
+        self.apply_hung_disk(server);
         self.record(Fact::Started { process: number, server });
         for DurableReplica { set, applied, newest, log } in replicas {
             self.record(Fact::Inherited { process: number, set, applied, newest, log: &log });
@@ -301,6 +303,14 @@ impl World {
             it.server_disk = None;
         }
         self.wipe_settings(server);
+    }
+
+    /// Kills a server's process, and gives its directory the ID of a new boot.
+    pub(crate) fn reboot(&mut self, server: ServerId) {
+        self.kill(Node::Server(server));
+        if let Some(it) = self.servers.get_mut(&server) {
+            it.directory.directory_id.0[0] = it.directory.directory_id.0[0].wrapping_add(1);
+        }
     }
 
     /// Kills a server's process, and rolls its disk back to the last image.
