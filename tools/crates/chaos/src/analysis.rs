@@ -182,10 +182,7 @@ impl Window<'_> {
         let active = |from: Time| trace.faults.iter().filter(move |it| it.overlaps(from, end));
         let mut from = second - RECOVERY_TIME;
         // Nothing is repaired without a metaserver, so recovery starts when the metaserver returns.
-        let meta = |it: &&FaultRecord| {
-            it.nodes.contains(&Node::Meta)
-                || it.edges.iter().any(|edge| edge.from == Node::Meta || edge.to == Node::Meta)
-        };
+        let meta = |it: &&FaultRecord| delays_metaserver(trace, it);
         if let Some(absent) = active(from).filter(meta).map(|it| it.begin).min() {
             from = from.min(absent - RECOVERY_TIME);
         }
@@ -202,6 +199,24 @@ impl Window<'_> {
                 && !fault.edges.iter().any(|it| concerned(&it.from) && concerned(&it.to))
         })
     }
+}
+
+/// Whether `fault` may keep the cluster without a working metaserver.
+fn delays_metaserver(trace: &RunTrace, fault: &FaultRecord) -> bool {
+    if trace.voters.is_empty() || fault.kind.blocks() {
+        return fault.affects(Node::Meta);
+    }
+    // Packet loss delays an election only if a voter is missing, and the loss is between the others.
+    let is_lossy_without = |missing: Node| {
+        let remains = |node| node != missing && trace.voters.contains(&node);
+        fault.edges.iter().any(|edge| remains(edge.from) && remains(edge.to))
+    };
+    let end = fault.end.unwrap_or(trace.end);
+    let concurrent = |other: &&FaultRecord| other.kind.blocks() && other.overlaps(fault.begin, end);
+    fault.kind.loses_packets()
+        && trace.faults.iter().filter(concurrent).any(|other| {
+            trace.voters.iter().any(|&voter| other.affects(voter) && is_lossy_without(voter))
+        })
 }
 
 /// The members of each key set from `from` to `to`; all servers if a replica was missing.
@@ -322,6 +337,7 @@ mod tests {
         RunTrace {
             seed: 1,
             key_sets: 1,
+            voters: Vec::new(),
             begin: at(0),
             baseline_end: at(10_000),
             chaos_end: at(20_000),
@@ -396,6 +412,22 @@ mod tests {
         assert_eq!(starved(vec![fault(vec![two], vec![], 9_000, 10_500), lossy]), 0);
         let failures = analyzed(&run(Vec::new(), silent)).1;
         assert!(failures[0].ends_with("first at 14.0 s"), "{failures:?}");
+    }
+
+    #[test]
+    fn packet_loss_excuses_only_an_election_between_the_remaining_voters() {
+        let [one, two, three] = [1, 2, 3].map(Node::Server);
+        let starved = |edge, loss_from| {
+            let loss = fault(vec![Node::Meta], vec![edge], loss_from, 12_000);
+            let kill = fault(vec![two, Node::Meta], vec![], 9_000, 10_500);
+            let faults = vec![kill, FaultRecord { kind: FaultKind::Loss, ..loss }];
+            let trace = run(faults, |ms| !(14_000..15_000).contains(&ms));
+            analyzed(&RunTrace { voters: vec![one, two, three], ..trace }).0.served.starved
+        };
+        assert_eq!(starved(Edge::new(one, three), 10_000), 0);
+        assert_eq!(starved(Edge::new(one, two), 10_000), 1, "the other two are a healthy majority");
+        assert_eq!(starved(Edge::new(one, Node::Client(1)), 10_000), 1);
+        assert_eq!(starved(Edge::new(one, three), 11_000), 1, "all voters were back");
     }
 
     #[test]

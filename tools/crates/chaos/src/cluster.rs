@@ -96,6 +96,12 @@ impl ChaosCluster {
         self.config.is_meta_by_majority()
     }
 
+    /// The hosts of the metaservers that commit by majority, if there are any.
+    pub fn voters(&self) -> Vec<Node> {
+        let metaservers = self.roles().filter(|role| !matches!(role, Role::Server(_)));
+        metaservers.filter(|_| self.has_shared_hosts()).map(|role| self.node_of(role)).collect()
+    }
+
     /// The processes of the cluster that run on `node`.
     pub fn roles_on(&self, node: Node) -> Vec<Role> {
         self.roles().filter(|&role| self.node_of(role) == node).collect()
@@ -140,6 +146,9 @@ impl ChaosCluster {
             environment.push(("TANDEM_OFFLOAD_READS".to_owned(), "1".into()));
             environment.push(("TANDEM_SERIAL_RESYNCS".to_owned(), "1".into()));
         }
+        if let Role::Server(id) = role {
+            environment.push(("CHAOS_STALL".to_owned(), self.stall_marker(id).into()));
+        }
         if self.has_shared_hosts() {
             environment.push(("TANDEM_LOG".to_owned(), commits::LOG_FILTER.into()));
         }
@@ -163,6 +172,11 @@ impl ChaosCluster {
         shared.expected.insert(role);
         shared.missed.remove(&role);
         Ok(())
+    }
+
+    /// While this file exists, the syncs of `server` stall if it has preloaded `stall.c`.
+    pub fn stall_marker(&self, server: ServerId) -> PathBuf {
+        self.config.path().with_file_name(format!("server-{}.stalled", server.0))
     }
 
     /// Kills `role` with SIGKILL.

@@ -40,6 +40,7 @@ use tandem_sim::rng::Rng;
 
 use crate::failures::FailureLog;
 use crate::nemesis::FaultKind;
+use crate::nemesis::lasting::LastingScenario;
 
 /// Injects faults into a real cluster on an isolated network, and checks every client result.
 ///
@@ -86,6 +87,10 @@ pub struct Arguments {
     /// Comma-separated fault types [default: all except `power`].
     #[arg(long, value_delimiter = ',', value_enum)]
     nemesis: Vec<FaultKind>,
+    /// Faults that stay after the others, until the cluster has recovered in spite of them
+    /// [default: chosen by the seed, or none with `--nemesis`].
+    #[arg(long, value_enum, value_name = "SCENARIO")]
+    lasting: Option<LastingScenario>,
     /// Number of power cuts for `--nemesis power`. Each kills and restarts all processes.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=2_000))]
     rounds: u16,
@@ -223,6 +228,26 @@ impl Arguments {
             FaultKind::MetaDisk => self.hosts,
             _ => true,
         }
+    }
+
+    /// The scenario of the liveness check, if the run has one.
+    fn lasting_scenario(&self, seed: u64) -> Option<LastingScenario> {
+        let all = LastingScenario::value_variants().iter().copied();
+        let drawn =
+            Vec::from_iter(all.filter(|&it| self.nemesis.is_empty() && self.allows_lasting(it)));
+        self.lasting.or(Rng::new(seed.rotate_left(32)).pick(&drawn).copied())
+    }
+
+    /// False for a scenario that this cluster cannot have, or is not meant to survive.
+    fn allows_lasting(&self, scenario: LastingScenario) -> bool {
+        let fits = match scenario {
+            LastingScenario::Cut | LastingScenario::DeadHost => true,
+            LastingScenario::FullDisk | LastingScenario::StallingDisk => {
+                self.engine == Engine::Durable
+            }
+            LastingScenario::NoPlacement => !self.hosts,
+        };
+        fits && self.servers >= 3 && self.from.is_none() && !self.cuts_power()
     }
 
     /// Whether the run consists of power cuts.

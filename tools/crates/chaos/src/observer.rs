@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tandem_client::{Client, block_on};
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, MetaserverState};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, MetaserverState, Overview};
 use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::time::{Span, Time};
@@ -106,15 +106,23 @@ impl Observer {
         }
     }
 
+    /// Requests the overview, from which `tandem status` is printed.
+    ///
+    /// # Errors
+    /// The metaserver does not respond in time.
+    pub fn overview(&self) -> Result<Box<Overview>, String> {
+        match block_on(self.client.request(ClusterRequest::Overview, REQUEST_TIMEOUT)) {
+            Ok(ClusterAnswer::Overview(overview)) => Ok(overview),
+            answer => Err(format!("the metaserver did not return its overview: {answer:?}")),
+        }
+    }
+
     /// Checks that every metaserver is up to date and votes with its current disk.
     ///
     /// # Errors
     /// One does not, or the active one does not respond in time.
     pub fn check_voters(&self) -> Result<(), String> {
-        let answer = block_on(self.client.request(ClusterRequest::Overview, REQUEST_TIMEOUT));
-        let Ok(ClusterAnswer::Overview(overview)) = answer else {
-            return Err(format!("the metaserver did not return its overview: {answer:?}"));
-        };
+        let overview = self.overview()?;
         let ready = [MetaserverState::Active, MetaserverState::Standby];
         match overview.metaservers.iter().find(|it| !ready.contains(&it.state)) {
             Some(missing) => Err(format!("metaserver {} does not vote", missing.id)),

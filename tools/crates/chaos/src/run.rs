@@ -1,4 +1,4 @@
-//! The phases of one run: startup, baseline, faults, healing, and final reads.
+//! The phases of one run: startup, baseline, faults, lasting faults, healing, and final reads.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,6 +27,7 @@ use crate::load::with_value_limits;
 use crate::load::{Load, OpSample};
 use crate::log_errors;
 use crate::nemesis::disk_damage::{DamageCoverage, DiskDamager};
+use crate::nemesis::lasting;
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
     ExtraDamage, FaultKind, FaultTargets, HEALTH_TIMEOUT, Nemesis, PowerCutStats, PowerCutter,
@@ -51,11 +52,13 @@ const LAST_READS_MAX: u32 = 3;
 pub struct RunTrace {
     pub seed: u64,
     pub key_sets: u16,
+    /// The hosts of the metaservers that commit by majority.
+    pub voters: Vec<Node>,
     /// When the load began.
     pub begin: Time,
     /// When the faults began.
     pub baseline_end: Time,
-    /// When the faults were healed.
+    /// When the random faults were healed.
     pub chaos_end: Time,
     /// When the load was signalled to stop. Operations in flight complete later.
     pub end: Time,
@@ -125,6 +128,11 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
         !arguments.hosts || arguments.servers >= 3 && !kinds.is_empty(),
         "--hosts needs three servers, and faults other than kill-meta and pause-meta"
     );
+    ensure!(
+        arguments.lasting.is_none_or(|scenario| arguments.allows_lasting(scenario)),
+        "--lasting needs three servers of this version and no power cuts, disk faults need the \
+         durable engine, and no-placement would leave --hosts without a majority"
+    );
     tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
@@ -165,6 +173,8 @@ fn execute(
     let (disks, not_tried) = disks_of(arguments, &cluster)?;
     let has_damage = arguments.kinds().into_iter().any(FaultKind::is_damage);
     let damager = has_damage.then(|| DiskDamager::install(&cluster)).transpose()?;
+    let scenario = arguments.lasting_scenario(seed);
+    scenario.iter().try_for_each(|scenario| scenario.prepare(&cluster))?;
     cluster.start_all()?;
     let observer =
         Observer::start(cluster.connect(Node::Observer)?, failure_log.clone(), stop.clone())?;
@@ -196,10 +206,17 @@ fn execute(
     let injected =
         inject_faults(arguments, seed, &nemesis, &load, disks.as_ref(), begin + Span::from(length));
     let cuts = failure_log.record_error(injected).flatten();
+    let chaos_end = clock::now();
+    let check_liveness = |has_applications: bool| {
+        let due = scenario.filter(|scenario| scenario.refuses_writes() != has_applications);
+        if let Some(scenario) = due.filter(|_| !failure_log.has_failures()) {
+            failure_log.record_error(nemesis.check_liveness(scenario, seed));
+        }
+    };
+    check_liveness(true);
     apps.heal();
     network.heal();
-    let chaos_end = clock::now();
-    println!("  {:7.1} s  healed", seconds(chaos_end.since(begin)));
+    println!("  {:7.1} s  healed", seconds(clock::now().since(begin)));
     // Lost data never returns, and the failure is already recorded.
     let healthy =
         || if failure_log.has_failures() { Ok(()) } else { is_healthy(&observer.status()?) };
@@ -219,11 +236,13 @@ fn execute(
         let client = cluster.connect(Node::Client(1))?;
         failure_log.record_error(key_count::compare_with_scan(&client.session()));
     }
+    check_liveness(false);
     stop.store(true, Ordering::Relaxed);
     cluster.stop()?;
     let trace = RunTrace {
         seed,
         key_sets: arguments.key_sets,
+        voters: cluster.voters(),
         begin,
         baseline_end,
         chaos_end,
@@ -323,6 +342,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         arguments.kinds().contains(&FaultKind::Disk).then(|| disk_damage::CHECKPOINT_LOG.to_owned())
     };
     let access = crate::apps::has_users(arguments).then(crate::apps::access_sections);
+    let replace_after = arguments.lasting_scenario(seed).map(|_| lasting::REPLACE_AFTER.to_owned());
     let plan = ClusterSpec {
         name: "chaos".to_owned(),
         servers: arguments.servers.into(),
@@ -331,7 +351,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         key_sets: arguments.key_sets,
         workers: arguments.workers(seed),
         durable: arguments.engine == Engine::Durable,
-        settings: checkpoints.into_iter().chain(access).collect(),
+        settings: replace_after.into_iter().chain(checkpoints).chain(access).collect(),
         ..ClusterSpec::default()
     };
     let plan = with_value_limits(plan);

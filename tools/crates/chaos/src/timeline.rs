@@ -32,6 +32,11 @@ impl FaultRecord {
         FaultRecord { kind, label, begin, end: None, edges: Vec::new(), nodes, storm: false }
     }
 
+    /// Whether the fault stops or pauses `node`, or impairs one of its links.
+    pub fn affects(&self, node: Node) -> bool {
+        self.nodes.contains(&node) || self.edges.iter().any(|it| it.from == node || it.to == node)
+    }
+
     /// Whether the fault is active at `at`, or was active within `before` of it.
     pub fn was_active(&self, at: Time, before: Span) -> bool {
         self.begin <= at && self.end.is_none_or(|end| end + before >= at)

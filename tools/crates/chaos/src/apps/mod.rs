@@ -38,7 +38,7 @@ use crate::threads::{self, Thread};
 pub use redis::{access_sections, sequence_position};
 
 /// The prefix of all keys of the applications.
-const PREFIX: &str = "~app/";
+pub const PREFIX: &str = "~app/";
 
 /// How long a workload may take to succeed again after the last fault.
 const PROGRESS_TIMEOUT: Span = Span::from_millis(60_000);

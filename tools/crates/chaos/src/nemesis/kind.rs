@@ -109,6 +109,11 @@ impl FaultKind {
         }
     }
 
+    /// Whether this fault makes a share of the packets useless.
+    pub fn loses_packets(self) -> bool {
+        matches!(self, FaultKind::Loss | FaultKind::Corrupt)
+    }
+
     /// Whether this fault damages files.
     pub fn is_damage(self) -> bool {
         matches!(self, FaultKind::Disk | FaultKind::MetaDisk)

@@ -10,6 +10,7 @@
 mod budget;
 pub mod disk_damage;
 mod kind;
+pub mod lasting;
 pub mod power;
 mod schedule;
 
@@ -196,9 +197,9 @@ impl Nemesis {
             }
             FaultAction::Restart => bail!("a restart is a step of its own"),
         }
-        // Any fault of a host may affect the active metaserver, and lost packets delay an election.
-        let loses_packets = matches!(planned.kind, FaultKind::Loss | FaultKind::Corrupt);
-        if self.cluster.has_shared_hosts() && (planned.kind.blocks() || loses_packets) {
+        // Any fault of a host may affect the active metaserver.
+        let may_affect = planned.kind.blocks() || planned.kind.loses_packets();
+        if self.cluster.has_shared_hosts() && may_affect {
             record.nodes.push(Node::Meta);
         }
         let record = self.announce(record);

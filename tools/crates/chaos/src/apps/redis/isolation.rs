@@ -4,10 +4,13 @@
 //! the same sidecar pipeline writes that also use a higher key set. Until the bystander has its
 //! replies, witnesses send lone writes to the bystander's key sets, which share no commit. If all
 //! of those succeed quickly, the key sets were healthy, and the bystander must not fail.
+//!
+//! Each thread of a sidecar has its own connections, and a witness. They share the network and the
+//! servers, so one witness must not time out while another one succeeds quickly throughout.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use anyhow::{Result, anyhow};
 use tandem_local::key_in;
@@ -18,12 +21,12 @@ use tandem_protocol::types::KeySet;
 use super::connection::{CommandOutcome, RedisConnection, RedisRequest, ok, request};
 use super::sidecars;
 use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient};
+use crate::Arguments;
 use crate::apps::{AppContext, PREFIX};
-use crate::nodes::SIDECARS;
+use crate::nodes::{Node, SIDECARS};
 use crate::threads::lock;
 
-/// Each thread of a sidecar has its own connections to the servers, which can stall separately. So
-/// there is a neighbour and a witness for each.
+/// The threads of a sidecar. Each has a neighbour and a witness.
 const THREADS: usize = 2;
 
 /// A key set is healthy if it commits every write of the witness within this time.
@@ -33,6 +36,9 @@ const HEALTHY_LATENCY_MAX: Span = Span(sidecars::TIMEOUT.0 / 5);
 const WITNESS_PAUSE: Span = Span::from_millis(10);
 
 pub struct Isolation {
+    context: AppContext,
+    /// False on a busy machine, which may itself stall one thread.
+    checks_stalls: bool,
     key_sets: u16,
     /// The planted bug: the bystander's pipeline includes a key of its neighbours' key set.
     couples_clients: bool,
@@ -53,7 +59,7 @@ struct Surroundings {
 impl Isolation {
     /// # Errors
     /// A sidecar does not listen.
-    pub fn new(context: &AppContext, couples_clients: bool) -> Result<Isolation> {
+    pub fn new(context: &AppContext, arguments: &Arguments) -> Result<Isolation> {
         let mut surroundings = BTreeMap::new();
         for sidecar in 1..=SIDECARS {
             // Threads get connections in turn, so each is accepted before the next one is opened.
@@ -67,7 +73,22 @@ impl Isolation {
             surroundings.insert(sidecar, Mutex::new(own));
         }
         let key_sets = context.cluster.config.key_sets();
-        Ok(Isolation { key_sets, couples_clients, surroundings, failures: Mutex::default() })
+        Ok(Isolation {
+            context: context.clone(),
+            checks_stalls: !arguments.light,
+            key_sets,
+            couples_clients: arguments.couple_clients,
+            surroundings,
+            failures: Mutex::default(),
+        })
+    }
+
+    /// Whether the sidecar's links drop some packets, so that one connection can be unlucky.
+    fn is_lossy(&self, sidecar: u8) -> bool {
+        let node = Node::Sidecar(sidecar);
+        let edges = [self.context.edges_from(node), self.context.edges_to(node)].concat();
+        let mut impairments = edges.into_iter().map(|edge| self.context.network.impairment(edge));
+        impairments.any(|it| it.loss_ppm > 0 || it.corrupt_ppm > 0 || it.bytes_per_s.is_some())
     }
 
     /// A `SET` of the key `name` in each of `sets`.
@@ -77,28 +98,63 @@ impl Isolation {
     }
 }
 
-/// Repeats `writes` one at a time, from `since` until `is_over`. Returns whether all were healthy.
+/// What one witness has seen in a round.
+#[derive(Clone, Copy, Debug, Default)]
+struct WitnessReport {
+    has_failed: bool,
+    latency_max: Span,
+}
+
+impl WitnessReport {
+    fn is_healthy(&self) -> bool {
+        !self.has_failed && self.latency_max <= HEALTHY_LATENCY_MAX
+    }
+}
+
+/// Whether one thread of a sidecar has timed out on key sets that another one found healthy.
+fn has_stalled_thread(reports: &[WitnessReport]) -> bool {
+    reports.iter().any(WitnessReport::is_healthy)
+        && reports.iter().any(|report| report.latency_max >= sidecars::TIMEOUT)
+}
+
+/// When the witnesses of a round stop. A healthy one outlasts the slow write of any other.
+struct RoundEnd {
+    has_replies: AtomicBool,
+    /// The witnesses that have not completed their writes since the bystander got its replies.
+    unfinished: AtomicUsize,
+}
+
+/// Repeats `writes` one at a time, from `since` until the round ends or a write fails.
 fn witness(
     connection: &mut RedisConnection,
     writes: &[RedisRequest],
     mut since: Time,
-    is_over: &AtomicBool,
-) -> Result<bool> {
-    loop {
-        for write in writes {
-            let reply = connection.pipeline(std::slice::from_ref(write))?.remove(0);
-            let latency = clock::now().since(since);
-            if CommandOutcome::of(&reply, ok)?.applied().is_none() || latency > HEALTHY_LATENCY_MAX
-            {
-                return Ok(false);
+    end: &RoundEnd,
+) -> Result<WitnessReport> {
+    let mut report = WitnessReport::default();
+    let mut write_until = |is_over: &dyn Fn() -> bool| {
+        while !report.has_failed {
+            for write in writes {
+                let reply = connection.pipeline(std::slice::from_ref(write))?.remove(0);
+                let latency = clock::now().since(since);
+                since += latency;
+                report.latency_max = report.latency_max.max(latency);
+                report.has_failed |= CommandOutcome::of(&reply, ok)?.applied().is_none();
             }
-            since += latency;
+            if is_over() {
+                break;
+            }
+            std::thread::sleep(WITNESS_PAUSE.into());
         }
-        if is_over.load(Relaxed) {
-            return Ok(true);
-        }
-        std::thread::sleep(WITNESS_PAUSE.into());
+        anyhow::Ok(())
+    };
+    let witnessed = write_until(&|| end.has_replies.load(Relaxed));
+    let others = end.unfinished.fetch_sub(1, Relaxed) - 1;
+    witnessed?;
+    if others > 0 {
+        write_until(&|| end.unfinished.load(Relaxed) == 0)?;
     }
+    Ok(report)
 }
 
 impl Workload for Isolation {
@@ -120,24 +176,36 @@ impl Workload for Isolation {
         for (index, neighbour) in neighbours.iter_mut().enumerate() {
             neighbour.send(&self.writes(&name(&format!("neighbour-{index}")), &[0, 1, foreign]))?;
         }
-        let (started, is_over) = (clock::now(), AtomicBool::new(false));
-        let (replies, is_healthy) = std::thread::scope(|scope| {
-            let (witnessed, is_over) = (&witnessed, &is_over);
+        let (started, was_lossy) = (clock::now(), self.is_lossy(sidecar));
+        let end = RoundEnd { has_replies: false.into(), unfinished: THREADS.into() };
+        let (replies, reports) = std::thread::scope(|scope| {
+            let (witnessed, end) = (&witnessed, &end);
             let threads = Vec::from_iter(witnesses.iter_mut().map(|connection| {
-                scope.spawn(move || witness(connection, witnessed, started, is_over))
+                scope.spawn(move || witness(connection, witnessed, started, end))
             }));
             let replies = client.own.pipeline(&own);
-            is_over.store(true, Relaxed);
-            let is_healthy = threads.into_iter().try_fold(true, |is_healthy, thread| {
-                anyhow::Ok(thread.join().map_err(|_| anyhow!("a witness panicked"))?? && is_healthy)
-            });
-            (replies, is_healthy)
+            end.has_replies.store(true, Relaxed);
+            let reports = threads
+                .into_iter()
+                .map(|it| it.join().map_err(|_| anyhow!("a witness panicked"))?);
+            (replies, reports.collect::<Result<Vec<_>>>())
         });
+        let reports = reports?;
+        if self.checks_stalls
+            && has_stalled_thread(&reports)
+            && !was_lossy
+            && !self.is_lossy(sidecar)
+        {
+            lock(&self.failures).push(format!(
+                "one thread of sidecar {sidecar} stalled on healthy key sets: {reports:?} at {}",
+                clock::wall_clock()
+            ));
+        }
         let (mut counts, replies) = (CommandCounts::default(), replies?);
         for reply in &replies {
             counts.write(CommandOutcome::of(reply, ok)?);
         }
-        if is_healthy? && !counts.is_success() {
+        if reports.iter().all(WitnessReport::is_healthy) && !counts.is_success() {
             lock(&self.failures).push(format!(
                 "a client of healthy key sets failed at sidecar {sidecar}, while its neighbours \
                  used key set {foreign}: {replies:?} at {}",
@@ -154,5 +222,22 @@ impl Workload for Isolation {
 
     fn check(&self, _: ReadKey<'_>) -> Result<Vec<String>> {
         Ok(lock(&self.failures).clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a timeout on one thread is a stall only if another thread was healthy.
+    //! Method: the reports of two witnesses by hand.
+
+    use super::*;
+
+    #[test]
+    fn a_timeout_next_to_a_healthy_thread_is_a_stall() {
+        let report =
+            |has_failed, ms| WitnessReport { has_failed, latency_max: Span::from_millis(ms) };
+        assert!(has_stalled_thread(&[report(false, 20), report(true, 500)]));
+        assert!(!has_stalled_thread(&[report(false, 400), report(true, 500)]), "an outage");
+        assert!(!has_stalled_thread(&[report(false, 20), report(true, 5)]), "a refusal");
     }
 }

@@ -89,7 +89,7 @@ impl RedisApp {
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
             Arc::new(queues::JobQueues::new(key_sets)),
-            Arc::new(isolation::Isolation::new(context, arguments.couple_clients)?),
+            Arc::new(isolation::Isolation::new(context, arguments)?),
             Arc::new(eviction::Eviction::default()),
         ];
         if context.has_users {
