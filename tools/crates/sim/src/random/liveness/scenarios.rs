@@ -94,6 +94,7 @@ impl RandomDriver<'_> {
         let set = self.draw_key_set(rng);
         let limits = self.world.settings.limits;
         let chunk_rows = if limits.chunk_bytes_max <= 16 { 1 } else { limits.chunk_items_max };
+        self.revert_moves();
         self.settle();
         self.add_keys(set, CHUNKS_MIN * chunk_rows as usize);
         self.wait(self.options.heal_max, healed::obstacle);
@@ -142,6 +143,7 @@ impl RandomDriver<'_> {
     /// After a power cut, a key set's primary starts late, and has the only intact rows. Its
     /// registration and the opening of its successor must not wait for each other (rule 11).
     fn reboot_the_only_intact_replica(&mut self, rng: &mut Rng) {
+        self.revert_moves();
         self.settle();
         let set = self.draw_key_set(rng);
         let Some(configuration) = self.world.truth.configurations.get(&set).cloned() else {
