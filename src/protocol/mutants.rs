@@ -55,6 +55,8 @@ mutants! {
         "an incremental resync leaves out a change that its primary has lost";
     FormerMemberIgnored "former-member-ignored"
         "a replaced replica is deleted although it has the last intact copy of a range";
+    RegistrationAwaitsDamaged "registration-awaits-damaged"
+        "a restarted server waits until its successor opens, which needs that server's disk";
     DivergenceIgnored "divergence-ignored"
         "a scrub accepts a secondary whose rows differ from the primary's";
     WatchSkipsEvicted "watch-skips-evicted"
@@ -263,6 +265,12 @@ mutants! {
         "a scan does not wait for intents";
     WaitsOutOfOrder "waits-out-of-order"
         "every participant may wait for locks, which can deadlock";
+    PublisherWaitsOutOfOrder "publisher-waits-out-of-order"
+        "a prepare that only publishes always waits for its channels, which can deadlock";
+    OneSegmentAtATime "one-segment-at-a-time"
+        "a large transaction with locks queues behind a segment that waits for those locks";
+    ReservationWaitUnbounded "reservation-wait-unbounded"
+        "a transaction with intents waits for a reservation without a timeout, which can deadlock";
     WaiterBlocksHandover "waiter-blocks-handover"
         "a handover waits for the requests that wait for locks";
     WatermarkCheckedEarly "watermark-checked-early"

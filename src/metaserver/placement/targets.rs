@@ -67,6 +67,22 @@ impl Placement {
     /// replica, or else the one with the most replicas.
     pub(super) fn shrink_targets(&self, pass: &mut PlacementPass) {
         let replicas = usize::from(pass.cx.ledger.cluster().replicas);
+        // A key set would never settle while it waits for a server that it no longer needs.
+        let state = pass.state();
+        let long = pass.rows().filter(|row| row.target.len() > replicas);
+        let unneeded = Vec::from_iter(long.filter_map(|row| {
+            let configuration = row.configuration.as_ref()?;
+            let is_missing =
+                |&server: &ServerId| configuration.members().all(|it| it.server != server);
+            let mut members = configuration.members();
+            let is_intact = configuration.copies() >= replicas && members.all(|it| state.is_up(it));
+            Some((row.set, row.target.iter().rposition(is_missing).filter(|_| is_intact)?))
+        }));
+        for (set, index) in unneeded {
+            if let Some(row) = pass.cx.ledger.set_mut(set) {
+                row.target.remove(index);
+            }
+        }
         let long = pass.rows().filter(|row| row.target.len() > replicas).map(|row| row.set);
         let long: Vec<_> = long.filter(|&set| pass.is_settled(set)).collect();
         if long.is_empty() {

@@ -78,8 +78,10 @@ impl Repair {
         let repair = self.set_mut(set);
         repair.former_members.damage_reported = Some(state.now);
         // The key set may never open without an earlier primary's disk, which waits to register.
-        repair.epoch.has_reported_damage = true;
-        repair.deposed.clear();
+        if !planted(Mutant::RegistrationAwaitsDamaged) {
+            repair.epoch.has_reported_damage = true;
+            repair.deposed.clear();
+        }
         agenda.add(set);
         self.possible_sources(state, set).next().is_some()
     }

@@ -38,6 +38,7 @@ pub(crate) use context::{
 pub(crate) use follower::ReadIndex;
 pub use integrity::Comparison;
 pub(crate) use primary::RemovalCause;
+pub use primary::{Wait, WaitParty};
 pub(crate) use slice_scheduler::SliceTurn;
 pub use slice_scheduler::SuspendedWrite;
 pub(crate) use state::WatchHistoryPart;

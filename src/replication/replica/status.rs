@@ -121,6 +121,12 @@ impl Replica {
         accepted.wrapping_add(first).wrapping_add(self.log().committed().0)
     }
 
+    /// What the requests and tasks of a primary wait for.
+    #[must_use]
+    pub fn waits(&self) -> Vec<super::Wait> {
+        self.role.as_primary().map(Primary::waits).unwrap_or_default()
+    }
+
     /// The memory of a primary's uploads, parts and reservations (rules 61 and 62).
     #[must_use]
     #[inline]

@@ -20,6 +20,7 @@
 //! | `reserved_keys` | the migration of the keys of format 1 that have the reserved prefix |
 //! | `scripts` | the tasks whose steps come from an executor |
 //! | `system_writes` | the entries of two-phase commit, expiry and garbage collection |
+//! | `waits` | the wait-for graph, for the simulator |
 //!
 //! Each component owns its state, and is lent the other components that it needs.
 //!
@@ -65,11 +66,13 @@ mod tables;
 mod task;
 mod transactions;
 mod validate;
+mod waits;
 mod watch;
 mod write;
 
 pub use commit::FollowerAck;
 pub use reconfigure::RemovalCause;
+pub use waits::{Wait, WaitParty};
 
 use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::mutants::{Mutant, planted};

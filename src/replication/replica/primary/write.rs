@@ -264,6 +264,15 @@ impl Primary {
             Some(WriteRequester { handle, .. }) => self.requests.queue.await_commit(op, handle),
             None => {}
         }
+        // A retry that waited behind this prepare would now wait for its own transaction's locks.
+        if let Some(origin) = origin.filter(|_| self.requests.tasks.waiting() > 0)
+            && has_intent(&entry)
+        {
+            let is_same = |it: Origin| (it.session, it.number) == (origin.session, origin.number);
+            for retry in self.requests.tasks.extract(|it| it.request.origin.is_some_and(is_same)) {
+                self.requests.queue.await_commit(op, retry);
+            }
+        }
         let affects_tables =
             matches!(entry.change, EntryChange::Rows(_)) || !self.tables.leases.is_empty();
         let appended = affects_tables.then(|| entry.clone());

@@ -27,6 +27,10 @@ impl<K: Ord + Clone> ParkedRequests<K> {
         self.count == 0
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &QueuedRequest)> {
+        self.queues.iter().flat_map(|(event, queue)| queue.iter().map(move |it| (event, it)))
+    }
+
     /// Parks a request, or refuses it with `Busy`.
     pub fn push(&mut self, ctx: &mut ReplicaContext<'_>, event: K, queued: QueuedRequest) {
         if self.count >= ctx.limits.queue_requests_max {

@@ -11,6 +11,7 @@ use tandem_protocol::message::{
     BatchCommand, BatchRole, Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request,
     ScriptCall,
 };
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
@@ -126,6 +127,11 @@ impl QueuedRequest {
     pub fn may_wait(&self) -> bool {
         !matches!(&self.request.command, Command::Batch(it)
             if matches!(it.role, BatchRole::Prepare { may_wait: false, .. }))
+            || planted(Mutant::PublisherWaitsOutOfOrder)
+                && self.batch().is_some_and(|it| {
+                    it.batch.conditions.is_empty()
+                        && it.batch.steps.iter().all(|step| step.message_row().is_some())
+                })
     }
 
     /// An estimate of the memory that the request takes.

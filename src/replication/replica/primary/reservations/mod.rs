@@ -18,7 +18,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, Key};
 
 use super::requests::{ParkedRequests, QueuedRequest, ReservationConflict};
-use crate::replica::ReplicaContext;
+use crate::replica::{ReplicaContext, Wait, WaitParty};
 
 /// How long a transaction that may hold intents waits for a reservation, whose holder may be
 /// waiting for those intents.
@@ -276,6 +276,14 @@ impl Reservations {
         self.keys.get(key).is_some_and(|reserved| self.holders.contains_key(&reserved.holder))
     }
 
+    /// Each waiting request, and the reservation that it waits for.
+    pub fn waits(&self) -> impl Iterator<Item = Wait> {
+        self.waiters.iter().filter_map(|(id, queued)| {
+            let blocker = WaitParty::Reservation(self.holders.get(id)?.reservation.nonce);
+            Some(Wait { waiter: WaitParty::Request(queued.handle), blocker })
+        })
+    }
+
     pub fn keep_alive(&mut self, now: Time, nonce: TransactionNonce) {
         if let Some(holder) = self.by_nonce.get(&nonce).and_then(|id| self.holders.get_mut(id)) {
             holder.until = now + RESERVATION_TIMEOUT;
@@ -357,7 +365,9 @@ fn any_claimed_key(queued: &QueuedRequest, mut predicate: impl FnMut(&Key) -> bo
 
 fn has_waited_too_long(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {
     let arrival = queued.deadline - ctx.timing.queue;
-    queued.batch().is_some_and(is_two_phase) && ctx.now.since(arrival) >= TWO_PHASE_WAIT_MAX
+    queued.batch().is_some_and(is_two_phase)
+        && ctx.now.since(arrival) >= TWO_PHASE_WAIT_MAX
+        && !planted(Mutant::ReservationWaitUnbounded)
 }
 
 fn is_two_phase(command: &BatchCommand) -> bool {

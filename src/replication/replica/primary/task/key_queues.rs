@@ -112,6 +112,18 @@ impl KeyQueues {
         })
     }
 
+    /// The tasks ahead of `ticket` that wait for a conflicting access to `key`.
+    pub fn earlier_waiters(
+        &self,
+        key: &Key,
+        is_exclusive: bool,
+        ticket: Ticket,
+    ) -> impl Iterator<Item = Ticket> {
+        let queue = self.queues.get(key);
+        let conflicting = queue.map(|it| if is_exclusive { &it.all } else { &it.exclusive });
+        conflicting.into_iter().flat_map(move |tickets| tickets.range(..ticket).copied())
+    }
+
     pub fn push(&mut self, task: Task) -> Ticket {
         let ticket = self.next_ticket(&task);
         for TaskRow { key, access, .. } in task.rows.as_slice() {

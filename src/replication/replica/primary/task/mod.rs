@@ -42,8 +42,9 @@ use self::loading::LoadingTask;
 use self::progress::ReservedIds;
 use super::requests::QueuedRequest;
 use super::reservations::Reservations;
-use crate::replica::ReplicaContext;
+use super::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
+use crate::replica::{ReplicaContext, Wait, WaitParty};
 
 /// A job and its rows.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -128,6 +129,24 @@ impl Tasks {
 
     pub fn waiting(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// The locks and the earlier tasks that each waiting task waits for.
+    pub fn waits(&self, transactions: &TransactionTable) -> Vec<Wait> {
+        let party = |ticket: Ticket| {
+            let request = self.waiting.get(ticket).and_then(|task| task.job.request());
+            request.map_or(WaitParty::Task(ticket.0), |queued| WaitParty::Request(queued.handle))
+        };
+        let mut waits = Vec::new();
+        for (ticket, task) in self.waiting.tasks() {
+            for TaskRow { key, access, .. } in task.rows.as_slice() {
+                let holders = transactions.lock_holders(key, access.is_exclusive);
+                let earlier = self.waiting.earlier_waiters(key, access.is_exclusive, ticket);
+                let blockers = holders.map(WaitParty::Attempt).chain(earlier.map(party));
+                waits.extend(blockers.map(|blocker| Wait { waiter: party(ticket), blocker }));
+            }
+        }
+        waits
     }
 
     /// Whether a task holds or awaits `key`.

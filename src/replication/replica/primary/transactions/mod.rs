@@ -136,6 +136,19 @@ impl TransactionTable {
         &self.locks
     }
 
+    /// The attempts whose locks exclude an access of this kind to `key`.
+    pub fn lock_holders(
+        &self,
+        key: &Key,
+        is_exclusive: bool,
+    ) -> impl Iterator<Item = TransactionNonce> {
+        let excludes = move |IntentRow { intent, .. }: &IntentRow| {
+            let shared = intent.shared.iter().filter(|_| is_exclusive);
+            intent.exclusive().chain(locked_channels(intent)).chain(shared).any(|it| it == key)
+        };
+        self.intents.values().filter(move |it| it.rows.iter().any(excludes)).map(|it| it.id.nonce)
+    }
+
     pub fn can_add_intent(&self, nonce: TransactionNonce, limits: &ServerLimits) -> bool {
         self.intents.len() < limits.intents_max
             && self.intents_bytes < limits.intents_bytes_max

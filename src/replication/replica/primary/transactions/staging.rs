@@ -141,6 +141,12 @@ fn first_key(queued: &QueuedRequest) -> Option<&Key> {
     queued.batch()?.batch.keys().next()
 }
 
+impl Segment {
+    fn has_same_key(&self, queued: &QueuedRequest) -> bool {
+        self.first_key.as_ref() == first_key(queued) || planted(Mutant::OneSegmentAtATime)
+    }
+}
+
 impl Staging {
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
@@ -181,7 +187,16 @@ impl Staging {
 
     /// The writes of one key would only wait for each other, each with its whole value in memory.
     fn has_same_key(&self, queued: &QueuedRequest) -> bool {
-        self.segments.values().any(|segment| segment.first_key.as_ref() == first_key(queued))
+        self.segments.values().any(|segment| segment.has_same_key(queued))
+    }
+
+    /// The transactions that keep `queued` from being admitted.
+    pub fn blockers(&self, queued: &QueuedRequest, tasks: &Tasks) -> Vec<TransactionNonce> {
+        let is_full = !self.has_room(tasks);
+        let blocking = self.segments.iter().filter(|&(&nonce, segment)| {
+            segment.has_same_key(queued) || is_full && !self.awaits_keys(nonce, tasks)
+        });
+        blocking.map(|(&nonce, _)| nonce).collect()
     }
 
     fn admit(&mut self, now: Time, nonce: TransactionNonce, queued: &QueuedRequest) {
@@ -261,7 +276,8 @@ impl TransactionTable {
     ) -> Option<QueuedRequest> {
         let (nonce, first_part) = segment_of(&queued).expect("the request has a segment");
         // A transaction with parts holds locks, for which the active ones may be waiting.
-        let has_started = first_part > 0 || self.staging.segments.contains_key(&nonce);
+        let has_started = first_part > 0 && !planted(Mutant::OneSegmentAtATime)
+            || self.staging.segments.contains_key(&nonce);
         if !self.is_next_part(nonce, first_part) {
             state.reply_executed(ctx, queued.handle, Outcome::Aborted);
         } else if has_started || self.staging.has_room(tasks) && !self.staging.has_same_key(&queued)
