@@ -2,6 +2,7 @@
 
 mod copy_file;
 pub mod durable;
+pub mod features;
 pub mod journal;
 pub mod rows;
 pub mod voter_file;

@@ -93,6 +93,17 @@ pub fn for_server(
     }))
 }
 
+/// The advertised addresses of server `id`, before their names are resolved.
+#[must_use]
+pub fn advertised_names(
+    config: &ClusterConfig,
+    id: ServerId,
+    overrides: &ConfigOverrides,
+) -> Vec<Address> {
+    let listed = config.addresses().servers.get(&id);
+    listed.and_then(|it| advertised(&overrides.advertise, &it.advertise).ok()).unwrap_or_default()
+}
+
 /// The certificate and key of the metrics endpoint, if it uses TLS.
 #[must_use]
 pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {

@@ -1,19 +1,22 @@
 //! Loads `cluster.toml` and starts a role. An invalid file never terminates a server or metaserver
 //! during an in-place restart.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem_config::ClusterConfig;
+use tandem_config::{ClusterConfig, Engine};
+use tandem_disk::features::StorageFeature;
 use tandem_net::TlsCredentials;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::types::ServerId;
 
 use super::{Exit, inherited, meta, print_stderr, start_logs};
 use crate::data as server;
-use crate::process::{self, notify};
+use crate::process::moved_host::{self, OwnAddress};
+use crate::process::{self, RestartInputs, notify};
 use crate::process_config;
 
 /// The retry interval for loading an invalid file.
@@ -35,8 +38,17 @@ pub fn metaserver(
     };
     let run = |config: &ClusterConfig| {
         let config = process_config::for_metaserver(config, id, overrides)?;
-        let (running, load) = (config.clone(), load.clone());
-        check_before_restart(move || meta::check_restart(&running, &load()?.1));
+        let (running, load_next) = (config.clone(), load.clone());
+        check_before_restart(move || {
+            let (_, next) = load_next()?;
+            meta::check_restart(&running, &next)?;
+            Ok(restart_inputs(&next, Vec::new()))
+        });
+        let bound =
+            |config: &ClusterConfig| vec![config.meta().listen, config.meta().client_listen];
+        let own = bound(&config).into_iter().filter_map(|address| OwnAddress::of(address, None));
+        let load_next = load.clone();
+        moved_host::watch(own.collect(), move || Ok(bound(&load_next()?.1)));
         meta::run(&config, id).map(|()| Exit::Success)
     };
     if !process::was_restarted() {
@@ -59,12 +71,17 @@ pub fn server(path: &Path, id: ServerId, overrides: &process_config::ConfigOverr
     let run = |config: &ClusterConfig| {
         let config = process_config::for_server(config, id, overrides)?;
         let (file, own_overrides, running) = (path.to_owned(), overrides.clone(), config.clone());
+        let load =
+            move || process_config::for_server(&ClusterConfig::load(&file)?, id, &own_overrides);
+        let load_next = load.clone();
         check_before_restart(move || {
-            let next =
-                process_config::for_server(&ClusterConfig::load(&file)?, id, &own_overrides)?;
+            let next = load_next()?;
             server::check_restart(&running, &next, id)?;
-            check_credentials(&next, &next.server_identity(id))
+            check_credentials(&next, &next.server_identity(id))?;
+            Ok(restart_inputs(&next, storage_features(&running, id)))
         });
+        let own = own_addresses(&config, id, overrides);
+        moved_host::watch(own, move || Ok(server_addresses(&load()?, id)));
         server::run(&config, id, overrides.stop_wait).map(|()| Exit::Success)
     };
     run_stateful(path, run)
@@ -110,7 +127,46 @@ fn check_credentials(config: &ClusterConfig, identity: &Identity) -> Result<()> 
     Ok(())
 }
 
-fn check_before_restart(check: impl Fn() -> Result<()> + Send + Sync + 'static) {
+/// The bound and the advertised addresses of server `id`.
+fn server_addresses(config: &ClusterConfig, id: ServerId) -> Vec<SocketAddr> {
+    config.server(id).map(|it| [&it.workers[..], &it.advertise].concat()).unwrap_or_default()
+}
+
+fn own_addresses(
+    config: &ClusterConfig,
+    id: ServerId,
+    overrides: &process_config::ConfigOverrides,
+) -> Vec<OwnAddress> {
+    let Some(server) = config.server(id) else { return Vec::new() };
+    let names = process_config::advertised_names(config, id, overrides);
+    // A wrong DNS record must not cost a server the data in its memory.
+    let is_durable = config.engine() == Engine::Durable;
+    let advertised = server.advertise.iter().zip(&names);
+    let advertised = advertised.map(|(&it, name)| OwnAddress::of(it, is_durable.then_some(name)));
+    let bound = server.workers.iter().map(|&address| OwnAddress::of(address, None));
+    bound.chain(advertised).flatten().collect()
+}
+
+/// The features that the data of server `id` may have.
+fn storage_features(config: &ClusterConfig, id: ServerId) -> Vec<StorageFeature> {
+    let Some(server) = config.server(id) else { return Vec::new() };
+    let workers = || (0..server.workers.len()).map(|it| server.state.join(format!("worker-{it}")));
+    let is_used = |feature: &StorageFeature| workers().any(|worker| feature.is_used_in(&worker));
+    StorageFeature::ALL.into_iter().filter(is_used).collect()
+}
+
+fn restart_inputs(next: &ClusterConfig, storage_features: Vec<StorageFeature>) -> RestartInputs {
+    let unlisted = (1..=u16::MAX).map(ServerId).find(|&id| next.server(id).is_none());
+    RestartInputs {
+        arguments: std::env::args_os().skip(1).collect(),
+        config: next.path().to_owned(),
+        // No server starts with the ID 0.
+        unlisted_server: unlisted.unwrap_or(ServerId(0)),
+        storage_features,
+    }
+}
+
+fn check_before_restart(check: impl Fn() -> Result<RestartInputs> + Send + Sync + 'static) {
     process::set_config_check(move || check().map_err(|error| format!("{error:#}")));
 }
 

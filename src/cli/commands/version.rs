@@ -3,6 +3,7 @@
 use std::env;
 
 use serde_json::json;
+use tandem_disk::features::StorageFeature;
 
 use crate::command::{CliCommand, CommandSyntax, ValidatedTask};
 use crate::output::OutputFormat;
@@ -24,7 +25,12 @@ impl CliCommand for Args {
             OutputFormat::Json => {
                 let commit = crate::version().split_once(" (");
                 let commit = commit.map(|it| it.1.trim_end_matches(')'));
-                format!("{}\n", json!({ "version": env!("CARGO_PKG_VERSION"), "commit": commit }))
+                let described = json!({
+                    "version": env!("CARGO_PKG_VERSION"),
+                    "commit": commit,
+                    "storage_features": StorageFeature::ALL.map(StorageFeature::name),
+                });
+                format!("{described}\n")
             }
         }))
     }

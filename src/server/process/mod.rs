@@ -11,11 +11,11 @@
 //! may be alive too, and only the lock proves its death (`proof`).
 
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -24,7 +24,9 @@ use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 mod copies;
 pub mod descendants;
 pub mod inherited;
+mod installed_binary;
 pub mod memory;
+pub mod moved_host;
 pub mod notify;
 pub mod open_files;
 mod ownership;
@@ -34,6 +36,7 @@ pub mod restart_check;
 pub mod spawner;
 pub mod state_dir;
 
+pub use installed_binary::RestartInputs;
 pub use proof::DeathUnproven;
 pub use spawner::{ServerExitEvent, ServerLaunchSpec, ServerSpawner, SpawnError};
 pub use state_dir::{KnownCluster, StateDir, StateDirError, StoredIdentity, StoredLayout};
@@ -44,10 +47,7 @@ mod tests;
 /// The environment variable that `restart_in_place` sets.
 const RESTARTED: &str = "TANDEM_RESTARTED";
 
-/// The most output of `--version` that is read.
-const VERSION_BYTES_MAX: u64 = 256;
-
-type ConfigCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+type ConfigCheck = Box<dyn Fn() -> Result<RestartInputs, String> + Send + Sync>;
 
 /// See `set_config_check`.
 static CONFIG_CHECK: OnceLock<ConfigCheck> = OnceLock::new();
@@ -67,33 +67,20 @@ pub fn record_executable() {
 
 /// Sets how `check_restart` validates the configuration that a restart would load. Later calls are
 /// ignored.
-pub fn set_config_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+pub fn set_config_check(check: impl Fn() -> Result<RestartInputs, String> + Send + Sync + 'static) {
     CONFIG_CHECK.get_or_init(|| Box::new(check));
 }
 
 /// Checks that `restart_in_place` would succeed, and returns the version that would run.
 ///
 /// # Errors
-/// The configuration is invalid, or the installed binary does not run. The message says which.
+/// The configuration is invalid, or the installed binary could not start. The message says why.
 pub fn check_restart() -> Result<String, String> {
-    if let Some(check) = CONFIG_CHECK.get() {
-        check().map_err(|error| format!("its configuration is invalid: {error}"))?;
-    }
-    next_version().map_err(|error| format!("the installed binary cannot be run: {error}"))
-}
-
-fn next_version() -> io::Result<String> {
-    let mut command = Command::new(spawner::current_executable()?);
-    command.arg("--version").stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
-    let mut child = command.spawn()?;
-    let mut output_text = String::new();
-    if let Some(output) = child.stdout.take() {
-        output.take(VERSION_BYTES_MAX).read_to_string(&mut output_text)?;
-    }
-    // Another thread may have reaped it.
-    let _ = child.wait();
-    let version = output_text.trim().strip_prefix("tandem ").map(str::to_owned);
-    version.ok_or_else(|| io::Error::other("the file is not a working tandem binary"))
+    let inputs = CONFIG_CHECK.get().map(|check| check()).transpose();
+    let inputs = inputs.map_err(|error| format!("its configuration is invalid: {error}"))?;
+    let program = spawner::current_executable()
+        .map_err(|error| format!("the installed binary cannot be run: {error}"))?;
+    installed_binary::check(&program, inputs.as_ref()).map_err(|error| format!("{error:#}"))
 }
 
 /// Re-executes the installed binary with the same arguments and PID. Returns only on failure.

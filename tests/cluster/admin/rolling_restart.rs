@@ -5,6 +5,7 @@
 //! a new binary with `admin restart --rolling`. A ledger checks the clients' reads throughout.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, block_on};
@@ -135,6 +136,38 @@ fn a_server_keeps_running_if_its_new_binary_is_broken() {
     assert_eq!(incarnation(&client, ServerId(1)), before);
     let refused = cluster.run(ADMIN, &["admin", "restart", "7"]);
     assert_eq!(refused.code, Some(5), "there is no such server: {refused:?}");
+}
+
+/// Responds as the released binary of `version` does, with a file that it accepts or rejects.
+fn install_release(path: &Path, version: &str) {
+    let script = format!(
+        "#!/bin/sh\ncase \"$*\" in\n*--version) echo 'tandem {version} (abc1234)' ;;\n\
+         *) grep scrub_interval \"$6\" || echo \"$6 does not list server $4\" ;;\nesac\n"
+    );
+    let next = path.with_extension("next");
+    fs::write(&next, script).expect("there is free space");
+    fs::set_permissions(&next, fs::Permissions::from_mode(0o755)).expect("the file exists");
+    fs::rename(&next, path).expect("the same directory");
+}
+
+#[test]
+fn a_restart_into_a_version_that_could_not_start_is_refused() {
+    let settings = vec!["scrub_interval = \"2days\"".to_owned()];
+    let plan = ClusterSpec { spawn: false, settings, ..ClusterSpec::default() };
+    let (mut cluster, client, program) = start_from_copy(&plan);
+    cluster.set_binary(Path::new(BINARY));
+    let admin = cluster.connect_as_admin();
+    let before = incarnation(&client, ServerId(1));
+    for (version, cause) in [("0.1.2", "versions before 0.2.0"), ("0.2.0", "scrub_interval")] {
+        install_release(&program, version);
+        let message = cluster.run(ADMIN, &["admin", "restart", "1"]).assert_code(3).stderr;
+        assert!(message.contains("server 1 did not restart"), "{message}");
+        assert_metaserver_refuses_restart(&admin);
+        for name in ["meta", "server-1"] {
+            cluster.until_logged(name, &["restart refused", cause]);
+        }
+        assert_eq!(incarnation(&client, ServerId(1)), before);
+    }
 }
 
 pub(super) fn ask(admin: &Client, request: ClusterRequest) -> ClusterAnswer {

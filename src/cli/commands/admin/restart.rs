@@ -293,8 +293,9 @@ fn restart_server(
     let not_restarted = || {
         format!(
             "server {server} did not restart and keeps running; its log has the cause after \
-             \"restart refused\". The installed binary may not run, or its cluster.toml may be \
-             invalid or change a fixed setting such as `workers` or `key_sets`"
+             \"restart refused\". The installed binary may not run or be too old for the data, \
+             or its cluster.toml may be invalid or change a fixed setting such as `workers` or \
+             `key_sets`"
         )
     };
     let mut is_requested = false;
