@@ -37,7 +37,7 @@ impl AddressBook {
         self.find_all(party).into_iter().next()
     }
 
-    /// Like [`find`](Self::find), but includes standby metaservers. Only the active one responds.
+    /// Like [`find`](Self::find), but includes standby metaservers.
     #[must_use]
     pub fn find_all(&self, party: Party) -> Vec<Address> {
         let file = self.current();

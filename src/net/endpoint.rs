@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +90,9 @@ impl Default for EndpointOptions {
     }
 }
 
+/// The result of `ConnectionHandler::redirect`.
+pub type PendingRedirect<'a> = Pin<Box<dyn Future<Output = Option<HelloRefusal>> + 'a>>;
+
 /// Authorizes incoming connections, and takes ownership of them.
 pub trait ConnectionHandler: 'static {
     /// Checks a `Hello` that is consistent with the dialler's certificate; see
@@ -104,6 +108,17 @@ pub trait ConnectionHandler: 'static {
     /// Whether handshakes may start. Until then, incoming attempts are queued.
     fn is_ready(&self) -> bool {
         true
+    }
+
+    /// Whether this is a standby, which passes each `Hello` to `redirect` first.
+    fn is_standing_by(&self) -> bool {
+        false
+    }
+
+    /// A standby's refusal, or `None` if it has taken over meanwhile. Revocations are checked only
+    /// afterwards: those of a standby may be outdated, and a dialler takes them as final.
+    fn redirect(&self, _hello: &Hello) -> PendingRedirect<'_> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Whether the address belongs to a cluster member, whose handshakes have priority.
@@ -313,12 +328,15 @@ impl QuicEndpoint {
         tokio::task::spawn_local(async move {
             let handshake =
                 Handshake { live: &live, credentials: &credentials, options: &options, rejections };
-            let judge = |party: &Identity, hello: &Hello| acceptor.authorize(party, hello);
             let accepted =
-                timeout(options.handshake_timeout, handshake.accept(connecting, judge)).await;
+                timeout(options.handshake_timeout, handshake.accept(connecting, &*acceptor)).await;
             drop(permit);
             match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
                 Ok(connection) => acceptor.on_connection(connection),
+                // Clients dial all metaservers, and abandon the standbys at any step.
+                Err(error) if acceptor.is_standing_by() => {
+                    tracing::debug!(%remote, "handshake failed: {error}");
+                }
                 Err(error) => {
                     log.on_failed(remote, &error);
                     acceptor.on_failed(&error);
@@ -383,8 +401,13 @@ struct HandshakeFailureLog {
 impl HandshakeFailureLog {
     fn on_failed(&self, remote: SocketAddr, error: &HandshakeError) {
         // Servers dial all metaservers, and every standby refuses them. A process that restarts
-        // finds the attempts that timed out meanwhile, which their diallers have logged.
-        if let HandshakeError::Refused(HelloRefusal::NotReady | HelloRefusal::ActiveAt(_))
+        // finds the attempts that timed out meanwhile, which their diallers have logged. On a node,
+        // `wait --ready` contacts the workers with the node's certificate.
+        if let HandshakeError::Refused(
+            HelloRefusal::NotReady
+            | HelloRefusal::ActiveAt(_)
+            | HelloRefusal::Role { purpose: LinkPurpose::Client, .. },
+        )
         | HandshakeError::Abandoned = error
         {
             tracing::debug!(%remote, "handshake failed: {error}");

@@ -32,7 +32,7 @@ pub use admission::dial_mode::DialMode;
 pub use connection::error::{CloseReason, HandshakeError};
 pub use connection::handle::{FrameHandler, QuicConnection, SendError, StreamLane};
 pub use connection::quic_config::IDLE_TIMEOUT;
-pub use endpoint::{BindError, ConnectionHandler, EndpointOptions, QuicEndpoint};
+pub use endpoint::{BindError, ConnectionHandler, EndpointOptions, PendingRedirect, QuicEndpoint};
 pub use name_cache::{LookupPolicy, NameCache};
 pub use resolve::dial_names;
 #[cfg(feature = "hooks")]

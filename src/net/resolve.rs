@@ -24,11 +24,11 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// # Errors
 /// No name yields a connection. The error is that of the name that failed last. A revocation of
 /// this side's certificate ends all attempts, so that a silent standby does not hide it.
-pub async fn dial_names(
+pub async fn dial_names<T>(
     names: &[String],
     on_resolved: impl Fn(usize),
-    dial: impl AsyncFn(SocketAddr) -> Result<QuicConnection, HandshakeError>,
-) -> Result<QuicConnection, HandshakeError> {
+    dial: impl AsyncFn(SocketAddr) -> Result<T, HandshakeError>,
+) -> Result<T, HandshakeError> {
     let (dial, on_resolved) = (&dial, &on_resolved);
     let attempts = names.iter().map(|name| {
         Box::pin(async move {

@@ -28,12 +28,15 @@ pub fn client_builder(
     ClientBuilder::resolved(config, credentials).timeout(timeout)
 }
 
+/// Its clients know the metaservers that those of `default` have learned, because the configured
+/// ones may all have been replaced before the user is added.
 pub fn identity(
     config: &ResolvedClientConfig,
     credentials: &ClientCredentials,
+    default: &ClientBuilder,
     timeout: Duration,
 ) -> UserIdentity {
-    let builder = client_builder(config, credentials, timeout);
+    let builder = client_builder(config, credentials, timeout).learning_with(default);
     let ca_file = config.ca_file.clone();
     let files = credentials.files.clone();
     UserIdentity {
@@ -54,6 +57,8 @@ pub fn identity(
 pub struct UsersFile {
     pub path: PathBuf,
     pub config: ResolvedClientConfig,
+    /// The builder of the default user.
+    pub default: ClientBuilder,
     pub timeout: Duration,
 }
 
@@ -95,7 +100,7 @@ impl UsersFile {
         let credentials = ClientCredentials::select(&config, RequiredRole::ClientOnly)?;
         let hashes = entry.password_hashes.clone();
         Ok(UserDefinition {
-            identity: identity(&config, &credentials, self.timeout),
+            identity: identity(&config, &credentials, &self.default, self.timeout),
             // The time of comparing hashes reveals nothing that helps to find a password.
             accepts: Arc::new(move |password| {
                 let hash = digest(&SHA256, password);

@@ -17,6 +17,7 @@ use super::handle::Client;
 use super::options::{ClientOptions, ConnectError};
 use super::start::draw;
 use crate::connect::addresses::EndpointResolver;
+use crate::connect::learned::{ClusterLimits, LearnedCluster};
 use crate::connect::quic::{QuicOptions, QuicTransport};
 use crate::connect::transport::Events;
 
@@ -76,18 +77,21 @@ impl ClientBuilder {
     pub(crate) fn new(options: ClientOptions, resolver: EndpointResolver) -> ClientBuilder {
         let is_brief = false;
         let learns_limits = false;
-        let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES };
+        let learned = LearnedCluster::default();
+        let quic = QuicOptions { resolver, is_brief, learns_limits, learned, features: FEATURES };
         ClientBuilder { options, quic, paged_bytes_max: 0 }
     }
 
     /// Unlike `Client::connect`, it knows which values are paged, and does not try to send them.
     fn listed(mut options: ClientOptions, config: &ClusterConfig) -> ClientBuilder {
-        let ServerLimits { value_bytes_max, paged_bytes_max, .. } = config.server_limits();
+        let limits @ ServerLimits { value_bytes_max, paged_bytes_max, .. } = config.server_limits();
         options.limits.value_bytes_max = value_bytes_max;
-        ClientBuilder {
-            paged_bytes_max,
-            ..ClientBuilder::new(options, EndpointResolver::of(config))
-        }
+        let mut builder = ClientBuilder::new(options, EndpointResolver::of(config));
+        builder.paged_bytes_max = paged_bytes_max;
+        builder.quic.learns_limits = true;
+        builder.quic.learned =
+            LearnedCluster::with_limits(ClusterLimits { rows: limits.sizes(), paged_bytes_max });
+        builder
     }
 
     /// The last step of [`Client::from_config`], for a caller that selects the credentials itself.
@@ -151,6 +155,13 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn short_lived(mut self) -> ClientBuilder {
         self.quic.is_brief = true;
+        self
+    }
+
+    /// Shares the metaservers and the limits that the clients of `other` learn, as a clone does.
+    #[doc(hidden)]
+    pub fn learning_with(mut self, other: &ClientBuilder) -> ClientBuilder {
+        self.quic.learned = other.quic.learned.clone();
         self
     }
 

@@ -13,7 +13,7 @@ use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
-    Expect, Refusal, WriteStatus,
+    Expect, Refusal, WorkerAddress, WriteStatus,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
@@ -33,7 +33,9 @@ use crate::engine::Engine;
 use crate::engine::Recipient;
 use crate::engine::pipeline::PipelineBatch;
 use crate::runtime::cluster_requests::AskError;
-use crate::runtime::mailbox::{self, ConsistencyOptions, EventLoopMailbox, SessionPurpose};
+use crate::runtime::mailbox::{
+    self, ClusterRequestRoute, ConsistencyOptions, EventLoopMailbox, SessionPurpose,
+};
 use crate::runtime::slots::SLOTS_MAX;
 
 /// Each lease or lock waiter has at most one request in flight in the background.
@@ -110,7 +112,8 @@ impl Client {
     }
 
     /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
-    /// them with its first [`view`](Self::view), and assumes the highest limits until then.
+    /// them with its first [`view`](Self::view), and assumes the highest limits until then. A
+    /// client from a [`ClientBuilder`](crate::ClientBuilder) follows later changes.
     #[inline]
     #[must_use]
     pub fn limits(&self) -> Limits {
@@ -170,20 +173,38 @@ impl Client {
         if let ClusterRequest::Lifetimes { set } = request {
             return list_ttls(&self.session().with_timeout(timeout), set).await;
         }
-        let set = if let ClusterRequestTarget::Primary(set) = request.target() {
-            Some(set)
-        } else {
-            None
+        let route = match request.target() {
+            ClusterRequestTarget::Primary(set) => ClusterRequestRoute::Primary(set),
+            _ => ClusterRequestRoute::Metaserver,
         };
+        self.send_request(request, route, timeout).await
+    }
+
+    /// Checks that a worker responds. The ping is sent before the future is polled.
+    #[doc(hidden)]
+    pub fn ping(
+        &self,
+        worker: WorkerAddress,
+        timeout: Duration,
+    ) -> impl Future<Output = std::result::Result<ClusterAnswer, AskError>> + use<> {
+        self.send_request(ClusterRequest::Ping, ClusterRequestRoute::Worker(worker), timeout)
+    }
+
+    fn send_request(
+        &self,
+        request: ClusterRequest,
+        route: ClusterRequestRoute,
+        timeout: Duration,
+    ) -> impl Future<Output = std::result::Result<ClusterAnswer, AskError>> + use<> {
         let (reply, answer) = oneshot::channel();
         self.shared.mailbox.post(mailbox::EventLoopMessage::ClusterRequest {
             request,
-            set,
+            route,
             by: by(timeout.into()),
             reply,
         });
         let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
-        answer.await.unwrap_or_else(|_| closed())
+        async move { answer.await.unwrap_or_else(|_| closed()) }
     }
 
     /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed

@@ -11,8 +11,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_net::{
-    self as net, CloseReason, EndpointOptions, FrameHandler, LiveCredentials, QuicConnection,
-    SendError, StreamLane,
+    self as net, CloseReason, EndpointOptions, FrameHandler, HandshakeError, LiveCredentials,
+    QuicConnection, SendError, StreamLane,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::IdentityRole;
@@ -22,15 +22,18 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
-use tandem_protocol::wire::{self, Frame, Kind, Limits};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
+use tokio::task::{JoinHandle, spawn_local};
 
+use super::learned::{ClusterLimits, LearnedCluster};
+use super::redirects::dial_active;
 use super::sockets::LocalEndpoints;
 use super::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
 use crate::compat::{self, MetaRequest};
 use crate::connect::addresses::EndpointResolver;
 use crate::connect::dialler::SharedDialState;
 use crate::connect::keepalive::KeepaliveCounters;
-use crate::connect::request_ids::{FAILOVER_POLL_ID, PING_ID, SIZE_LIMITS_ID};
+use crate::connect::request_ids::{FAILOVER_POLL_ID, METASERVERS_ID, PING_ID, SIZE_LIMITS_ID};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
 /// retried.
@@ -39,6 +42,9 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// If one of several metaservers does not respond within this time, another one may have taken
 /// over.
 const STANDBY_TIMEOUT: Span = Span::from_millis(2_000);
+
+/// A request to the metaserver also refreshes the `LearnedCluster`, at most this often.
+const LEARN_INTERVAL: Span = Span::from_millis(5_000);
 
 /// How long a closing client waits until its peers have been notified.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -49,6 +55,8 @@ type OpenLinks = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
 struct OpenLink {
     connection: QuicConnection,
     keepalive: Rc<KeepaliveCounters>,
+    /// When the metaserver was last asked for the `LearnedCluster`. `None` for a server.
+    learned_at: Cell<Option<Time>>,
 }
 
 /// The send time of the oldest unanswered cluster request on each link.
@@ -60,8 +68,9 @@ pub(crate) struct QuicOptions {
     pub(crate) resolver: EndpointResolver,
     /// Uses small packets, which makes connections cheaper and slower.
     pub(crate) is_brief: bool,
-    /// Asks each metaserver for the size limits, which the client has no file for.
+    /// Follows the metaserver's size limits, because the application has not set any.
     pub(crate) learns_limits: bool,
+    pub(crate) learned: LearnedCluster,
     /// The features to announce in the handshake.
     pub(crate) features: u64,
 }
@@ -70,7 +79,11 @@ pub(crate) struct QuicOptions {
 pub(crate) struct QuicTransport {
     options: Rc<QuicOptions>,
     sockets: Rc<LocalEndpoints>,
+    /// The limits with which the client has started.
     limits: Limits,
+    /// Runs `LearnedCluster::follow`, from the first dial on.
+    follower: Option<JoinHandle<()>>,
+    random: u64,
     events: Events,
     dialler: Rc<SharedDialState>,
     links: OpenLinks,
@@ -86,13 +99,17 @@ impl QuicTransport {
         events: Events,
     ) -> QuicTransport {
         let dialler = Rc::new(SharedDialState::new(random, events.overload.clone()));
+        // The limits of an endpoint are fixed, and those of the cluster can be raised.
+        let tandem_config::Limits { key_bytes_max, value_bytes_max } = tandem_config::Limits::MAX;
+        let frames =
+            if quic.learns_limits { Limits { key_bytes_max, value_bytes_max } } else { limits };
         // Twice the limit above, plus the request that exceeds it, so that requests are refused as
         // busy before the connection would be closed as too slow.
         let defaults = EndpointOptions::default();
         let options = EndpointOptions {
             packet_bytes_max: if quic.is_brief { defaults.mtu } else { defaults.packet_bytes_max },
-            limits,
-            queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Command),
+            limits: frames,
+            queue_bytes_max: 2 * QUEUE_BYTES_MAX + frames.body_bytes_max(Kind::Command),
             ..defaults
         };
         let sockets = Rc::new(LocalEndpoints::new(credentials, options));
@@ -102,11 +119,19 @@ impl QuicTransport {
             options: Rc::new(quic),
             sockets,
             limits,
+            follower: None,
+            random,
             events,
             dialler,
             links,
             unanswered,
         }
+    }
+}
+
+impl Drop for QuicTransport {
+    fn drop(&mut self) {
+        self.follower.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -123,7 +148,14 @@ fn insert(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
 impl Transport for QuicTransport {
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>) {
         let options = self.options.clone();
-        let addresses = options.resolver.find(endpoint);
+        self.follower.get_or_insert_with(|| {
+            spawn_local(options.learned.clone().follow(self.events.clone(), self.random))
+        });
+        let is_metaserver = endpoint.identity.role == IdentityRole::Meta;
+        let mut addresses = options.resolver.find(endpoint);
+        if is_metaserver {
+            addresses = options.learned.add_metaservers(addresses);
+        }
         let sockets = self.sockets.clone();
         let events = self.events.clone();
         let links = self.links.clone();
@@ -131,13 +163,13 @@ impl Transport for QuicTransport {
         let dialler = self.dialler.clone();
         let unanswered = self.unanswered.clone();
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let identity = &endpoint.identity;
             let address = endpoint.address;
             // One name may resolve to several metaservers.
             let has_standby = Cell::new(names.len() > 1);
             let on_resolved = |count: usize| {
-                if count > 1 && identity.role == IdentityRole::Meta {
+                if count > 1 && is_metaserver {
                     has_standby.set(true);
                 }
             };
@@ -149,6 +181,7 @@ impl Transport for QuicTransport {
                     sockets.towards(to)?.dial_with(to, identity, hello, mode).await
                 };
                 match addresses.as_slice() {
+                    _ if is_metaserver => dial_active(&names, on_resolved, dial_address).await,
                     [address] if let Some(ip) = address.ip() => dial_address(ip).await,
                     _ => net::dial_names(&names, on_resolved, dial_address).await,
                 }
@@ -184,18 +217,20 @@ impl Transport for QuicTransport {
                     ))
                 }
                 Ok(connection) => {
-                    if identity.role == IdentityRole::Meta {
+                    if is_metaserver {
                         events.metaserver_certificate.set(connection.certificate().map(|it| it.id));
-                        if options.learns_limits {
-                            request_size_limits(&connection);
-                        }
+                        // As the first requests, they precede the client's first view.
+                        ask_metaserver(&connection, &options);
                     }
                     let ack = connection.ack();
                     let from = ack.from;
                     let bases = ack.bases.clone();
                     let keepalive = Rc::new(KeepaliveCounters::default());
-                    let open =
-                        OpenLink { connection: connection.clone(), keepalive: keepalive.clone() };
+                    let open = OpenLink {
+                        connection: connection.clone(),
+                        keepalive: keepalive.clone(),
+                        learned_at: Cell::new(is_metaserver.then(clock::now)),
+                    };
                     insert(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
                     let handler = ResponseHandler {
@@ -204,6 +239,13 @@ impl Transport for QuicTransport {
                         unanswered: unanswered.clone(),
                         keepalive: keepalive.clone(),
                         connection: connection.clone(),
+                        learned: options.learned.clone(),
+                    };
+                    let until_replaced = async {
+                        if !has_standby.get() {
+                            options.learned.until_standbys_are_known().await;
+                        }
+                        until_unanswered(link, &unanswered).await;
                     };
                     // Keep the link through a partition unless the server has moved. This avoids a
                     // reconnect storm when the partition heals.
@@ -214,9 +256,7 @@ impl Transport for QuicTransport {
                     let reason = tokio::select! {
                         biased;
                         reason = connection.clone().run(handler) => reason,
-                        () = until_unanswered(link, &unanswered), if has_standby.get() => {
-                            CloseReason::TimedOut
-                        }
+                        () = until_replaced, if is_metaserver => CloseReason::TimedOut,
                         () = keepalive.until_dead(&connection, &on_silence) => {
                             CloseReason::TimedOut
                         }
@@ -230,6 +270,9 @@ impl Transport for QuicTransport {
                         && certificate == sockets.certificate()
                     {
                         events.on_revoked(reason);
+                    }
+                    if let HandshakeError::Refused(HelloRefusal::Role { .. }) = error {
+                        events.on_role_refused(link);
                     }
                     describe(&error)
                 }
@@ -246,7 +289,9 @@ impl Transport for QuicTransport {
 
     fn send_command(&mut self, link: LinkId, id: u64, request: &Request) -> Result<(), Refusal> {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return Ok(()) };
+        let Some(OpenLink { connection, keepalive, .. }) = find(&links, link) else {
+            return Ok(());
+        };
         let refused =
             |refusal| QueuedTransportEvent::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
@@ -255,22 +300,32 @@ impl Transport for QuicTransport {
             self.events.report(refused(Refusal::Busy));
             return Ok(());
         }
-        let sent = if self.options.features & FEATURE_COMMANDS == 0 {
-            send_legacy(connection, id, &wire::compat::downgrade_request(request)?)
-        } else if wire::is_large_command(request) {
-            connection.send_pieces(StreamLane::Control, |limits| {
-                wire::command_pieces(limits, id, request)
-            })
-        } else {
-            connection.send(StreamLane::Control, |buffer, limits| {
-                wire::encode_command(buffer, limits, id, request)
+        let send = |limits: &Limits| {
+            Ok(if self.options.features & FEATURE_COMMANDS == 0 {
+                send_legacy(connection, limits, id, &wire::compat::downgrade_request(request)?)
+            } else if wire::is_large_command(request) {
+                connection
+                    .send_pieces(StreamLane::Control, |_| wire::command_pieces(limits, id, request))
+            } else {
+                connection.send(StreamLane::Control, |buffer, _| {
+                    wire::encode_command(buffer, limits, id, request)
+                })
             })
         };
+        let mut limits = self.limits;
+        let mut sent = send(&limits)?;
+        // Only a request that is too large takes the lock of the learned limits.
+        if let Err(SendError::Frame(_)) = sent
+            && let Some(learned) = self.options.learned.limits()
+        {
+            limits = learned.raise(limits);
+            sent = send(&limits)?;
+        }
         match sent {
             // A closed connection is reported by its own task.
             Ok(()) | Err(SendError::Closed(_)) => keepalive.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
-                self.events.report(refused(too_large(request, &self.limits)));
+                self.events.report(refused(too_large(request, &limits)));
             }
         }
         Ok(())
@@ -282,7 +337,13 @@ impl Transport for QuicTransport {
 
     fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return };
+        let Some(OpenLink { connection, keepalive, learned_at }) = find(&links, link) else {
+            return;
+        };
+        if learned_at.get().is_some_and(|at| clock::now().since(at) >= LEARN_INTERVAL) {
+            learned_at.set(Some(clock::now()));
+            ask_metaserver(connection, &self.options);
+        }
         let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
         if !wire::compat::is_known_request(connection.ack().features, request) {
             return refused(ClusterRefusal::Older);
@@ -317,12 +378,17 @@ impl Transport for QuicTransport {
     }
 }
 
-/// This is the first request on its link, so the limits arrive before the client's first view.
-fn request_size_limits(connection: &QuicConnection) {
-    // A closed connection is reported by its own task.
-    let _ = connection.send(StreamLane::Control, |buffer, limits| {
-        wire::encode_cluster_request(buffer, limits, SIZE_LIMITS_ID, &ClusterRequest::SizeLimits)
-    });
+/// Requests the content of the `LearnedCluster`.
+fn ask_metaserver(connection: &QuicConnection, options: &QuicOptions) {
+    let limits = options.learns_limits.then_some((SIZE_LIMITS_ID, ClusterRequest::SizeLimits));
+    for (id, request) in limits.into_iter().chain([(METASERVERS_ID, ClusterRequest::Metaservers)]) {
+        if wire::compat::is_known_request(connection.ack().features, &request) {
+            // A closed connection is reported by its own task.
+            let _ = connection.send(StreamLane::Control, |buffer, limits| {
+                wire::encode_cluster_request(buffer, limits, id, &request)
+            });
+        }
+    }
 }
 
 /// Whether a registered server of another cluster than `known` has answered a dial.
@@ -333,15 +399,16 @@ fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
 /// Sends a request as version 0.1.1 does, for `ClientBuilder::without_features`.
 fn send_legacy(
     connection: &QuicConnection,
+    limits: &Limits,
     id: u64,
     request: &compat::Request,
 ) -> Result<(), SendError> {
     use wire::compat::{encode_request, is_large_request, request_pieces};
     if is_large_request(request) {
-        connection.send_pieces(StreamLane::Control, |limits| request_pieces(limits, id, request))
+        connection.send_pieces(StreamLane::Control, |_| request_pieces(limits, id, request))
     } else {
         connection
-            .send(StreamLane::Control, |buffer, limits| encode_request(buffer, limits, id, request))
+            .send(StreamLane::Control, |buffer, _| encode_request(buffer, limits, id, request))
     }
 }
 
@@ -373,6 +440,24 @@ struct ResponseHandler {
     unanswered: OldestUnansweredByLink,
     keepalive: Rc<KeepaliveCounters>,
     connection: QuicConnection,
+    learned: LearnedCluster,
+}
+
+impl ResponseHandler {
+    /// Takes an answer to `ask_metaserver`.
+    fn learn(&self, answer: ClusterAnswer) {
+        let (rows, paged_bytes_max) = match answer {
+            ClusterAnswer::SizeLimits(rows) => (rows, 0),
+            ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max } => (rows, paged_bytes_max),
+            ClusterAnswer::Metaservers(named) => return self.learned.on_metaservers(&named),
+            _ => return,
+        };
+        self.learned.on_limits(ClusterLimits { rows, paged_bytes_max });
+        // `LearnedCluster::follow` could run only after the view has been delivered.
+        if let Some(limits) = self.learned.limits() {
+            self.events.on_size_limits(limits);
+        }
+    }
 }
 
 impl FrameHandler for ResponseHandler {
@@ -382,15 +467,8 @@ impl FrameHandler for ResponseHandler {
         if id == PING_ID {
             return Ok(());
         }
-        if id == SIZE_LIMITS_ID && frame.kind == Kind::ClusterAnswer {
-            let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
-            self.events.size_limits.set(match answer {
-                ClusterAnswer::SizeLimits(rows) => Some((rows, 0)),
-                ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max } => {
-                    Some((rows, paged_bytes_max))
-                }
-                _ => None,
-            });
+        if matches!(id, SIZE_LIMITS_ID | METASERVERS_ID) && frame.kind == Kind::ClusterAnswer {
+            self.learn(wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?);
             return Ok(());
         }
         if id != FAILOVER_POLL_ID {

@@ -3,6 +3,9 @@
 /// Queries for the view.
 pub(crate) const VIEW_QUERY_ID: u64 = 0;
 
+/// Queries for the addresses of the metaservers.
+pub(crate) const METASERVERS_ID: u64 = u64::MAX - 3;
+
 /// Queries for the size limits.
 pub(crate) const SIZE_LIMITS_ID: u64 = u64::MAX - 2;
 

@@ -8,12 +8,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{
-    self, CertificateId, ClusterAnswer, ClusterRequest, Reply, SizeLimits,
-};
+use tandem_protocol::message::{self, CertificateId, ClusterAnswer, ClusterRequest, Reply};
 use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 use tokio::sync::Notify;
 
+use super::learned::ClusterLimits;
 use crate::compat::{self, Answer, MetaAnswer, MetaRequest, Request};
 use crate::overload::detector::OverloadDetector;
 use crate::overload::queueing_delay::QueueingDelay;
@@ -116,11 +115,11 @@ pub struct Events {
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
     revocation: Rc<RefCell<Option<String>>>,
+    role_refusals: Rc<RefCell<Vec<LinkId>>>,
+    is_refresh_due: Rc<Cell<bool>>,
     /// The metaserver's certificate on a new connection, until the event loop takes it.
     pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
-    /// The limits on rows and on paged values that a metaserver has reported, until the event loop
-    /// takes them.
-    pub(crate) size_limits: Rc<Cell<Option<(SizeLimits, u32)>>>,
+    size_limits: Rc<Cell<Option<ClusterLimits>>>,
     /// The cluster of the client's first view.
     pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
     /// The transport feeds these two, and the event loop reads them.
@@ -172,6 +171,36 @@ impl Events {
 
     pub(crate) fn take_revocation(&self) -> Option<String> {
         self.revocation.borrow_mut().take()
+    }
+
+    /// Reports that a server has refused a dial with a node's certificate. Its `Event::Down`
+    /// follows.
+    pub(crate) fn on_role_refused(&self, link: LinkId) {
+        self.role_refusals.borrow_mut().push(link);
+    }
+
+    pub(crate) fn take_role_refusals(&self) -> Vec<LinkId> {
+        self.role_refusals.take()
+    }
+
+    /// Reports the limits that the client uses from now on.
+    pub(crate) fn on_size_limits(&self, limits: ClusterLimits) {
+        self.size_limits.set(Some(limits));
+        self.queue.1.notify_one();
+    }
+
+    pub(crate) fn take_size_limits(&self) -> Option<ClusterLimits> {
+        self.size_limits.take()
+    }
+
+    /// Makes the event loop contact the metaserver, which refreshes the `LearnedCluster`.
+    pub(crate) fn request_refresh(&self) {
+        self.is_refresh_due.set(true);
+        self.queue.1.notify_one();
+    }
+
+    pub(crate) fn take_refresh_request(&self) -> bool {
+        self.is_refresh_due.take()
     }
 
     /// Reports that a link with outstanding requests has stopped responding to pings.

@@ -167,6 +167,17 @@ impl InFlightClusterRequests {
         }
     }
 
+    /// Completes the pings that wait for `link`. A refusal also proves that the peer is reachable.
+    pub(crate) fn on_role_refused(&mut self, link: LinkId) {
+        let is_ping = |ask: &InFlightClusterRequest| {
+            ask.state == ClusterRequestState::Dialling(link) && ask.request == ClusterRequest::Ping
+        };
+        for (_, ask) in self.pending.extract_if(.., |_, ask| is_ping(ask)) {
+            // The caller may have dropped its future.
+            let _ = ask.reply.send(Ok(ClusterAnswer::Noted));
+        }
+    }
+
     /// Fails the requests that have no link, because this client is revoked.
     pub(crate) fn on_revoked(&mut self, reason: &str) {
         let has_no_link = |ask: &InFlightClusterRequest| {

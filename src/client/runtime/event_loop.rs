@@ -32,12 +32,15 @@ use tokio::time::sleep;
 
 use super::alarms::Alarms;
 use super::effects::SessionEffectExecutor;
-use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
+use super::mailbox::{
+    ClusterRequestRoute, EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender,
+};
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::slots::VacantSlot;
 use super::transactions::SessionTransactions;
 use crate::api::options::ClientOptions;
 use crate::compat::transport::upgrade;
+use crate::connect::learned::ClusterLimits;
 use crate::connect::pool::{LinkPool, LinkedSession, SessionSlot};
 use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};
 use crate::connect::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
@@ -77,6 +80,9 @@ impl SessionEntry {
 /// How long a closing client waits for the resolutions of its transactions. Recovery takes over
 /// after about this time anyway (rule 39).
 const FLUSH_TIMEOUT: Span = Span::from_millis(500);
+
+/// How long a refresh tries to reach the metaserver.
+const REFRESH_TIMEOUT: Span = Span::from_millis(3_000);
 
 /// The state of a client that is closing.
 struct Shutdown {
@@ -214,7 +220,16 @@ impl<T: Transport> EventLoop<T> {
             if let Some(id) = events.metaserver_certificate.take() {
                 mailbox.set_metaserver_certificate(id);
             }
-            if let Some((sizes, paged_bytes_max)) = events.size_limits.take() {
+            if events.take_refresh_request() {
+                // The transport adds its own queries to any request.
+                let (by, (reply, _)) = (turn + REFRESH_TIMEOUT, oneshot::channel());
+                self.cluster_requests.add(turn, ClusterRequest::Ping, None, by, reply);
+            }
+            for link in events.take_role_refusals() {
+                self.cluster_requests.on_role_refused(link);
+            }
+            if let Some(ClusterLimits { rows: sizes, paged_bytes_max }) = events.take_size_limits()
+            {
                 mailbox
                     .paged_bytes_max
                     .store(paged_bytes_max, std::sync::atomic::Ordering::Relaxed);
@@ -351,19 +366,20 @@ impl<T: Transport> EventLoop<T> {
                 self.with_transactions(now, slot, |it| it.cancel_dropped(now));
             }
             EventLoopMessage::Close { slot } => self.close_when_resolved(slot),
-            EventLoopMessage::ClusterRequest { request, set: None, by, reply } => {
-                self.cluster_requests.add(now, request, None, by, reply);
-            }
-            EventLoopMessage::ClusterRequest { request, set: Some(set), by, reply } => {
-                match primary(&self.view, &self.cluster, set) {
-                    Some(target) => {
-                        self.cluster_requests.add(now, request, Some(target), by, reply)
+            EventLoopMessage::ClusterRequest { request, route, by, reply } => {
+                let target = match route {
+                    ClusterRequestRoute::Metaserver => Some(self.metaserver.clone()),
+                    ClusterRequestRoute::Primary(set) => primary(&self.view, &self.cluster, set),
+                    ClusterRequestRoute::Worker(worker) => {
+                        Some(Endpoint::server(&self.cluster, worker.server, worker.address))
                     }
-                    None => {
-                        self.discovery.start(now);
-                        let reason = "the key set currently has no primary".to_owned();
-                        let _ = reply.send(Err(AskError::Unanswered { reason }));
-                    }
+                };
+                if target.is_some() {
+                    self.cluster_requests.add(now, request, target, by, reply);
+                } else {
+                    self.discovery.start(now);
+                    let reason = "the key set currently has no primary".to_owned();
+                    let _ = reply.send(Err(AskError::Unanswered { reason }));
                 }
             }
             EventLoopMessage::View { by, reply } if self.view.sets.is_empty() => {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use futures_util::future::BoxFuture;
 use tandem_protocol::message::{
     self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request, ScriptCall,
+    WorkerAddress,
 };
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::Time;
@@ -56,6 +57,14 @@ pub(crate) enum SessionPurpose {
     Background,
 }
 
+/// The process that gets a cluster request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ClusterRequestRoute {
+    Metaserver,
+    Primary(KeySet),
+    Worker(WorkerAddress),
+}
+
 /// A command from a handle to the loop.
 pub(crate) enum EventLoopMessage {
     Open {
@@ -93,10 +102,9 @@ pub(crate) enum EventLoopMessage {
     Close {
         slot: SessionSlot,
     },
-    /// A cluster request for the primary of `set`, or for the metaserver if `set` is `None`.
     ClusterRequest {
         request: ClusterRequest,
-        set: Option<KeySet>,
+        route: ClusterRequestRoute,
         by: Time,
         reply: ClusterAnswerSender,
     },

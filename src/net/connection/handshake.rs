@@ -19,7 +19,7 @@ use super::lanes::{FirstFrameError, read_first_frame};
 use crate::admission::dial_mode::DialMode;
 use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::{HandshakeResult, LaneStream, QuicConnection};
-use crate::endpoint::EndpointOptions;
+use crate::endpoint::{ConnectionHandler, EndpointOptions};
 use crate::tls::certificate::{CertificateFault, PeerCertificate};
 use crate::tls::credentials::TlsCredentials;
 use crate::tls::reload::LiveCredentials;
@@ -107,16 +107,20 @@ impl Handshake<'_> {
         Ok(self.established(quinn, peer, hello, ack, true, control))
     }
 
-    /// The acceptor's side: waits for the `Hello`, and replies with the decision of `authorize`.
+    /// The acceptor's side: waits for the `Hello`, and replies with the decision of `acceptor`.
     pub(crate) async fn accept(
         &self,
         connecting: quinn::Connecting,
-        authorize: impl FnOnce(&Identity, &Hello) -> Result<HelloAck, HelloRefusal>,
+        acceptor: &impl ConnectionHandler,
     ) -> Result<QuicConnection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let cluster = &self.credentials.identity().cluster;
-        let peer =
-            self.identify(&quinn, |party| party.cluster == *cluster, CertificateFault::NoIdentity)?;
+        let is_of_cluster = |party: &Identity| party.cluster == *cluster;
+        let identify = || self.identify(&quinn, is_of_cluster, CertificateFault::NoIdentity);
+        let may_redirect = acceptor.is_standing_by()
+            && certificate_of(&quinn)
+                .is_some_and(|it| it.identity().is_some_and(|party| is_of_cluster(&party)));
+        let verified = if may_redirect { None } else { Some(identify()?) };
         let (mut send, mut recv) = quinn.accept_bi().await.map_err(|error| self.failure(error))?;
         let mut received = BytesMut::new();
         let decoder = FrameDecoder::new(self.options.limits);
@@ -124,39 +128,59 @@ impl Handshake<'_> {
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         let hello = wire::decode_hello(&frame).map_err(|error| close_malformed(&quinn, error))?;
+        if may_redirect {
+            let redirect = tokio::select! {
+                biased;
+                _ = quinn.closed() => return Err(HandshakeError::Abandoned),
+                redirect = acceptor.redirect(&hello) => redirect,
+            };
+            if let Some(refusal) = redirect {
+                return Err(self.send_refusal(&quinn, send, refusal).await);
+            }
+        }
+        let peer = verified.map_or_else(identify, Ok)?;
         let own_role = self.credentials.identity().role;
         let checked = match wire::is_status_link(&peer.identity, own_role, &hello) {
             true => Ok(()),
             false => check_identity(&peer.identity, &hello),
         };
-        let decision = checked.and_then(|()| authorize(&peer.identity, &hello));
-        if let Some(refusal) = decision.as_ref().err().filter(|it| it.is_unknown_to_dialler()) {
+        let decision = checked.and_then(|()| acceptor.authorize(&peer.identity, &hello));
+        let ack = match decision {
+            Ok(ack) => ack,
+            Err(refusal) => return Err(self.send_refusal(&quinn, send, refusal).await),
+        };
+        let mut answer = BytesMut::new();
+        wire::encode_hello_ack(&mut answer, &self.options.limits, &ack)
+            .map_err(|error| close_malformed(&quinn, error))?;
+        let written = send.write_chunk(answer.freeze()).await;
+        written.map_err(|error| ended(CloseReason::Transport(error.to_string())))?;
+        quinn.set_max_concurrent_bi_streams(self.options.streams_max(hello.purpose));
+        let control = LaneStream { send, recv, received };
+        Ok(self.established(quinn, peer, hello, ack, false, control))
+    }
+
+    async fn send_refusal(
+        &self,
+        quinn: &quinn::Connection,
+        mut send: quinn::SendStream,
+        refusal: HelloRefusal,
+    ) -> HandshakeError {
+        if refusal.is_unknown_to_dialler() {
             let reason = CloseReason::Refused(refusal.clone());
             quinn.close(reason.code(), reason.to_string().as_bytes());
-            return Err(HandshakeError::Refused(refusal.clone()));
+            return HandshakeError::Refused(refusal);
         }
         let mut answer = BytesMut::new();
-        let encoded = match &decision {
-            Ok(ack) => wire::encode_hello_ack(&mut answer, &self.options.limits, ack),
-            Err(refusal) => wire::encode_hello_refused(&mut answer, &self.options.limits, refusal),
-        };
-        encoded.map_err(|error| close_malformed(&quinn, error))?;
-        let written = send.write_chunk(answer.freeze()).await;
-        match decision {
-            Ok(ack) => {
-                written.map_err(|error| ended(CloseReason::Transport(error.to_string())))?;
-                quinn.set_max_concurrent_bi_streams(self.options.streams_max(hello.purpose));
-                let control = LaneStream { send, recv, received };
-                Ok(self.established(quinn, peer, hello, ack, false, control))
-            }
-            Err(refusal) => {
-                // Closing now could drop the reply. The peer closes the connection when it has the
-                // reply, and the handshake timeout bounds the wait.
-                let _ = send.finish();
-                quinn.closed().await;
-                Err(HandshakeError::Refused(refusal))
-            }
+        if let Err(error) = wire::encode_hello_refused(&mut answer, &self.options.limits, &refusal)
+        {
+            return close_malformed(quinn, error);
         }
+        // Closing now could drop the reply. The peer closes the connection when it has the reply,
+        // and the handshake timeout bounds the wait.
+        let _ = send.write_chunk(answer.freeze()).await;
+        let _ = send.finish();
+        quinn.closed().await;
+        HandshakeError::Refused(refusal)
     }
 
     /// Checks the identity and the revocation status of the certificate that TLS has verified. An

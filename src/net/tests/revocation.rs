@@ -2,12 +2,16 @@
 //! loses its open connections, the holder learns why, and other peers are unaffected.
 //! Method: endpoints on loopback whose credentials receive a list of revocations.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tandem_protocol::message::{Revocations, RevokedCertificate};
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{Hello, HelloAck, Revocations, RevokedCertificate};
 use tandem_protocol::types::KeySet;
+use tandem_protocol::wire::{AcceptingNode, HelloRefusal};
 
 use super::fixture::*;
 use crate::*;
@@ -114,4 +118,52 @@ fn the_id_of_a_certificate_does_not_depend_on_its_signature() {
     *altered.last_mut().expect("a signature") ^= 1;
     assert_eq!(id(&original), id(&altered));
     assert_ne!(id(&original), id(&der()));
+}
+
+/// A standby that redirects once, and takes over during the next handshake.
+#[derive(Default)]
+struct Standby {
+    has_redirected: Cell<bool>,
+    accepted: Cell<Option<QuicConnection>>,
+}
+
+impl ConnectionHandler for Standby {
+    fn is_standing_by(&self) -> bool {
+        true
+    }
+
+    fn redirect(&self, _: &Hello) -> PendingRedirect<'_> {
+        let is_first = !self.has_redirected.replace(true);
+        Box::pin(std::future::ready(is_first.then_some(HelloRefusal::NotReady)))
+    }
+
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        AcceptingNode { cluster: hello.cluster, member: Some(member(1)) }.admit(hello)
+    }
+
+    fn on_connection(&self, connection: QuicConnection) {
+        self.accepted.set(Some(connection));
+    }
+}
+
+#[test]
+fn a_standby_applies_its_revocations_only_when_it_takes_over() {
+    on_one_thread(async {
+        let authority = TestCa::new("demo");
+        let live = LiveCredentials::from(authority.credentials(SERVER_1));
+        let revoked = authority.credentials(CLIENT);
+        live.set_revocations(&revoking(&revoked));
+        let standby = dialler(live, EndpointOptions::default());
+        let address = standby.address().expect("a bound socket");
+        tokio::task::spawn_local(async move { standby.serve(Rc::new(Standby::default())).await });
+        let dial = async |credentials: Arc<TlsCredentials>| {
+            let client = dialler(credentials, EndpointOptions::default());
+            client.dial(address, &identity(SERVER_1), client_hello()).await.err()
+        };
+
+        let redirect = HandshakeError::Refused(HelloRefusal::NotReady);
+        assert_eq!(dial(revoked.clone()).await, Some(redirect));
+        assert!(dial(revoked).await.is_some_and(|error| error.revocation().is_some()));
+        assert_eq!(dial(authority.credentials(CLIENT)).await, None);
+    });
 }

@@ -62,9 +62,24 @@ pub enum HelloRefusal {
     OutdatedVoters,
     /// This metaserver is a standby, and hears the active one from this address.
     ActiveAt(std::net::SocketAddr),
+    /// This metaserver is a standby, and knows these client addresses of the metaservers (rule 82).
+    /// Requires `FEATURE_DISCOVERY`.
+    Standby { metaservers: Vec<String> },
 }
 
 impl HelloRefusal {
+    /// A standby's redirect, with as many of `metaservers` as its frame can hold.
+    #[must_use]
+    pub fn standby(mut metaservers: Vec<String>) -> HelloRefusal {
+        // The variant, the count and each length take at most two bytes.
+        let mut bytes = 4;
+        metaservers.retain(|address| {
+            bytes += 2 + address.len();
+            bytes <= super::Limits::default().body_bytes_max(super::Kind::HelloRefused)
+        });
+        HelloRefusal::Standby { metaservers }
+    }
+
     /// Whether the dialler cannot decode this refusal. The accepting side then sends its text as
     /// the reason for closing the connection, which every version shows.
     #[must_use]
@@ -128,6 +143,12 @@ impl fmt::Display for HelloRefusal {
             HelloRefusal::ActiveAt(address) => {
                 write!(f, "this metaserver is a standby, and the active one is at {address}")
             }
+            HelloRefusal::Standby { metaservers } => write!(
+                f,
+                "this metaserver is a standby, and no active one has responded at {}; check that \
+                 enough metaservers run, and that UDP is not blocked",
+                metaservers.join(", ")
+            ),
             HelloRefusal::OutdatedVoters => f.write_str(
                 "the server has followed a later majority of metaservers than this metaserver \
                  knows; set store = \"majority\" for this metaserver and empty its state \
@@ -256,5 +277,27 @@ impl AcceptingNode {
             from: self.member,
             bases: Vec::new(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a redirect always fits into its frame.
+    //! Method: nine metaservers with the longest host names.
+
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::wire::{Limits, encode_hello_refused};
+
+    #[test]
+    fn a_redirect_omits_the_addresses_that_do_not_fit() {
+        let address = format!("{}:4701", "a".repeat(253));
+        let refusal = HelloRefusal::standby(vec![address.clone(); 9]);
+        assert_eq!(refusal, HelloRefusal::Standby { metaservers: vec![address; 3] });
+        assert_eq!(
+            encode_hello_refused(&mut BytesMut::new(), &Limits::default(), &refusal),
+            Ok(())
+        );
     }
 }

@@ -51,6 +51,8 @@ impl ConnectionReader {
     /// The client violates the protocol.
     pub fn next(&mut self, needs_auth: bool) -> Result<Option<RespRequest>, ProtocolError> {
         self.parser.needs_auth = needs_auth;
+        // The cluster's limits can change during a connection.
+        self.parser.limits = self.server.limits();
         loop {
             if let Some(received) = self.parser.next()? {
                 return Ok(Some(received));

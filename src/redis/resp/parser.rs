@@ -54,7 +54,7 @@ pub struct RequestLimits {
 /// The parser state of one connection.
 #[derive(Debug, Default)]
 pub struct RequestParser {
-    limits: RequestLimits,
+    pub limits: RequestLimits,
     /// The client has not authenticated yet.
     pub needs_auth: bool,
     /// Input that has not been returned as a command yet.

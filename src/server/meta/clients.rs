@@ -95,6 +95,7 @@ impl MetaStatusSources {
         overview.majority = self.standbys.majority();
         overview.transactions = self.transactions.total();
         overview.sidecars = self.sidecars.status();
+        overview.unreachable_servers = self.sidecars.unreachable_servers(&overview.status);
         overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
         self.activity.add_to(clock::now(), overview);
@@ -147,6 +148,15 @@ impl MetaDiskMonitor {
     }
 }
 
+/// The options of the client port.
+pub fn endpoint_options(reset_seed: [u8; 32]) -> EndpointOptions {
+    EndpointOptions {
+        handshakes_max: HANDSHAKES_MAX,
+        reset_seed: Some(reset_seed),
+        ..EndpointOptions::default()
+    }
+}
+
 impl ClientListener {
     /// Starts the thread, and returns once it is listening.
     pub fn start(self) -> Result<()> {
@@ -163,11 +173,7 @@ impl ClientListener {
 
     /// Serves within the current `LocalSet`. Reports the result of binding on `listening`.
     pub async fn serve(self, listening: std_mpsc::Sender<Result<()>>) {
-        let options = EndpointOptions {
-            handshakes_max: HANDSHAKES_MAX,
-            reset_seed: Some(self.reset_seed),
-            ..EndpointOptions::default()
-        };
+        let options = endpoint_options(self.reset_seed);
         let endpoint = QuicEndpoint::bind(self.address, self.credentials.clone(), options);
         match endpoint {
             Ok(endpoint) => {
@@ -236,6 +242,9 @@ impl FrameHandler for ClusterRequestReader {
                         ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max }
                     }
                 }
+            }
+            ClusterRequest::Metaservers => {
+                ClusterAnswer::Metaservers(self.facts.standbys.client_addresses())
             }
             ClusterRequest::OwnSpace => ClusterAnswer::OwnSpace(self.facts.own_space.measure()),
             ClusterRequest::Credentials => {

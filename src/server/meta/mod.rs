@@ -14,6 +14,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `control`, `clients` | the two network threads |
+//! | `redirect` | the client port of a standby |
 //! | `runtime`, `event_log` | perform the state machine's effects, and log its events |
 //! | `state` | opens the durable state, and runs the journal thread |
 //! | `majority` | replicates the state among several metaservers, and elects the active one |
@@ -30,6 +31,7 @@ mod hooks;
 mod majority;
 mod monitoring;
 mod rebuild;
+mod redirect;
 mod restart;
 mod runtime;
 mod servers;
@@ -62,6 +64,7 @@ use self::monitoring::cluster_metrics::ClusterMetrics;
 use self::monitoring::console::ConsoleSource;
 use self::monitoring::http::MetaMetricsSource;
 use self::monitoring::standbys::StandbyTracker;
+use self::redirect::StandbyClientPort;
 use self::servers::exits::LastServerExits;
 use self::settings::quotas::QuotaMetrics;
 use crate::console::events::EventLog;
@@ -94,16 +97,24 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
         StandbyTracker::start(config, id).context("cannot register as a standby")?;
     let probes = MetaMetricsSource::start(config, standbys.clone())
         .context("cannot start the health probe listener")?;
-    let starting = StartingMetaserver { config: config.clone(), credentials, standbys, probes };
+    let mut starting = StartingMetaserver {
+        config: config.clone(),
+        credentials,
+        standbys,
+        probes,
+        client_port: None,
+    };
     let (_state, term, ended) = if config.is_meta_by_majority() {
         let state = Rc::new(StateDir::lock(&config.meta().state)?);
+        starting.redirect_clients(&state);
         let term = Rc::new(OnceCell::new());
         let id = id.filter(|&id| config.standbys().iter().any(|standby| standby.id == id));
         let id = id.map_or(MetaserverId::FIRST, MetaserverId);
         let ended = control::run(starting.await_election(id, state.clone(), term.clone()));
         (state, term.get().cloned(), ended)
     } else {
-        let MetaState { state, store, records, term } = MetaState::open(config)?;
+        let MetaState { state, store, records, term } =
+            MetaState::open_with(config, |state| starting.redirect_clients(state))?;
         drop(standing_by);
         let control = starting.activate(&state, records, state::writer::start(store)?)?;
         (Rc::new(state), term, control::run(async { Ok(Some(control)) }))
@@ -129,9 +140,15 @@ struct StartingMetaserver {
     credentials: LiveCredentials,
     standbys: StandbyTracker,
     probes: MetaMetricsSource,
+    client_port: Option<StandbyClientPort>,
 }
 
 impl StartingMetaserver {
+    fn redirect_clients(&mut self, state: &StateDir) {
+        self.client_port =
+            StandbyClientPort::open(&self.config, state, &self.credentials, &self.standbys);
+    }
+
     /// Sets `etcd_term` if the rows have not moved from etcd yet.
     async fn await_election(
         self,
@@ -159,7 +176,7 @@ impl StartingMetaserver {
         records: Vec<MetaRecord>,
         disk: JournalThreadHandle,
     ) -> Result<control::ControlThread> {
-        let StartingMetaserver { ref config, credentials, standbys, probes } = self;
+        let StartingMetaserver { ref config, credentials, standbys, probes, client_port } = self;
         report_differences(config, &records)?;
         let settings = settings(config, new_cluster(config)?);
         let (clients, control) =
@@ -177,7 +194,11 @@ impl StartingMetaserver {
             quotas: control.quota_metrics.clone(),
         };
         probes.activate(config, cluster);
-        clients.start().context("cannot listen for clients")?;
+        let listening = match client_port {
+            Some(port) => port.take_over(clients),
+            None => clients.start(),
+        };
+        listening.context("cannot listen for clients")?;
         tracing::info!(process = std::process::id(), control = %config.meta().listen,
         clients = %config.meta().client_listen, "metaserver starts");
         Ok(control)

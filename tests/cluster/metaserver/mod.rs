@@ -1,5 +1,6 @@
 //! Standby metaservers, and loss of the metaserver's disk or state.
 
+mod discovery;
 mod etcd_faults;
 mod full_disk;
 mod majority;

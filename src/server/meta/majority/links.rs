@@ -192,8 +192,9 @@ pub struct SharedPortAcceptor {
 }
 
 impl SharedPortAcceptor {
-    /// A server's file may not list the active metaserver yet, if that has moved.
-    fn active_address(&self) -> Option<SocketAddr> {
+    /// A server's file may not list the active metaserver yet, if that has moved. `None` at the
+    /// active metaserver.
+    pub fn active_address(&self) -> Option<SocketAddr> {
         self.driver.with(|store, runtime| {
             let reports = store.reports(clock::now());
             let active = reports.iter().find(|report| report.role == ElectionRole::Active)?;

@@ -208,6 +208,8 @@ impl MajorityNode {
             self.driver.with(|store, _| {
                 standbys.set_voters(store.disk().voters(), &store.reports(clock::now()))
             });
+            standbys
+                .set_active_host(self.acceptor.active_address().map(|it| it.ip().to_canonical()));
             sleep(POLL_INTERVAL).await;
             has_changed = file.has_changed() && file.reload().is_ok();
         }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use tandem_config::{ClusterConfig, ReloadableConfig};
+use tandem_config::{AddressBook, ClusterConfig, Party, ReloadableConfig};
 use tandem_metaserver::majority::can_vote;
 use tandem_os::clock;
 use tandem_protocol::majority::{ElectionRole, VoterProcess, VoterReport, Voters};
@@ -39,6 +40,8 @@ pub struct StandbyTracker {
     known: Option<Arc<Mutex<StandbyTrackerState>>>,
     /// Set instead of `known`.
     sole_location: Option<ProcessLocation>,
+    /// Set with `known`.
+    book: Option<Arc<AddressBook>>,
 }
 
 /// Keeps this process registered as a standby until it is dropped.
@@ -60,6 +63,8 @@ struct StandbyTrackerState {
     zones: BTreeMap<u16, String>,
     /// What the reachable metaservers of the majority store report.
     reported: BTreeMap<u16, VoterProcess>,
+    /// The host from which this standby hears the active metaserver of the majority store.
+    active_host: Option<IpAddr>,
 }
 
 impl StandbyTracker {
@@ -72,7 +77,7 @@ impl StandbyTracker {
             let ProcessLocation { host, zone } = config.location().clone();
             let zone = config.metaserver_zones().get(&1).cloned().or(zone);
             let sole_location = Some(ProcessLocation { host, zone });
-            let tracker = StandbyTracker { known: None, sole_location };
+            let tracker = StandbyTracker { known: None, sole_location, book: None };
             return Ok((tracker, StandbyGuard { _registered: None }));
         }
         let listed = listed(config);
@@ -87,8 +92,10 @@ impl StandbyTracker {
             majority: config.is_meta_by_majority().then(MajorityStatus::default),
             zones: config.metaserver_zones().clone(),
             reported: BTreeMap::new(),
+            active_host: None,
         }));
-        let tracker = StandbyTracker { known: Some(known.clone()), sole_location: None };
+        let book = Some(Arc::new(AddressBook::new(config)));
+        let tracker = StandbyTracker { known: Some(known.clone()), sole_location: None, book };
         let Some(etcd) = config.etcd().filter(|_| config.is_meta_in_etcd()) else {
             return Ok((tracker, StandbyGuard { _registered: None }));
         };
@@ -133,6 +140,23 @@ impl StandbyTracker {
         });
         known.registered = Some((ready, clock::now()));
         known.reported = reports.iter().map(|it| (it.from.0, it.process.clone())).collect();
+    }
+
+    pub fn set_active_host(&self, host: Option<IpAddr>) {
+        self.known.iter().for_each(|known| lock(known).active_host = host);
+    }
+
+    /// Where clients find the metaservers (rule 82). Empty if there is only one.
+    pub fn client_addresses(&self) -> Vec<String> {
+        let Some((known, book)) = self.known.as_deref().zip(self.book.as_deref()) else {
+            return Vec::new();
+        };
+        let listed = book.find_all(Party::MetaForClients);
+        let [first, _, ..] = listed.as_slice() else { return Vec::new() };
+        // This file may not list the active metaserver's host yet. Hosts usually have equal ports.
+        let heard = lock(known).active_host.map(|host| SocketAddr::new(host, first.port()).into());
+        let unlisted = heard.filter(|address| !listed.contains(address));
+        listed.iter().chain(&unlisted).map(ToString::to_string).collect()
     }
 
     /// The certificates of the other metaservers. Standbys of etcd report none.
@@ -318,6 +342,7 @@ mod tests {
             majority: None,
             zones: BTreeMap::new(),
             reported: BTreeMap::new(),
+            active_host: None,
         };
         let states = |now| known.report(now).iter().map(|it| (it.id, it.state)).collect::<Vec<_>>();
         assert_eq!(states(read_at), [(1, Missing), (2, Active), (3, Standby), (4, Standby)]);

@@ -39,6 +39,17 @@ impl MetaState {
     /// # Errors
     /// The state is in use, corrupt, or in the other store. The message includes a remedy.
     pub fn open(config: &ClusterConfig) -> Result<MetaState> {
+        MetaState::open_with(config, |_| {})
+    }
+
+    /// Like `open`. With etcd, calls `before_election` once the state directory is locked.
+    ///
+    /// # Errors
+    /// As for `open`.
+    pub fn open_with(
+        config: &ClusterConfig,
+        before_election: impl FnOnce(&StateDir),
+    ) -> Result<MetaState> {
         let has_moved = || {
             anyhow!(
                 "the metaserver's state is in the majority store: set store = \"majority\" in \
@@ -50,7 +61,7 @@ impl MetaState {
         if VoterFile::has_rows(&config.meta().state) {
             return Err(has_moved());
         }
-        let state = MetaState::open_single_copy(config)?;
+        let state = MetaState::open_single_copy(config, before_election)?;
         if state.records.contains(&MetaRecord::MovedToMajority) {
             state.term.inspect(|term| term.resign());
             return Err(has_moved());
@@ -59,7 +70,10 @@ impl MetaState {
     }
 
     /// With `store = "majority"`, `rebuild` writes a journal, which then migrates (rule 67).
-    fn open_single_copy(config: &ClusterConfig) -> Result<MetaState> {
+    fn open_single_copy(
+        config: &ClusterConfig,
+        before_election: impl FnOnce(&StateDir),
+    ) -> Result<MetaState> {
         let path = &config.meta().state;
         if !config.is_meta_in_etcd() {
             ensure!(
@@ -72,6 +86,7 @@ impl MetaState {
             return Ok(MetaState { state, store: Box::new(journal), records, term: None });
         }
         let state = StateDir::lock(path)?;
+        before_election(&state);
         // Calls to etcd have timeouts, but together they can outlast the watchdog's interval.
         let rows = notify::alive_during(|| open_in_etcd(config))??;
         let (term, records) = (rows.term(), rows.records());
