@@ -27,6 +27,7 @@ mod lock;
 mod metaserver;
 mod output;
 mod parser;
+mod reachability;
 mod repl;
 mod runner;
 mod script_executor;

@@ -107,3 +107,21 @@ tests:
       - expr: ALERTS{severity="warning"}
         eval_time: 75m
         exp_samples: []
+  - name: the reports of sidecars fire and resolve
+    interval: 1m
+    input_series:
+      - { series: 'tandem_server_cut_off_sidecars{server="3"}', values: 2x5 0x5 }
+      - { series: 'tandem_sidecar_certificate_ends_seconds{identity="client/app"}', values: 86580x5 9000000x5 }
+    alert_rule_test:
+      - alertname: TandemServerUnreachable
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { server: "3", severity: warning }
+            exp_annotations: { summary: "Server 3 is up, but 2 sidecars cannot reach it" }
+      - alertname: TandemSidecarCertificateEnds
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { identity: client/app, severity: warning }
+            exp_annotations: { summary: "A sidecar's certificate for client/app expires in 1d 0h 0m 0s" }
+      - { alertname: TandemServerUnreachable, eval_time: 8m, exp_alerts: [] }
+      - { alertname: TandemSidecarCertificateEnds, eval_time: 8m, exp_alerts: [] }

@@ -99,6 +99,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+      - alert: TandemSidecarCertificateEnds
+        expr: tandem_sidecar_certificate_ends_seconds - time() < 14 * 86400
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A sidecar's certificate for {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
+      - alert: TandemServerUnreachable
+        expr: tandem_server_cut_off_sidecars > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Server {{ $labels.server }} is up, but {{ $value }} sidecars cannot reach it"
       - alert: TandemDamageFound
         expr: sum without (of) (increase(tandem_repairs_total[1d])) > 0
         labels: { severity: warning }

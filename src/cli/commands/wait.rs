@@ -14,6 +14,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_server::status::CertificateStatusReport;
+use tandem_server::status::reachability::UNREACHABLE_REMEDY;
 use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, TaskProfile};
@@ -22,6 +23,7 @@ use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat};
 use crate::parser::options::HealthExitCodeArgs;
+use crate::reachability;
 use crate::status::{self, shortages};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +37,8 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Wait until every key set is available and fully replicated.
+    /// Wait until every key set is available and fully replicated, and this client reaches every
+    /// server that holds replicas.
     #[arg(long, required_unless_present = "certificates")]
     ready: bool,
 
@@ -71,6 +74,13 @@ impl ClientTask for Args {
                 break;
             }
             match metaserver::status(context, left.into()) {
+                Ok(status)
+                    if status::is_ready(&status)
+                        && let Err(reason) = contact_workers(context) =>
+                {
+                    (last, has_responded) = (Some(reason), false);
+                    exit = Exit::Unavailable;
+                }
                 Ok(status) if status::is_ready(&status) => {
                     warn_about_losses(context);
                     let health = warn_about_damage(context);
@@ -110,6 +120,18 @@ impl ClientTask for Args {
         }
         Err(CommandError { exit, message })
     }
+}
+
+/// The error names the workers that do not respond.
+fn contact_workers(context: &CommandContext) -> Result<(), String> {
+    let workers = block_on(reachability::current_workers(&context.client));
+    let workers = workers.ok_or("the metaserver does not answer")?;
+    let failures = block_on(reachability::ping_all(&context.client, &workers));
+    let names = Vec::from_iter(failures.iter().map(|failure| failure.worker.to_string()));
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(format!("this client cannot reach {}. {UNREACHABLE_REMEDY}", names.join(", ")))
 }
 
 fn wait_for_certificates(context: &CommandContext, deadline: Time) -> Result<Exit, CommandError> {

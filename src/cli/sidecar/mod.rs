@@ -1,6 +1,7 @@
 //! `--resp`: runs the Redis sidecar, a client that serves the Redis protocol to applications.
 
 mod monitoring;
+mod probes;
 mod snapshots;
 mod threads;
 mod users;
@@ -256,7 +257,8 @@ impl RunSidecarTask {
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
         let builder = users::client_builder(config, &credentials, timeout);
         let load_users = |path: &Path| {
-            let file = UsersFile { path: path.to_owned(), config: config.clone(), timeout };
+            let (config, default) = (config.clone(), builder.clone());
+            let file = UsersFile { path: path.to_owned(), config, default, timeout };
             file.load(None).map(|(entries, users)| (file, entries, users.unwrap_or_default()))
         };
         let args = &self.args;
@@ -298,7 +300,8 @@ impl RunSidecarTask {
         let listen = self.listen.clone();
         let cluster = credentials.identity.cluster.clone();
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
-        let default_identity = users::identity(config, &credentials, timeout);
+        let default_identity = users::identity(config, &credentials, &builder, timeout);
+        let certificate = default_identity.certificate.clone();
         let host = process_config::location(&globals.overrides).host.unwrap_or_default();
         let latencies = CommandLatencies::default();
         if metrics_address.is_some() {
@@ -307,10 +310,10 @@ impl RunSidecarTask {
                 .latency_observers
                 .get_or_init(|| Box::new(move || latencies.clone().observer()));
         }
-        let plan = ServingThreadPlan { sidecar: sidecar.clone(), builder };
         let mut threads = ThreadGroup::default();
-        for inbox in inboxes {
-            let plan = plan.clone();
+        for (index, inbox) in inboxes.into_iter().enumerate() {
+            let (sidecar, builder) = (sidecar.clone(), builder.clone());
+            let plan = ServingThreadPlan { sidecar, builder, probes_servers: index == 0 };
             threads.spawn(|stop| net::run_on_thread(plan.serve(inbox, stop))?)?;
         }
         let mut stop = threads.stop_signal();
@@ -329,7 +332,12 @@ impl RunSidecarTask {
             let at = socket.address_text();
             tracing::info!(identity, threads, at, "listening for Redis clients");
             let serve_metrics = |address| {
-                let source = SidecarMetricsSource { sidecar: sidecar.clone(), latencies, cluster };
+                let source = SidecarMetricsSource {
+                    sidecar: sidecar.clone(),
+                    latencies,
+                    cluster,
+                    certificate,
+                };
                 metrics::listen(address, None, source)
                     .with_context(|| format!("cannot serve metrics on {address}"))
             };

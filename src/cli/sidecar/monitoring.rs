@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tandem_protocol::message::CertificateValidity;
 use tandem_redis::{CommandLatencyObserver, RespCommandCounters, SharedSidecar};
 use tandem_server::metrics::{LatencyCounts, LatencyHistogram, MetricsSnapshot, MetricsSource};
 
@@ -38,6 +39,8 @@ pub struct SidecarMetricsSource {
     pub sidecar: Arc<SharedSidecar>,
     pub latencies: CommandLatencies,
     pub cluster: String,
+    /// Reads the certificate of the default user.
+    pub certificate: Arc<dyn Fn() -> Option<CertificateValidity> + Send + Sync>,
 }
 
 impl MetricsSource for SidecarMetricsSource {
@@ -51,12 +54,17 @@ impl MetricsSource for SidecarMetricsSource {
 }
 
 async fn snapshot(source: &SidecarMetricsSource) -> MetricsSnapshot {
-    let SidecarMetricsSource { sidecar, latencies, cluster } = source;
+    let SidecarMetricsSource { sidecar, latencies, cluster, certificate } = source;
     let (clients, counters) = tokio::join!(sidecar.client_counts(), sidecar.counters());
     let mut metrics = MetricsSnapshot::new(cluster);
     for (name, help, value) in [
         ("sidecar_connections", "Open Redis connections", clients.connected),
         ("sidecar_connections_max", "The connection limit", sidecar.options.clients_max),
+        (
+            "sidecar_unreachable_servers",
+            "Servers that this sidecar cannot reach",
+            sidecar.unreachable_workers().len(),
+        ),
         ("sidecar_blocked_connections", "Connections in a blocking command", clients.blocked),
         ("sidecar_subscribed_connections", "Connections with a subscription", clients.subscribers),
     ] {
@@ -86,6 +94,10 @@ async fn snapshot(source: &SidecarMetricsSource) -> MetricsSnapshot {
         ("sidecar_keyspace_misses", "Reads of keys that do not exist", counters.misses),
     ] {
         metrics.counter(name, help, value);
+    }
+    if let Some(certificate) = certificate() {
+        let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
+        metrics.gauge("certificate_ends_seconds", help, certificate.ends as f64);
     }
     let calls = |it: RespCommandCounters| (vec![("command", it.name.to_owned())], it.calls);
     metrics.counters(

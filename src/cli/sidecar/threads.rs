@@ -79,10 +79,11 @@ impl ThreadGroup {
 }
 
 /// What each serving thread starts from.
-#[derive(Clone)]
 pub struct ServingThreadPlan {
     pub sidecar: Arc<SharedSidecar>,
     pub builder: ClientBuilder,
+    /// One thread checks for all that the servers are reachable.
+    pub probes_servers: bool,
 }
 
 impl ServingThreadPlan {
@@ -95,6 +96,9 @@ impl ServingThreadPlan {
         let (client, running) = self.builder.connect_local()?;
         spawn_local(running);
         spawn_local(discover(client.clone()));
+        if self.probes_servers {
+            spawn_local(super::probes::run(self.sidecar.clone(), client.clone()));
+        }
         let server = RespServer::new(self.sidecar, client.clone());
         let failure = async {
             let reason = client.stopped().await;

@@ -28,6 +28,7 @@ use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 use tandem_server::status::integrity::{damaged_replicas, failing_sets};
 use tandem_server::status::is_available;
+use tandem_server::status::reachability::has_unreachable_primary;
 
 pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
@@ -39,7 +40,7 @@ pub use self::table::{bytes, server_list, summary, table};
 pub fn health(overview: &Overview) -> Exit {
     let sets = &overview.status.sets;
     let is_served = |it: &SetStatus| it.state == SetState::Available && is_available(overview, it);
-    if sets.is_empty() || !sets.iter().all(is_served) {
+    if sets.is_empty() || !sets.iter().all(is_served) || has_unreachable_primary(overview) {
         Exit::KeySetsUnavailable
     } else if sets.iter().all(|it| it.redundant) {
         damage_health(overview)

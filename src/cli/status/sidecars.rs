@@ -1,7 +1,8 @@
 //! The Redis sidecars in the status.
 
 use tandem_os::clock;
-use tandem_protocol::message::{CertificateValidity, SidecarStatus};
+use tandem_protocol::message::{CertificateValidity, Overview, SidecarStatus};
+use tandem_server::status::reachability::{UNREACHABLE_REMEDY, describe};
 
 use super::certificates::in_days;
 use super::columns::Align::{Left, Right};
@@ -20,8 +21,9 @@ const HEADER: [Column; 10] = [
     ("certificate", Left),
 ];
 
-/// One line for each user of each sidecar.
-pub fn table(sidecars: &[SidecarStatus]) -> String {
+/// One line for each user of each sidecar, and one for each server that sidecars cannot reach.
+pub fn table(overview: &Overview) -> String {
+    let sidecars = &overview.sidecars;
     if sidecars.is_empty() {
         return String::new();
     }
@@ -41,5 +43,9 @@ pub fn table(sidecars: &[SidecarStatus]) -> String {
             days.map_or("-".to_owned(), in_days),
         ]
     });
-    format!("\n{}", columns::render(&HEADER, rows))
+    let mut text = format!("\n{}", columns::render(&HEADER, rows));
+    for server in &overview.unreachable_servers {
+        text += &format!("UNREACHABLE: {} {UNREACHABLE_REMEDY}\n", describe(server));
+    }
+    text
 }

@@ -3,13 +3,15 @@
 //! This state is only in memory, and no decision depends on it. After a failover, the sidecars
 //! report again. Whatever names a key or a channel is filtered by `[access]`.
 
+mod reachability;
 mod subscribers;
 
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
     Access, ClusterAnswer, ClusterRefusal, Grant, PROFILE_TEXT_BYTES_MAX, Profiling, SidecarAnswer,
-    SidecarId, SidecarProfile, SidecarReport, SidecarRequest, SubscribersCursor,
+    SidecarId, SidecarProfile, SidecarReport, SidecarRequest, SubscribersCursor, UnreachableServer,
+    WorkerAddress,
 };
 use tandem_protocol::time::{Span, Time};
 
@@ -43,6 +45,7 @@ pub struct SidecarTable {
 pub struct ReportedSidecar {
     pub report: SidecarReport,
     pub profile: SidecarProfile,
+    unreachable: Vec<WorkerAddress>,
     reported_at: Time,
     /// `None` once the sidecar is silent.
     registration: Option<u64>,
@@ -102,6 +105,13 @@ impl SidecarTable {
         self.sidecars.iter().map(|((holder, _), sidecar)| (holder.as_str(), sidecar))
     }
 
+    /// The servers that sidecars cannot reach, by ID. Silent sidecars do not count.
+    #[must_use]
+    pub fn unreachable_servers(&self) -> Vec<UnreachableServer> {
+        let running = self.sidecars.values().filter(|sidecar| !sidecar.is_silent());
+        reachability::by_server(running.map(|it| (&it.report, it.unreachable.as_slice())))
+    }
+
     /// `None` until the settings are known, and `Some(None)` for an unrestricted caller.
     #[must_use]
     pub fn grant_of(&self, caller: &SidecarCaller) -> Option<Option<Grant>> {
@@ -152,6 +162,12 @@ impl SidecarTable {
                 }
                 return ClusterAnswer::Noted;
             }
+            SidecarRequest::Unreachable { id, workers } => {
+                if let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) {
+                    sidecar.unreachable = workers;
+                }
+                return ClusterAnswer::Noted;
+            }
             SidecarRequest::ConsoleToken => return BUSY,
         };
         ClusterAnswer::Sidecar(Box::new(answer))
@@ -187,12 +203,15 @@ impl SidecarTable {
             self.last_registration = self.last_registration.wrapping_add(1);
             self.last_registration
         });
+        let (subscribers, unreachable) =
+            known.map(|sidecar| (sidecar.subscribers, sidecar.unreachable)).unwrap_or_default();
         let sidecar = ReportedSidecar {
             report,
             profile,
+            unreachable,
             reported_at: now,
             registration: Some(registration),
-            subscribers: known.map(|sidecar| sidecar.subscribers).unwrap_or_default(),
+            subscribers,
         };
         self.sidecars.insert(key, sidecar);
         Some(registration)

@@ -3,11 +3,14 @@
 //! A sidecar with several users reports once for each, over that user's own connection. The
 //! metaserver therefore knows whose keys and channels a report names.
 
+use std::fmt;
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::{CertificateValidity, Grant, bounded};
 use crate::time::Span;
-use crate::types::Key;
+use crate::types::{Key, ServerId};
 
 /// The interval between two reports.
 pub const SIDECAR_REPORT_INTERVAL: Span = Span::from_millis(2_000);
@@ -18,6 +21,9 @@ pub const SUBSCRIBER_POLL_TIME: Span = Span::from_millis(20_000);
 /// The limit on each list of a `SidecarProfile`, and on each key or command in it.
 pub const PROFILE_ITEMS_MAX: usize = 10;
 pub const PROFILE_TEXT_BYTES_MAX: usize = 512;
+
+/// The most servers in `SidecarRequest::Unreachable`.
+pub const UNREACHABLE_SERVERS_MAX: usize = 64;
 
 /// Identifies one user of one sidecar process. It is chosen at random.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
@@ -47,6 +53,13 @@ pub enum SidecarRequest {
     },
     /// Asks for a token with which the console shows what the caller may read.
     ConsoleToken,
+    /// One worker of each server that the sidecar cannot reach. It replaces the earlier list.
+    /// Requires `FEATURE_DISCOVERY`.
+    Unreachable {
+        id: SidecarId,
+        #[serde(deserialize_with = "bounded::list::<_, _, UNREACHABLE_SERVERS_MAX>")]
+        workers: Vec<WorkerAddress>,
+    },
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -96,6 +109,30 @@ pub struct SidecarStatus {
     pub report: SidecarReport,
     /// The sidecar has stopped reporting.
     pub is_silent: bool,
+}
+
+/// The advertised address of a server's worker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct WorkerAddress {
+    pub server: ServerId,
+    pub address: SocketAddr,
+}
+
+impl fmt::Display for WorkerAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "server {} at {}", self.server.0, self.address)
+    }
+}
+
+/// A server that some sidecars cannot reach.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct UnreachableServer {
+    pub worker: WorkerAddress,
+    /// The sidecar processes that cannot reach the server, and all that are not silent.
+    pub sidecars: u32,
+    pub sidecars_total: u32,
+    /// The hosts of the first few.
+    pub hosts: Vec<String>,
 }
 
 /// What a sidecar measures while somebody looks at the keys in the console.

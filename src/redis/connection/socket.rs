@@ -122,7 +122,7 @@ impl ClientSocket {
             true if has_many_elements(&reply) => {
                 Box::pin(self.output.push_large(reply, self.version)).await;
             }
-            true => self.output.push(&self.explain_denial(reply), self.version),
+            true => self.output.push(&self.explain_error(reply), self.version),
             false => {}
         }
     }
@@ -208,13 +208,23 @@ impl ClientSocket {
         self.tracking.is_some() && self.version == RespVersion::Resp3
     }
 
-    /// Adds the reason to `NOPERM` if the sidecar's certificate is revoked. `client::Error` does
-    /// not carry the reason.
-    fn explain_denial(&self, reply: RespReply) -> RespReply {
-        if matches!(reply, RespReply::Error(Failure::Denied(_)))
-            && let Some(reason) = self.server.cluster.client.revocation()
-        {
-            return RespReply::Error(Failure::Denied(format!("access denied: {reason}")));
+    /// Adds the causes that `client::Error` does not carry: a revoked certificate to `NOPERM`, and
+    /// the unreachable servers to `TRYAGAIN` and `UNCERTAIN`.
+    fn explain_error(&self, mut reply: RespReply) -> RespReply {
+        match &mut reply {
+            RespReply::Error(Failure::Denied(cause)) => {
+                if let Some(reason) = self.server.cluster.client.revocation() {
+                    *cause = format!("access denied: {reason}");
+                }
+            }
+            RespReply::Error(Failure::NoEffect(cause) | Failure::Unknown(cause)) => {
+                let workers = self.server.shared.unreachable_workers();
+                if !workers.is_empty() {
+                    let names = Vec::from_iter(workers.iter().take(3).map(ToString::to_string));
+                    *cause = format!("{cause}; this sidecar cannot reach {}", names.join(", "));
+                }
+            }
+            _ => {}
         }
         reply
     }
@@ -253,7 +263,7 @@ impl ClientSocket {
     }
 
     pub fn close_with(&mut self, error: RespReply) {
-        self.output.push(&self.explain_denial(error), self.version);
+        self.output.push(&self.explain_error(error), self.version);
         self.is_closing = true;
     }
 }

@@ -51,6 +51,8 @@ struct Reporter {
     /// Set while the metaserver has all own counts, except the unreported ones.
     registration: Option<u64>,
     has_grant: bool,
+    /// The metaserver may have a list of unreachable servers from this sidecar.
+    has_reported_unreachable: bool,
     /// The time of the previous report, and its numbers of commands and errors.
     previous: (Time, u64, u64),
     profiler: Profiler,
@@ -93,6 +95,7 @@ async fn run(server: Rc<RespServer>) {
         id,
         registration: None,
         has_grant: false,
+        has_reported_unreachable: false,
         previous,
         profiler,
     };
@@ -126,6 +129,9 @@ impl Reporter {
             let next =
                 started + if self.has_grant { SIDECAR_REPORT_INTERVAL } else { RETRY_INTERVAL };
             server.user.advance_to(UserPhase::Running);
+            if Arc::ptr_eq(&server.user, &server.shared.default_user) {
+                self.report_unreachable().await;
+            }
             while clock::now() < next {
                 if !self.send_counts().await {
                     drop(
@@ -173,6 +179,22 @@ impl Reporter {
             wanted = profiling;
         }
         self.profiler.set(wanted);
+    }
+
+    /// Repeats the list unless it is empty, because a new metaserver does not have it.
+    async fn report_unreachable(&mut self) {
+        let workers = self.server.shared.unreachable_workers();
+        let is_empty = workers.is_empty();
+        if !is_empty || self.has_reported_unreachable {
+            let request = SidecarRequest::Unreachable { id: self.id, workers };
+            let answer = self
+                .server
+                .cluster
+                .client
+                .request(ClusterRequest::Sidecar(request), REQUEST_TIMEOUT);
+            let is_answered = answer.await.is_ok();
+            self.has_reported_unreachable = !(is_empty && is_answered);
+        }
     }
 
     async fn measure(&mut self) -> SidecarReport {

@@ -14,6 +14,7 @@ use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tandem_client::engine::MemoryPool;
 use tandem_os::clock;
+use tandem_protocol::message::{UNREACHABLE_SERVERS_MAX, WorkerAddress};
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -74,6 +75,7 @@ pub struct SharedSidecar {
     pub(crate) working_memory: Arc<MemoryPool>,
     pub(crate) is_draining: AtomicBool,
     http_reported_at: Mutex<Option<Time>>,
+    unreachable_workers: Mutex<Vec<WorkerAddress>>,
 }
 
 impl SharedSidecar {
@@ -105,6 +107,7 @@ impl SharedSidecar {
             working_memory: working_memory(&options),
             is_draining: AtomicBool::new(false),
             http_reported_at: Mutex::default(),
+            unreachable_workers: Mutex::default(),
             options,
         };
         (Arc::new(shared), inboxes)
@@ -113,6 +116,18 @@ impl SharedSidecar {
     /// Waits until every thread serves its inbox. Returns false if a thread has ended instead.
     pub async fn until_started(&self) -> bool {
         self.threads.call_all(|_| ()).await.len() == self.threads.count()
+    }
+
+    /// One worker of each server that this sidecar cannot reach.
+    #[must_use]
+    pub fn unreachable_workers(&self) -> Vec<WorkerAddress> {
+        self.unreachable_workers.lock().clone()
+    }
+
+    /// Sets the workers that the error replies and the reports name (rule 73).
+    pub fn set_unreachable_workers(&self, mut workers: Vec<WorkerAddress>) {
+        workers.truncate(UNREACHABLE_SERVERS_MAX);
+        *self.unreachable_workers.lock() = workers;
     }
 
     pub(crate) fn report_http_request(&self) {

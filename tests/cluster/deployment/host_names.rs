@@ -2,7 +2,8 @@
 //!
 //! Goal: no request fails while the processes change addresses one at a time, and the cluster
 //! recovers after all change at once. A name may resolve to a loopback address on its own host, or
-//! only to IPv6 addresses. `[::]` listeners also accept IPv4.
+//! only to IPv6 addresses. `[::]` listeners also accept IPv4. A running process follows the address
+//! of its host, and a server that only clients cannot reach is reported.
 //! Method: each process has a network namespace and a name. A private hosts file stands in for DNS.
 //!
 //! Nodes: 1 is the metaserver, 2 to 4 are servers 1 to 3, 5 is a client.
@@ -10,14 +11,15 @@
 use std::path::{Path, PathBuf};
 
 use tandem::client::Client;
-use tandem_local::{ClusterSpec, Hosts, Load, Role};
+use tandem_local::{ADMIN, ClusterSpec, Hosts, Load, Role};
 use tandem_protocol::types::ServerId;
 
 use super::write_executable;
 use crate::cluster::harness::network::{Network, Node, isolated, run};
+use crate::cluster::harness::sidecar::Sidecar;
 use crate::cluster::harness::{
     BINARY, RECOVERY_TIMEOUT, TestCluster, client, fill_keys, unspawned, until_healthy,
-    until_progress,
+    until_progress, wait,
 };
 
 const NAMES: [&str; 4] = ["meta", "server-1", "server-2", "server-3"];
@@ -45,7 +47,7 @@ impl HostsFile {
         std::fs::write(&self.file, lines.collect::<String>()).expect("the directory is writable");
     }
 
-    /// Gives `node` another address for its next process.
+    /// Gives `node` another address.
     fn readdress(&mut self, network: &Network, node: Node) {
         let last = &mut self.addresses[usize::from(node) - 1];
         *last += 20;
@@ -95,6 +97,67 @@ fn processes_that_return_at_another_address_are_found() {
         until_progress(&load, 100);
         until_healthy(&client);
         load.finish(&client).expect("no guarantee is violated");
+    });
+}
+
+/// Starts a metaserver and three servers, each on its own node.
+fn start_on_nodes(network: &Network) -> (TestCluster, HostsFile, Client) {
+    let hosts = Hosts::Named(NAMES.map(str::to_owned).to_vec());
+    let mut cluster = TestCluster::create(&ClusterSpec { hosts, ..unspawned(3, 6, &[]) });
+    let directory = HostsFile::new(cluster.directory());
+    (1..CLIENT).for_each(|node| start(&mut cluster, network, node));
+    let client = network.on(CLIENT, || client(&cluster));
+    assert_serves(&client);
+    (cluster, directory, client)
+}
+
+#[test]
+fn a_running_process_rejoins_when_the_address_of_its_host_changes() {
+    isolated(|| {
+        let network = Network::new(CLIENT);
+        let (cluster, mut directory, client) = start_on_nodes(&network);
+        let before = cluster.processes().expect("the processes are listed");
+        for (node, log) in [(2, "server-1"), (1, "meta")] {
+            directory.readdress(&network, node);
+            cluster.until_logged(log, &["is no longer the address of this host: restarting"]);
+            until_healthy(&client);
+        }
+        let wait = ["wait", "--ready", "--timeout", "1m"];
+        network.on(CLIENT, || cluster.run_ok(ADMIN, &wait));
+        assert_serves(&client);
+        assert_eq!(cluster.processes().expect("the processes are listed"), before);
+    });
+}
+
+#[test]
+fn a_server_that_only_the_clients_cannot_reach_is_reported() {
+    isolated(|| {
+        let network = Network::new(CLIENT);
+        let (cluster, _directory, _client) = start_on_nodes(&network);
+        let run = |arguments: &[&str]| network.on(CLIENT, || cluster.run(ADMIN, arguments));
+        let named = "server 3 at 10.77.0.4:";
+        network.cut(CLIENT, 4);
+        wait::until_contains(named, || {
+            run(&["wait", "--ready", "--timeout", "1s"]).assert_code(3).stderr
+        });
+
+        let sidecar = network.on(CLIENT, || Sidecar::start(&cluster, &["--timeout", "500ms"]));
+        sidecar.until_logged(&format!("cannot reach {named}"));
+        let (mut redis, mut keys) = (sidecar.connect(), (0..).map(|number| format!("key{number}")));
+        wait::until_contains(&format!("this sidecar cannot reach {named}"), || {
+            let key = keys.next().expect("the keys never end");
+            String::from_utf8_lossy(&redis.ask_raw(&["GET", &key])).into_owned()
+        });
+        wait::until_contains("UNREACHABLE: Sidecars cannot reach server 3", || {
+            run(&["status"]).stdout
+        });
+        run(&["status", "--exit-code"]).assert_code(7);
+
+        network.heal();
+        wait::until("a healthy status", RECOVERY_TIMEOUT, || {
+            let status = run(&["status", "--exit-code"]);
+            if status.is_success() { Ok(()) } else { Err(status.stdout) }
+        });
     });
 }
 

@@ -10,9 +10,11 @@ use tandem_metaserver::sidecars::{SIDECARS_MAX, SidecarCaller, SidecarTable};
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, Revocations, SUBSCRIBER_POLL_TIME, SidecarRequest, SidecarStatus,
+    ClusterAnswer, ClusterRefusal, Revocations, SUBSCRIBER_POLL_TIME, SidecarRequest,
+    SidecarStatus, UnreachableServer,
 };
 use tandem_protocol::settings::VersionedSettings;
+use tandem_protocol::status::{ServerState, Status};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::{Notify, Semaphore};
 
@@ -112,6 +114,14 @@ impl SidecarRegistry {
         all.sort_by_cached_key(|SidecarStatus { report, .. }| {
             (report.host.clone(), report.address.clone(), report.user.clone())
         });
+        all
+    }
+
+    /// Omits the servers that are not up, because their failure is reported already.
+    pub fn unreachable_servers(&self, status: &Status) -> Vec<UnreachableServer> {
+        let is_up = |id| status.servers.iter().any(|it| it.id == id && it.state == ServerState::Up);
+        let mut all = self.with(|state, _| state.table.unreachable_servers());
+        all.retain(|unreachable| is_up(unreachable.worker.server));
         all
     }
 

@@ -1,4 +1,4 @@
-//! The reports of sidecars, and caches.
+//! The reports of sidecars, the discovery of metaservers, and caches.
 
 use super::*;
 use crate::settings::{CacheRule, CacheRules, ClusterSettings};
@@ -42,6 +42,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     };
     let apply = SettingsRequest::Apply { expected: 2, settings: settings.into() };
 
+    let worker = WorkerAddress { server: ServerId(3), address: ([10, 0, 0, 3], 4_702).into() };
+    let unreachable_servers =
+        vec![UnreachableServer { worker, sidecars: 1, sidecars_total: 2, hosts: vec!["a".into()] }];
+    let metaservers = vec!["meta-1:4701".to_owned()];
+
     let request = |it| Message::ClusterRequest(ClusterRequest::Sidecar(it));
     let answer = |it| Message::ClusterAnswer(ClusterAnswer::Sidecar(Box::new(it)));
     let overview = |it| Message::ClusterAnswer(ClusterAnswer::Overview(Box::new(it)));
@@ -57,6 +62,17 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("sidecar.leave", request(SidecarRequest::Leave { id })),
         ("sidecar.console_token", request(SidecarRequest::ConsoleToken)),
+        ("sidecar.unreachable", request(SidecarRequest::Unreachable { id, workers: vec![worker] })),
+        (
+            "overview.unreachable_servers",
+            overview(Overview { unreachable_servers, ..Overview::default() }),
+        ),
+        ("refused.standby", Message::HelloRefused(HelloRefusal::standby(metaservers.clone()))),
+        ("meta_request.metaservers", Message::ClusterRequest(ClusterRequest::Metaservers)),
+        (
+            "meta_answer.metaservers",
+            Message::ClusterAnswer(ClusterAnswer::Metaservers(metaservers)),
+        ),
         ("sidecar_answer.reported", answer(reported)),
         (
             "sidecar_answer.subscribers",
