@@ -62,7 +62,8 @@ pub(crate) async fn dial_active<T>(
         tokio::select! {
             biased;
             Some(named) = redirected.recv() => {
-                for name in named.into_iter().filter(|name: &String| Address::parse(name).is_some()) {
+                let is_valid = |name: &String| Address::parse(name).is_some();
+                for name in named.into_iter().filter(is_valid) {
                     if known.len() < names.len() + METASERVERS_MAX && known.insert(name.clone()) {
                         running.push(attempt(name));
                     }

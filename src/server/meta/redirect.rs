@@ -111,7 +111,7 @@ impl ConnectionHandler for StandbyAcceptor {
                 Some(HelloRefusal::standby(self.standbys.client_addresses()))
             } else {
                 // An older client dials again only when its dials of all metaservers have failed.
-                // After an immediate refusal it would miss a takeover while it waits for a dead one.
+                // If refused at once, it would miss a takeover while it waits for a dead one.
                 let wait = OVERLOAD.dial.quick_timeout.into();
                 let _ = timeout(wait, self.on_takeover.notified()).await;
                 self.is_standing_by().then_some(HelloRefusal::NotReady)
