@@ -208,8 +208,8 @@ fn explain(refusal: ClusterRefusal) -> String {
         }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {
-            "the installed binary does not run, or its cluster.toml is invalid; the process was \
-             not restarted, and its log has the cause"
+            "the installed binary does not run or is too old, or its cluster.toml is invalid; the \
+             process was not restarted, and its log has the cause"
                 .to_owned()
         }
         ClusterRefusal::Alive(member) => format!(

@@ -275,6 +275,9 @@ pub fn decode_row(row: &[u8]) -> Result<KeySetRow, String> {
     if !rest.is_empty() || damage.as_ref().is_some_and(DamagedRanges::is_empty) {
         return Err("has trailing bytes after its last known part".to_owned());
     }
+    if damage.is_some() {
+        crate::features::StorageFeature::DamagedRanges.note();
+    }
     Ok((replica, tombstones, damage.unwrap_or_default()))
 }
 

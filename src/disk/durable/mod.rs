@@ -497,6 +497,7 @@ struct LogReplay {
 
 impl LogReplay {
     fn take(&mut self, record: LogRecord) -> Result<(), EngineOpenError> {
+        record.note_feature();
         let layers = &mut self.layers;
         if let Some(set) = record.set()
             && usize::from(set.0) >= self.stored.len()

@@ -109,6 +109,14 @@ pub enum LogRecord {
 }
 
 impl LogRecord {
+    /// Notes a record that an earlier version cannot read.
+    #[inline]
+    pub(super) fn note_feature(&self) {
+        if let LogRecord::Damaged { .. } | LogRecord::Repair { .. } = self {
+            crate::features::StorageFeature::DamagedRanges.note();
+        }
+    }
+
     /// The log record for `effect`, or `None` if the effect changes no durable state.
     #[must_use]
     pub fn of(effect: &StoreEffect) -> Option<LogRecord> {
@@ -194,6 +202,7 @@ impl LogRecord {
 
     /// Appends the encoded record to `batch`. Large values are shared, not copied.
     pub fn encode(&self, batch: &mut VectoredBuffer) {
+        self.note_feature();
         let value = |part: &[u8]| match self {
             LogRecord::Append { entries, .. } => {
                 find(entries.iter().flat_map(|it| it.values()), part)

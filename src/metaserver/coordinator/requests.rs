@@ -103,6 +103,7 @@ impl MetaServer {
             | ClusterRequest::Credentials
             | ClusterRequest::Endings
             | ClusterRequest::SizeLimits
+            | ClusterRequest::Metaservers
             | ClusterRequest::Sidecar(_)
             | ClusterRequest::Scrub(_)
             | ClusterRequest::Restart { .. }

@@ -75,7 +75,8 @@ pub const FEATURE_RESUMABLE_RESYNCS: u64 = 1 << 50;
 /// `ClusterRequest::MoveReplica`.
 pub const FEATURE_OBSTACLES: u64 = 1 << 51;
 
-/// A process that tells clients, or a client that learns, where the metaservers are.
+/// A client that accepts `HelloRefusal::Standby`; a metaserver that accepts
+/// `ClusterRequest::Metaservers` and `SidecarRequest::Unreachable` (rules 73 and 82).
 pub const FEATURE_DISCOVERY: u64 = 1 << 52;
 
 /// A server that accepts scans with `may_skip`; a client that accepts `Outcome::Alive`.

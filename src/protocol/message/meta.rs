@@ -109,6 +109,8 @@ pub enum ClusterRequest {
     /// Repeat the request until the answer is `Moving { left: 0 }`. The answer to a dry run is a
     /// `Plan`. Administrators only. Requires `FEATURE_OBSTACLES`.
     MoveReplica { wanted: super::ReplicaMove, dry_run: bool },
+    /// The client addresses of all metaservers (rule 82). Metaserver only.
+    Metaservers,
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -176,6 +178,7 @@ impl ClusterRequest {
             | ClusterRequest::Endings
             | ClusterRequest::Patience
             | ClusterRequest::SizeLimits
+            | ClusterRequest::Metaservers
             | ClusterRequest::Sidecar(_)
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
@@ -265,6 +268,8 @@ pub enum ClusterAnswer {
         paged_bytes_max: u32,
     },
     Sidecar(Box<super::SidecarAnswer>),
+    /// Each is `HOST:PORT`. Empty if the metaserver has no standby.
+    Metaservers(Vec<String>),
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

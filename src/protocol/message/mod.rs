@@ -111,6 +111,7 @@ pub use sidecars::{
     PROFILE_ITEMS_MAX, PROFILE_TEXT_BYTES_MAX, Profiling, SIDECAR_REPORT_INTERVAL,
     SUBSCRIBER_POLL_TIME, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport, SidecarRequest,
     SidecarStatus, SlowCommand, SubscriberCount, SubscribersCursor, SubscriptionKind,
+    UNREACHABLE_SERVERS_MAX, UnreachableServer, WorkerAddress,
 };
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
 pub use transaction_report::TransactionReport;

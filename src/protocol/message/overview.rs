@@ -127,6 +127,8 @@ sections! {
     /// The key sets whose repair or move cannot proceed.
     60 "obstacles" obstacles: Vec<super::BlockedKeySets>,
     61 "deployment" deployment: super::Deployment,
+    /// The servers that are up, and that sidecars cannot reach.
+    62 "unreachable_servers" unreachable_servers: Vec<super::UnreachableServer>,
 }
 
 /// A section that the reader could not get.

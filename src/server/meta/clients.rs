@@ -34,6 +34,7 @@ use crate::data::space;
 use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::deployment::DeploymentSource;
 use crate::meta::monitoring::integrity::IntegrityReports;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::monitoring::transactions::TransactionReports;
@@ -81,6 +82,7 @@ pub struct MetaStatusSources {
     pub activity: ActivityTracker,
     pub sidecars: SidecarRegistry,
     pub backups: LastBackup,
+    pub deployment: DeploymentSource,
     /// This process, if its store allows no standby.
     pub sole_metaserver: Option<MetaserverStatus>,
 }
@@ -95,9 +97,11 @@ impl MetaStatusSources {
         overview.majority = self.standbys.majority();
         overview.transactions = self.transactions.total();
         overview.sidecars = self.sidecars.status();
+        overview.unreachable_servers = self.sidecars.unreachable_servers(&overview.status);
         overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
         self.activity.add_to(clock::now(), overview);
+        self.deployment.add_to(overview);
         if let Some(cluster) = &mut overview.cluster_details {
             cluster.last_backup = self.backups.newest();
             cluster.sole_metaserver.clone_from(&self.sole_metaserver);
@@ -147,6 +151,15 @@ impl MetaDiskMonitor {
     }
 }
 
+/// The options of the client port.
+pub fn endpoint_options(reset_seed: [u8; 32]) -> EndpointOptions {
+    EndpointOptions {
+        handshakes_max: HANDSHAKES_MAX,
+        reset_seed: Some(reset_seed),
+        ..EndpointOptions::default()
+    }
+}
+
 impl ClientListener {
     /// Starts the thread, and returns once it is listening.
     pub fn start(self) -> Result<()> {
@@ -163,11 +176,7 @@ impl ClientListener {
 
     /// Serves within the current `LocalSet`. Reports the result of binding on `listening`.
     pub async fn serve(self, listening: std_mpsc::Sender<Result<()>>) {
-        let options = EndpointOptions {
-            handshakes_max: HANDSHAKES_MAX,
-            reset_seed: Some(self.reset_seed),
-            ..EndpointOptions::default()
-        };
+        let options = endpoint_options(self.reset_seed);
         let endpoint = QuicEndpoint::bind(self.address, self.credentials.clone(), options);
         match endpoint {
             Ok(endpoint) => {
@@ -236,6 +245,9 @@ impl FrameHandler for ClusterRequestReader {
                         ClusterAnswer::PagedSizeLimits { rows, paged_bytes_max }
                     }
                 }
+            }
+            ClusterRequest::Metaservers => {
+                ClusterAnswer::Metaservers(self.facts.standbys.client_addresses())
             }
             ClusterRequest::OwnSpace => ClusterAnswer::OwnSpace(self.facts.own_space.measure()),
             ClusterRequest::Credentials => {

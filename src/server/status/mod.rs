@@ -6,6 +6,7 @@ pub mod hosts;
 pub mod integrity;
 pub mod json;
 pub mod obstacles;
+pub mod reachability;
 mod servers;
 mod tolerance;
 

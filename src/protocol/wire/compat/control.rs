@@ -8,9 +8,10 @@ use std::borrow::Cow;
 use super::released::MetaRefusal;
 use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_DAMAGED_LOGS,
-    FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS,
-    FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS,
-    FEATURE_SCRUB, FormatStatus, PeerMessage, Registration, ToMeta,
+    FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
+    FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR,
+    FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FormatStatus, PeerMessage, Registration,
+    SidecarRequest, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -96,6 +97,10 @@ pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
     match request {
         ClusterRequest::Scrub(_) => features & FEATURE_SCRUB != 0,
         ClusterRequest::MoveReplica { .. } => features & FEATURE_OBSTACLES != 0,
+        ClusterRequest::Metaservers
+        | ClusterRequest::Sidecar(SidecarRequest::Unreachable { .. }) => {
+            features & FEATURE_DISCOVERY != 0
+        }
         _ => true,
     }
 }

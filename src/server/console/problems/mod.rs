@@ -4,6 +4,7 @@
 //! problem here, with the action from `docs/monitoring.md`. Commands are enclosed in backticks.
 
 mod integrity;
+mod reachability;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -94,6 +95,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(integrity::find(overview, now));
     found.extend(metaserver_space(overview));
     found.extend(servers::find(overview, &hosts));
+    found.extend(reachability::find(overview));
     found.extend(blocked_transactions(overview));
     found.extend(standbys(overview, &hosts));
     found.extend(certificates(overview, now));

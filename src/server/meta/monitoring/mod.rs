@@ -9,5 +9,6 @@ pub(super) mod deployment;
 mod history;
 pub(super) mod http;
 pub(super) mod integrity;
+mod sidecars;
 pub(super) mod standbys;
 pub(super) mod transactions;
