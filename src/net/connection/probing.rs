@@ -41,7 +41,7 @@ impl ControllerFactory for ProbingCubic {
 struct ProbingController {
     inner: Box<dyn Controller>,
     mtu: u16,
-    /// An upper bound, because it includes the packets with only an ACK since the last received one.
+    /// An upper bound: it includes the ACK-only packets since the last acknowledgement.
     in_flight: u64,
     last_sent: Time,
     delivery: Delivery,

@@ -206,7 +206,7 @@ fn delays_metaserver(trace: &RunTrace, fault: &FaultRecord) -> bool {
     if trace.voters.is_empty() || fault.kind.blocks() {
         return fault.affects(Node::Meta);
     }
-    // Packet loss delays an election only if a voter is missing, and the loss is between the others.
+    // Loss delays an election only if a voter is missing, and the loss is between the others.
     let is_lossy_without = |missing: Node| {
         let remains = |node| node != missing && trace.voters.contains(&node);
         fault.edges.iter().any(|edge| remains(edge.from) && remains(edge.to))

@@ -3,7 +3,7 @@
 //! | The faults leave the key set | It must |
 //! |---|---|
 //! | a placement that avoids them | have all replicas there, and serve reads and writes |
-//! | a placement with full servers that have its data already | have all replicas, and serve reads |
+//! | a placement on full servers that have its data | have all replicas, and serve reads |
 //! | a usable member, but no placement | serve reads, and have its obstacle reported |
 //! | no usable member | have its obstacle reported |
 //!

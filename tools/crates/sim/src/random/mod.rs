@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! start -> fault phase -> some faults stay: does the cluster recover around them?
-//!       -> heal partitions and restart all nodes -> fully replicated again? -> history linearizable?
+//!       -> heal all faults -> fully replicated again? -> history linearizable?
 //! ```
 //!
 //! The same seed and options give the same run, input by input. All or some faults of a run can be

@@ -98,7 +98,7 @@ fn is_replicated(layout: &Layout<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: members that are too few, dead, full or cut from their primary are no full replication.
+    //! Goal: members that are dead, full or cut from their primary do not count as replicas.
     //! Method: the members of one key set, and one fault at a time.
 
     use super::*;

@@ -1,8 +1,8 @@
 //! The liveness phase of a random run, after TigerBeetle's liveness mode.
 //!
 //! ```text
-//!   fault phase -> its faults end, lasting ones begin -> within BOUND, and then for a while, every
-//!                                                        key set is as `invariants::liveness` demands
+//!   fault phase -> its faults end, lasting ones begin -> within BOUND, and then for a while,
+//!   every key set is as `invariants::liveness` demands
 //! ```
 //!
 //! The phase starts wherever the fault phase has ended, usually in the middle of a recovery. The
