@@ -212,6 +212,10 @@ impl Staging {
 }
 
 impl StagingQueue {
+    pub fn iter(&self) -> impl Iterator<Item = &QueuedRequest> {
+        self.0.iter()
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
