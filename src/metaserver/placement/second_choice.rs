@@ -20,7 +20,7 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 use super::shares::ServerAllocations;
 use super::targets::without;
 use super::{Placement, PlacementPass};
-use crate::repair::ServerPair;
+use crate::repair::{Repair, ServerPair};
 use crate::state::Ledger;
 
 /// After a failed handover, balancing leaves a key set alone for this many stall timeouts.
@@ -124,9 +124,17 @@ impl Placement {
         let (state, links) = (pass.state(), pass.repair.links());
         let primary = state.ledger.configuration(set)?.primary.server;
         let others = without(state.ledger.target(set), blocked);
+        // A former member needs space only for the writes that it has missed.
+        let can_return = |server| {
+            state.available(server).is_some_and(|it| {
+                Repair::may_have_data(state, set, it)
+                    && self.is_active(state, server)
+                    && !pass.repair.lacks_space(state, self, set, it)
+            })
+        };
         let candidates = shares.all().iter().filter(|share| {
             state.is_outsider(set, share.server)
-                && shares.may_repair(share, set)
+                && (shares.may_repair(share, set) || can_return(share.server))
                 && !links.has_just_stalled(state, ServerPair::new(primary, share.server))
         });
         let ranked = candidates.map(|share| {

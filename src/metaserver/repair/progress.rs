@@ -270,11 +270,15 @@ impl Repair {
         if self.ran_out_of_space(state, set, learner) {
             return is_full || usage.would_reach(state, set, learner.server, SpaceLevel::Hard);
         }
-        let has_data = |failed: Member| {
+        is_full && !Repair::may_have_data(state, set, learner)
+    }
+
+    /// Whether `learner` has been a member in the open recovery of `set`, and may have its data.
+    pub(crate) fn may_have_data(state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
+        recovery::invalidated_in(state.ledger, set).map(|it| it.failed).any(|failed| {
             let has_restarted = failed.server == learner.server && !failed.is_placeholder();
             failed == learner || (has_restarted && state.options.durable)
-        };
-        is_full && !recovery::invalidated_in(state.ledger, set).any(|it| has_data(it.failed))
+        })
     }
 
     /// Whether `learner` cannot get its replica of `set`, which therefore needs a second choice. A

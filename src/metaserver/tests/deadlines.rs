@@ -221,6 +221,19 @@ fn a_full_server_gets_back_the_replicas_that_it_still_has() {
 }
 
 #[test]
+fn a_full_former_member_replaces_a_full_receiver_without_data() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cut(&mut cluster, 1, 2);
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    assert_eq!(moves(&cluster), 1);
+    (1..=3).for_each(|server| report_level(&mut cluster, server, SpaceLevel::Hard));
+    cluster.fake(1).stalled_learners.remove(&ServerId(2));
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2]);
+}
+
+#[test]
 fn a_copy_that_stalls_on_a_full_server_waits_for_space_anywhere() {
     for freed in [2, 3] {
         let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
