@@ -20,7 +20,7 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 use super::shares::ServerAllocations;
 use super::targets::without;
 use super::{Placement, PlacementPass};
-use crate::repair::{Repair, ServerPair};
+use crate::repair::ServerPair;
 use crate::state::Ledger;
 
 /// After a failed handover, balancing leaves a key set alone for this many stall timeouts.
@@ -127,20 +127,22 @@ impl Placement {
         // A former member needs space only for the writes that it has missed.
         let can_return = |server| {
             state.available(server).is_some_and(|it| {
-                Repair::may_have_data(state, set, it)
+                pass.repair.may_have_data(state, set, it)
                     && self.is_active(state, server)
                     && !pass.repair.lacks_space(state, self, set, it)
             })
         };
-        let candidates = shares.all().iter().filter(|share| {
-            state.is_outsider(set, share.server)
-                && (shares.may_repair(share, set) || can_return(share.server))
-                && !links.has_just_stalled(state, ServerPair::new(primary, share.server))
+        let candidates = state.ledger.server_ids().filter(|&server| {
+            let has_room = shares.of(server).is_some_and(|share| shares.may_repair(share, set));
+            state.is_outsider(set, server)
+                && (has_room || can_return(server))
+                && !links.has_just_stalled(state, ServerPair::new(primary, server))
         });
-        let ranked = candidates.map(|share| {
-            let last_stall = links.last_stall(ServerPair::new(primary, share.server));
-            let shares_zone = self.zones.conflicts(share.server, &others);
-            (last_stall, shares_zone, shares.burden(share, set), share.server)
+        let ranked = candidates.map(|server| {
+            let last_stall = links.last_stall(ServerPair::new(primary, server));
+            let shares_zone = self.zones.conflicts(server, &others);
+            let burden = shares.of(server).map(|share| shares.burden(share, set));
+            (last_stall, burden.is_none(), shares_zone, burden, server)
         });
         ranked.min().map(|(last_stall, .., server)| (last_stall, server))
     }

@@ -32,7 +32,7 @@ pub(super) struct FormerMembers {
     damage_reported: Option<Time>,
 }
 
-/// The servers affect nothing without damage, so the model checker need not tell them apart.
+/// The servers affect nothing without damage or full disks, which the model checker does not have.
 impl Hash for FormerMembers {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.damage_reported.map(|at| (at, &self.servers)).hash(hasher);
@@ -49,6 +49,10 @@ impl FormerMembers {
     ) {
         self.servers.extend(old.members().map(|it| it.server).filter(|it| target.contains(it)));
         self.servers.retain(|&server| new.members().all(|it| it.server != server));
+    }
+
+    pub(super) fn contains(&self, server: ServerId) -> bool {
+        self.servers.contains(&server)
     }
 
     /// Records whether `server` has a complete replica on its disk.

@@ -270,15 +270,23 @@ impl Repair {
         if self.ran_out_of_space(state, set, learner) {
             return is_full || usage.would_reach(state, set, learner.server, SpaceLevel::Hard);
         }
-        is_full && !Repair::may_have_data(state, set, learner)
+        is_full && !self.may_have_data(state, set, learner)
     }
 
-    /// Whether `learner` has been a member in the open recovery of `set`, and may have its data.
-    pub(crate) fn may_have_data(state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
-        recovery::invalidated_in(state.ledger, set).map(|it| it.failed).any(|failed| {
-            let has_restarted = failed.server == learner.server && !failed.is_placeholder();
-            failed == learner || (has_restarted && state.options.durable)
-        })
+    /// Whether `learner` has been a member of `set`, and may still have its data. Only the open
+    /// recoveries survive a restart of the metaserver.
+    pub(crate) fn may_have_data(
+        &self,
+        state: ClusterStateRef,
+        set: KeySet,
+        learner: Member,
+    ) -> bool {
+        let mut failed = recovery::invalidated_in(state.ledger, set).map(|it| it.failed);
+        state.options.durable && self.set(set).former_members.contains(learner.server)
+            || failed.any(|failed| {
+                let has_restarted = failed.server == learner.server && !failed.is_placeholder();
+                failed == learner || (has_restarted && state.options.durable)
+            })
     }
 
     /// Whether `learner` cannot get its replica of `set`, which therefore needs a second choice. A

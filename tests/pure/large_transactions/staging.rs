@@ -1,5 +1,5 @@
-//! Goal: a staged transaction is invisible until its commit, admits its requests only in order, does
-//! not wait for transactions on other keys, and leaves nothing behind (rule 61).
+//! Goal: a staged transaction is invisible until its commit, admits its requests only in order,
+//! does not wait for transactions on other keys, and leaves nothing behind (rule 61).
 //! Method: the test plays the coordinator, with parts of two rows.
 
 use std::ops::Range;

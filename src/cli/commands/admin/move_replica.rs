@@ -35,7 +35,7 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem admin move 12 --from 1 --to 3";
+  tandem admin move 0 --from 1 --to 3";
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {

@@ -67,14 +67,19 @@ impl Primary {
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
         // Commits do not wait for a new learner, so entries could leave the window before a flush.
         send_new_entries(follower, state, ctx);
-        self.identify_history(state, ctx);
     }
 
     /// A learner can offer its copy as a base only if it knows the epoch of its last write. It has
-    /// no record of an earlier write without a client, so an idle key set logs a no-op entry.
+    /// no record of an earlier write without a client, so an idle key set logs a no-op entry. That
+    /// outdates the position of a disconnected watcher, so a small copy is repeated instead.
     fn identify_history(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        let mut is_due = false;
+        for resync in self.followers.values_mut().filter_map(|it| it.resync.as_mut()) {
+            is_due |= resync.has_become_large(ctx);
+        }
         let committed = state.log.committed();
-        if self.tables.has_format_row
+        if is_due
+            && self.tables.has_format_row
             && state.log.window_ops() == 0
             && self.can_append(state, ctx)
             && EpochHistory::starting_at(committed, &state.dedup.snapshot())
@@ -165,6 +170,7 @@ impl Primary {
         for learner in idle {
             self.start_resync(state, ctx, learner);
         }
+        self.identify_history(state, ctx);
         // No acknowledgement releases the commits if the throttling learner is gone.
         if self.followers.were_throttling {
             self.advance_commit_point(state, ctx);

@@ -112,9 +112,9 @@ impl Primary {
         self.reply_when_committed(state, ctx, handle, Outcome::Resolved, early);
     }
 
-    /// Answers the prepares and segments of aborted attempts that still wait for a key or for the store. Each
-    /// would otherwise lock its keys until its intent times out, and so make the next coordinator
-    /// time out too.
+    /// Answers the prepares and segments of aborted attempts that still wait for a key or for the
+    /// store. Each would otherwise lock its keys until its intent times out, and so make the next
+    /// coordinator time out too.
     /// Likewise answers the reads of a released reservation, which would reserve their keys again.
     fn cancel_waiting(
         &mut self,

@@ -25,8 +25,8 @@ impl ReplicaState {
         self.complete_at.is_some_and(|op| op <= self.log.prepared())
     }
 
-    /// Whether the store has the state as of exactly the commit point. The chunks that version 0.2.0
-    /// has stored can be newer than that.
+    /// Whether the store has the state as of exactly the commit point. The chunks that version
+    /// 0.2.0 has stored can be newer than that.
     pub fn is_consistent(&self) -> bool {
         self.complete_at.is_some_and(|op| op <= self.log.committed())
     }

@@ -78,9 +78,9 @@ fn a_scan_that_may_skip_returns_after_a_bounded_number_of_reads() {
         harness.settle();
         harness.answer(request).is_some()
     });
-    let answer = harness.answer(request);
+    let (answer, last) = (harness.answer(request), last.map(key));
     assert!(
-        matches!(answer, Some(Reply::Skipped { through, .. }) if Some(through) == last.map(key).as_ref()),
+        matches!(answer, Some(Reply::Skipped { through, .. }) if Some(through) == last.as_ref()),
         "{answer:?}"
     );
 }

@@ -120,8 +120,8 @@ impl ReclaimTrigger {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only a quiet store that is mostly garbage, or one with many tombstones, is compacted. A
-    //! compaction that frees nothing is not repeated.
+    //! Goal: only a quiet store that is mostly garbage, or one with many tombstones, is compacted.
+    //! A compaction that frees nothing is not repeated.
     //! Method: one measurement per second of a manually advanced clock.
 
     use super::*;

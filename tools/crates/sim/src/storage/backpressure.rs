@@ -11,8 +11,11 @@ use crate::stats::counts::Count;
 use crate::world::World;
 use crate::world::node::Input;
 
-/// The chunks of each resync that a store has received since its capacity ran out.
-pub type ChunksWhilePaused = BTreeMap<CopyRunId, u32>;
+/// The size of each chunk of each resync that a store has received since its capacity ran out.
+pub type ChunksWhilePaused = BTreeMap<CopyRunId, Vec<usize>>;
+
+/// The most chunks of changes that may be in flight, however small they are.
+const SMALL_CHUNKS_MAX: usize = 16;
 
 impl World {
     /// Passes its store's capacity to a running server, if this world limits resyncs.
@@ -35,22 +38,34 @@ impl World {
     }
 
     pub(crate) fn check_resync_flow(&mut self, server: ServerId, effect: &WorkerEffect) {
-        let run = match *effect {
+        let (run, records, deleted) = match *effect {
             WorkerEffect::SendPeer { message: PeerMessage::ResyncFlow { flow, .. }, .. } => {
                 return self
                     .counts
                     .add(Count::ResyncPauses, (flow != ResyncFlowState::Running).into());
             }
-            WorkerEffect::Store(
-                StoreEffect::StoreChunk { run, .. } | StoreEffect::StoreChanges { run, .. },
-            ) => run,
+            WorkerEffect::Store(StoreEffect::StoreChunk { run, ref records, .. }) => {
+                (run, records, None)
+            }
+            WorkerEffect::Store(StoreEffect::StoreChanges {
+                run,
+                ref records,
+                ref deleted,
+                ..
+            }) => (run, records, Some(deleted)),
             _ => return,
         };
-        let limit = self.settings.limits.chunks_in_flight_max;
+        let limit = self.settings.limits.chunks_in_flight_max as usize;
+        let bytes_limit = (limit - 1) * self.settings.limits.chunk_bytes_max as usize;
         let paused = self.running_mut(server).and_then(|it| it.chunks_while_paused.as_mut());
         let Some(chunks) = paused.map(|it| it.entry(run).or_default()) else { return };
-        *chunks += 1;
-        if *chunks > limit {
+        let is_small = deleted.is_some()
+            && chunks.len() < SMALL_CHUNKS_MAX
+            && chunks.iter().sum::<usize>() < bytes_limit;
+        let rows = records.iter().map(|row| row.key.len() + row.value.len());
+        chunks.push(rows.chain(deleted.into_iter().flatten().map(|key| key.len())).sum());
+        let chunks = chunks.len();
+        if chunks > limit && !is_small {
             let message = format!("{server} has stored {chunks} chunks of {run} without capacity");
             self.violate("resync-paused", message);
         }
