@@ -4,6 +4,7 @@ use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
+use tandem_replication::effect::WorkerInput;
 
 use super::Fault;
 use crate::Node;
@@ -40,6 +41,15 @@ impl World {
     #[must_use]
     pub fn lasting_faults(&self) -> &[LastingFault] {
         self.fault_state.as_ref().map_or(&[], |fault_state| &fault_state.lasting)
+    }
+
+    /// Records that a resync falls back to a full copy, which needs space as a new replica does.
+    pub(crate) fn observe_change_log(&mut self, input: &WorkerInput) {
+        if let WorkerInput::ChangesDone { set, found: None, .. } = *input
+            && let Some(faults) = self.fault_state.as_mut().filter(|it| !it.lasting.is_empty())
+        {
+            faults.outdated_bases.insert(set);
+        }
     }
 
     #[must_use]
