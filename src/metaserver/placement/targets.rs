@@ -76,7 +76,11 @@ impl Placement {
                 |&server: &ServerId| configuration.members().all(|it| it.server != server);
             let mut members = configuration.members();
             let is_intact = configuration.copies() >= replicas && members.all(|it| state.is_up(it));
-            Some((row.set, row.target.iter().rposition(is_missing).filter(|_| is_intact)?))
+            let missing = row.target.iter().rposition(is_missing).filter(|_| is_intact);
+            let is_gone = |&server: &ServerId| {
+                state.downtime(server) >= state.options.stall_timeout() && state.has_member_up(row)
+            };
+            Some((row.set, missing.or_else(|| row.target.iter().rposition(is_gone))?))
         }));
         for (set, index) in unneeded {
             if let Some(row) = pass.cx.ledger.set_mut(set) {

@@ -281,3 +281,16 @@ fn a_server_that_only_the_metaserver_misses_serves_until_it_is_replaced() {
     });
     cluster.until("the recovery is over", |it| it.recovery_step() == Some(RecoveryStep::Done));
 }
+
+#[test]
+fn a_lower_replica_count_drops_the_primary_that_the_metaserver_misses() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 3));
+    for server in 2..=3 {
+        cluster.fake(server).receives_heartbeats.insert(ServerId(1));
+    }
+    cluster.disconnect(1);
+    cluster.run(SECOND);
+    cluster.ask(ClusterRequest::SetCopies { copies: 2 });
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 1));
+    assert_eq!(holders(&mut cluster, 0), [2, 3]);
+}
