@@ -36,6 +36,7 @@ const NEED_COLLECTIONS: &[Mutant] = &[
     Mutant::OverwrittenNotCollected,
     Mutant::WakeUpLost,
     Mutant::MessageOvertakes,
+    Mutant::PublisherWaitsOutOfOrder,
     Mutant::MessageEvictedSilently,
     Mutant::MessagesNotBackfilled,
 ];
@@ -84,6 +85,7 @@ const SPECIAL_FEATURES: &[Feature] = {
         Users,
         Draining,
         Damage,
+        Liveness,
     ]
 };
 
@@ -91,6 +93,7 @@ const SPECIAL_FEATURES: &[Feature] = {
 fn needed_features(mutant: Mutant) -> Features {
     use Feature::*;
     let features: &[Feature] = match mutant {
+        Mutant::RegistrationAwaitsDamaged => &[Liveness, Damage, Standbys, CrossShard],
         Mutant::FloorNotRepeated => &[Replication],
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => &[Counts, CrossShard],
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => &[Backpressure],
