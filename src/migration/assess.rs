@@ -80,7 +80,8 @@ impl Assessment {
         }
         if evicted > 0 {
             let keys = counted(evicted, "key");
-            self.problems.push(format!("the source has evicted {keys}, and Tandem evicts nothing"));
+            let limit = "Tandem evicts only the keys of a [[cache]]";
+            self.problems.push(format!("the source has evicted {keys}, and {limit}"));
         }
         Ok(())
     }
