@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use tandem_protocol::system::PAGE_PREFIX;
 use tandem_protocol::types::{Op, ReplicationLogEntry};
 
-/// The size limit of one key set's change log, in bytes of keys and length prefixes.
+/// The initial size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
 
 /// The limit is this much higher once the key set has written a page of a collection. Such a write
@@ -58,6 +58,8 @@ pub struct ChangeLog {
     bytes_max: usize,
     /// Whether `bytes_max` includes `PAGES_FACTOR`.
     has_pages: bool,
+    /// Replaces `bytes_max` if it is larger.
+    raised_limit: usize,
     /// The changes after this op are kept even if they exceed `bytes_max`.
     pinned_after: Option<Op>,
 }
@@ -99,6 +101,7 @@ impl ChangeLog {
             bytes: 0,
             bytes_max,
             has_pages: false,
+            raised_limit: 0,
             pinned_after: None,
         }
     }
@@ -120,6 +123,15 @@ impl ChangeLog {
         (self.known_from, self.newest) = (at, at);
         (self.blocks, self.bytes) = (VecDeque::new(), 0);
         self.pinned_after = self.pinned_after.map(|_| at);
+    }
+
+    /// Lets the log grow to `bytes`, if that exceeds its initial limit.
+    pub fn raise_limit(&mut self, bytes: usize) {
+        self.raised_limit = bytes;
+    }
+
+    fn limit(&self) -> usize {
+        self.bytes_max.max(self.raised_limit)
     }
 
     /// Keeps all changes after the op `after`, and releases the older ones.
@@ -158,12 +170,12 @@ impl ChangeLog {
         let placeholder = keys.clone().next().is_none().then_some((&[][..], true));
         let keys = keys.chain(placeholder);
         let bytes: usize = keys.clone().map(|(key, _)| LENGTH_BYTES + key.len()).sum();
-        if bytes > self.bytes_max && self.pinned_after.is_none() {
+        if bytes > self.limit() && self.pinned_after.is_none() {
             return self.restart(op);
         }
-        let fits = |block: &ChangeLogBlock| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
+        let fits = |block: &ChangeLogBlock| block.keys.len() + bytes <= self.limit() / BLOCKS;
         if !self.blocks.back().is_some_and(fits) {
-            let block = self.evict(bytes.max(self.bytes_max / BLOCKS));
+            let block = self.evict(bytes.max(self.limit() / BLOCKS));
             self.blocks.push_back(block);
         }
         let block = self.blocks.back_mut().expect("a block was just added");
@@ -186,7 +198,7 @@ impl ChangeLog {
     fn evict(&mut self, bytes: usize) -> ChangeLogBlock {
         let mut free = ChangeLogBlock::default();
         let last_evictable = self.pinned_after.unwrap_or(self.newest);
-        while self.bytes + bytes > self.bytes_max
+        while self.bytes + bytes > self.limit()
             && let Some(oldest) = self.blocks.pop_front_if(|block| block.last <= last_evictable)
         {
             self.bytes -= oldest.keys.len();

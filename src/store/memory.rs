@@ -50,6 +50,15 @@ use crate::screen::screen;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct MemoryEngine {
     sets: Vec<InMemoryKeySet>,
+    change_log_limit: ChangeLogLimit,
+}
+
+/// How far the change log of a key set may grow beyond its initial limit.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+enum ChangeLogLimit {
+    /// To an eighth of the data. With more changed keys than that, a full copy costs little more.
+    ShareOfData,
+    Bytes(usize),
 }
 
 /// The data of one key set.
@@ -110,15 +119,22 @@ impl MemoryEngine {
     /// An empty engine for the key sets `0..count`.
     #[must_use]
     pub fn new(count: u16) -> MemoryEngine {
-        MemoryEngine::with_change_log(count, CHANGE_LOG_BYTES_MAX)
+        let engine = MemoryEngine::with_change_log(count, CHANGE_LOG_BYTES_MAX);
+        MemoryEngine { change_log_limit: ChangeLogLimit::ShareOfData, ..engine }
     }
 
-    /// As `new`, with a different size limit for each key set's change log.
+    /// As `new`, with a fixed size limit for each key set's change log.
     #[must_use]
     pub fn with_change_log(count: u16, bytes_max: usize) -> MemoryEngine {
         let empty =
             InMemoryKeySet { change_log: ChangeLog::new(bytes_max), ..InMemoryKeySet::default() };
-        MemoryEngine { sets: vec![empty; usize::from(count)] }
+        let sets = vec![empty; usize::from(count)];
+        MemoryEngine { sets, change_log_limit: ChangeLogLimit::Bytes(bytes_max) }
+    }
+
+    /// Lets each change log grow to `bytes_max` from now on.
+    pub fn raise_change_log_limit(&mut self, bytes_max: usize) {
+        self.change_log_limit = ChangeLogLimit::Bytes(bytes_max);
     }
 
     /// The change logs of all key sets. `Eq` and `Hash` ignore them, because they affect only how a
@@ -303,7 +319,12 @@ impl MemoryEngine {
         entry: &ReplicationLogEntry,
         keep_tombstone: bool,
     ) {
+        let limit = self.change_log_limit;
         let contents = self.contents_mut(set);
+        contents.change_log.raise_limit(match limit {
+            ChangeLogLimit::ShareOfData => (contents.bytes / 8) as usize,
+            ChangeLogLimit::Bytes(bytes) => bytes,
+        });
         contents.change_log.record(revision.op, entry);
         for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             if keep_tombstone && contents.revision(key).is_some_and(|existing| revision <= existing)

@@ -36,6 +36,11 @@ impl ReferenceStore {
         }
     }
 
+    /// As `MemoryEngine::raise_change_log_limit`.
+    pub fn raise_change_log_limit(&mut self, bytes_max: usize) {
+        self.records.raise_change_log_limit(bytes_max);
+    }
+
     /// Applies an effect that has become durable.
     pub fn apply(&mut self, effect: StoreEffect) {
         let index = |set: &KeySet| usize::from(set.0);

@@ -126,7 +126,9 @@ fn deleted_data_leaves_the_disk_without_further_writes() {
         for key in 1..240 {
             block_on(session.delete(key.to_string())).expect("a delete");
         }
-        until_stored(0..3);
+        // A compaction may start before the last deletes. Another one is due only at twice the
+        // estimate of the live data, which includes 4 MiB of overhead.
+        until_stored(0..10);
         until_size(&cluster, 1, 500_001);
     });
 }

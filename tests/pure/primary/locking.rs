@@ -35,6 +35,15 @@ fn results_and_failed_conditions_are_in_the_order_of_the_transaction() {
     assert_eq!(node.worker.transaction_stats(node.now).intents, 0);
 }
 
+/// Its coordinator may hold locks that the first publisher is about to wait for.
+#[test]
+fn a_prepare_that_may_not_wait_conflicts_with_the_lock_of_a_channel() {
+    let mut node = Node::new();
+    let publish = || batch([Step::publish(key(0, 0), "message".into())]);
+    assert!(matches!(outcome(node.try_prepare(publish())), Outcome::Results(_)));
+    assert_eq!(outcome(node.try_prepare(publish())), Outcome::LockConflict);
+}
+
 #[test]
 fn recovery_finishes_a_committed_transaction_and_deletes_its_record() {
     let (mut node, a) = (Node::new(), key(0, 0));

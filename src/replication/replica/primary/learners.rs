@@ -67,24 +67,20 @@ impl Primary {
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
         // Commits do not wait for a new learner, so entries could leave the window before a flush.
         send_new_entries(follower, state, ctx);
+        if self.tables.has_format_row && state.log.prepared() == committed {
+            let known = EpochHistory::starting_at(committed, &state.dedup.snapshot());
+            self.unidentified_op = known.epoch_of(committed).is_none().then_some(committed);
+            self.identify_history(state, ctx);
+        }
     }
 
-    /// A learner can offer its copy as a base only if it knows the epoch of its last write. It has
-    /// no record of an earlier write without a client, so an idle key set logs a no-op entry. That
-    /// outdates the position of a disconnected watcher, so a small copy is repeated instead.
+    /// A replica can offer its copy as a base only if it knows the epoch of its last write. A
+    /// learner has no record of an earlier write without a client, so an idle key set logs a no-op
+    /// entry for it.
     fn identify_history(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        let mut is_due = false;
-        for resync in self.followers.values_mut().filter_map(|it| it.resync.as_mut()) {
-            is_due |= resync.has_become_large(ctx);
-        }
-        let committed = state.log.committed();
-        if is_due
-            && self.tables.has_format_row
-            && state.log.window_ops() == 0
+        if self.unidentified_op.is_some()
             && self.can_append(state, ctx)
-            && EpochHistory::starting_at(committed, &state.dedup.snapshot())
-                .epoch_of(committed)
-                .is_none()
+            && self.unidentified_op.take() == Some(state.log.prepared())
         {
             let op = self.ops.take_op(state, ctx);
             state.log.push(Rc::new(ReplicationLogEntry::no_op(state.epoch(), op)));

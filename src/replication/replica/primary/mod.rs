@@ -112,6 +112,8 @@ pub struct Primary {
     phase: PrimaryPhase,
     /// The last inherited entry, which must commit before this primary opens.
     reconcile_to: Op,
+    /// A learner has started at this op without knowing its epoch, and needs a later entry.
+    unidentified_op: Option<Op>,
     ops: OpAllocator,
     followers: Followers,
     local_log: LocalLogProgress,
@@ -134,6 +136,7 @@ impl Primary {
         Primary {
             phase: PrimaryPhase::Reconciling,
             reconcile_to: Op(0),
+            unidentified_op: None,
             ops: OpAllocator::new(true),
             followers: Followers::default(),
             local_log: LocalLogProgress::new(now),

@@ -23,6 +23,8 @@ pub struct ReplicaLog {
     committed: Op,
     /// The epoch in which the last committed entry was prepared.
     committed_epoch: Epoch,
+    /// The number of no-op entries that are known to end the committed entries.
+    trailing_no_ops: u64,
     /// The epochs of the committed entries.
     history: EpochHistory,
     window: VecDeque<Rc<ReplicationLogEntry>>,
@@ -86,6 +88,12 @@ impl ReplicaLog {
     #[must_use]
     pub fn committed_epoch(&self) -> Epoch {
         self.committed_epoch
+    }
+
+    /// No committed entry after this op has changed anything.
+    #[must_use]
+    pub fn unchanged_since(&self) -> Op {
+        Op(self.committed.0 - self.trailing_no_ops)
     }
 
     /// The op of the last entry.
@@ -246,6 +254,7 @@ impl ReplicaLog {
         self.subtract_bytes(&entry);
         self.committed = entry.op;
         self.committed_epoch = entry.epoch;
+        self.trailing_no_ops = if entry.is_no_op() { self.trailing_no_ops + 1 } else { 0 };
         self.history.record(entry.id());
         Some(entry)
     }

@@ -38,9 +38,6 @@ use crate::replica::state::ReplicaState;
 /// A learner may be silent or stalled for this many times as long as a secondary.
 const PATIENCE_FACTOR: u64 = 5;
 
-/// An attempt is large once it has sent as much as this many full chunks.
-const LARGE_CHUNKS: u64 = 16;
-
 /// The resync of one learner, across all attempts.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Resync {
@@ -65,7 +62,6 @@ pub struct Resync {
     unacknowledged: VecDeque<(Op, usize)>,
     unacknowledged_bytes: usize,
     copied: ResyncStats,
-    is_large: bool,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -105,15 +101,7 @@ impl Resync {
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
             copied: ResyncStats::default(),
-            is_large: false,
         }
-    }
-
-    /// Whether this attempt has become large since the last call.
-    pub fn has_become_large(&mut self, ctx: &ReplicaContext<'_>) -> bool {
-        let is_large = self.copied.bytes >= LARGE_CHUNKS * u64::from(ctx.limits.chunk_bytes_max)
-            || self.copied.keys >= LARGE_CHUNKS * u64::from(ctx.limits.chunk_items_max);
-        is_large && !std::mem::replace(&mut self.is_large, true)
     }
 
     /// Whether `RunStart` was sent, so that the learner may be sent entries.

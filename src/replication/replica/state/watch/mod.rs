@@ -108,8 +108,11 @@ impl ReplicaState {
                 let is_recent = entry.first_epoch == epoch || planted(Mutant::RecoveredEntryDated);
                 arrivals.record(entry, is_recent.then_some(ctx.now));
             }
+            // No-op entries do not outdate the position of a watcher that was disconnected.
+            let mut history = empty_history(self.log.unchanged_since(), ctx);
+            history.advance(self.log.committed());
             Box::new(WatchState {
-                history: empty_history(self.log.committed(), ctx),
+                history,
                 backfill: None,
                 page: None,
                 arrivals,

@@ -4,7 +4,6 @@ use tandem_protocol::majority::MetaserverId;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
-use tandem_replication::effect::WorkerInput;
 
 use super::Fault;
 use crate::Node;
@@ -14,6 +13,8 @@ use crate::world::{Event, World};
 /// A stalling disk completes nothing for `STALL` in each `STALL_PERIOD`.
 pub const STALL: Span = Span::from_millis(4_000);
 pub const STALL_PERIOD: Span = Span::from_millis(10_000);
+
+const LARGE_CHANGE_LOG_BYTES: usize = 1 << 20;
 
 /// When the operations of a hung disk complete: after the end of any run.
 const NEVER: Time = Time(u64::MAX / 4);
@@ -43,12 +44,23 @@ impl World {
         self.fault_state.as_ref().map_or(&[], |fault_state| &fault_state.lasting)
     }
 
-    /// Records that a resync falls back to a full copy, which needs space as a new replica does.
-    pub(crate) fn observe_change_log(&mut self, input: &WorkerInput) {
-        if let WorkerInput::ChangesDone { set, found: None, .. } = *input
-            && let Some(faults) = self.fault_state.as_mut().filter(|it| !it.lasting.is_empty())
-        {
-            faults.outdated_bases.insert(set);
+    /// Gives all servers change logs that last for minutes, as those of a deployment do. Otherwise
+    /// a stall or a restart would force a full copy, which a full or stalling disk cannot finish.
+    pub(crate) fn enlarge_change_logs(&mut self) {
+        self.has_large_change_logs = true;
+        for server in self.server_ids() {
+            self.apply_change_log_limit(server);
+        }
+    }
+
+    pub(crate) fn apply_change_log_limit(&mut self, server: ServerId) {
+        let node = self.servers.get_mut(&server).filter(|_| self.has_large_change_logs);
+        let Some(node) = node else { return };
+        if let Some(running) = &mut node.running {
+            running.engine.raise_change_log_limit(LARGE_CHANGE_LOG_BYTES);
+        }
+        if let Some(disk) = &mut node.server_disk {
+            disk.raise_change_log_limit(LARGE_CHANGE_LOG_BYTES);
         }
     }
 

@@ -179,8 +179,6 @@ pub struct FaultState {
     pub coverage: Coverage,
     /// The lasting faults that are in force.
     pub lasting: Vec<LastingFault>,
-    /// The key sets whose change log has been too short for a resync under the lasting faults.
-    pub outdated_bases: BTreeSet<KeySet>,
     /// Processes that were asked to stop.
     pub leaving: BTreeSet<Process>,
     /// The disk usage level of each server; empty if the world does not measure space.

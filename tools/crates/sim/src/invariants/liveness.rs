@@ -96,8 +96,6 @@ pub fn prospect(world: &World, set: KeySet, holders: &[ServerId]) -> Prospect {
     let sources =
         alive.map(|member| member.server).chain(world.members_with_data(set, configuration));
     let sources = Vec::from_iter(sources);
-    let is_outdated = world.fault_state.as_ref().is_some_and(|it| it.outdated_bases.contains(&set));
-    let holders = if is_outdated { &[] } else { holders };
     let layout = Layout {
         faults: world.lasting_faults(),
         servers: &world.server_ids(),

@@ -128,6 +128,10 @@ impl ServerDisk {
         restarted.records().clone()
     }
 
+    pub(crate) fn raise_change_log_limit(&mut self, bytes_max: usize) {
+        self.durable.raise_change_log_limit(bytes_max);
+    }
+
     /// The synced rows.
     #[must_use]
     pub fn records(&self) -> &MemoryEngine {

@@ -44,7 +44,6 @@ impl World {
             let mut input = self.report_damage_before(server, input);
             self.take_request(server, process, &mut input);
             self.observe_resync_capacity(server, &input);
-            self.observe_change_log(&input);
             self.trace.step(self.events.now(), node, &input);
             let now = self.events.now();
             let (windows, suspended) =

@@ -255,6 +255,8 @@ pub struct World {
     pub(super) slow_pages: BTreeMap<KeySet, Revision>,
     /// Set if a random driver causes the faults, which are then counted and limited by a budget.
     pub fault_state: Option<FaultState>,
+    /// See `enlarge_change_logs`.
+    pub(crate) has_large_change_logs: bool,
     /// A run with more inputs than this counts as a livelock.
     pub steps_max: u64,
     pub(super) events: EventQueue<Event>,
@@ -317,6 +319,7 @@ impl World {
             opened: BTreeMap::new(),
             slow_pages: BTreeMap::new(),
             fault_state: None,
+            has_large_change_logs: false,
             steps_max: u64::MAX,
             events: EventQueue::default(),
             rng,

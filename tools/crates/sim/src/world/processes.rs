@@ -131,6 +131,7 @@ impl World {
             triggers: ProcessTriggers::default(),
         });
         self.apply_hung_disk(server);
+        self.apply_change_log_limit(server);
         self.record(Fact::Started { process: number, server });
         for DurableReplica { set, applied, newest, log } in replicas {
             self.record(Fact::Inherited { process: number, set, applied, newest, log: &log });

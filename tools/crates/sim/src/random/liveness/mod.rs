@@ -55,6 +55,7 @@ impl RandomDriver<'_> {
             return;
         }
         self.stop_faults();
+        self.world.enlarge_change_logs();
         self.wait(self.options.heal_max, disaster_in_progress);
         self.impose_lasting_faults(&mut Rng::new(seed ^ u64::from_be_bytes(*b"for good")));
         let deadline = self.world.now() + BOUND;
