@@ -4,7 +4,7 @@
 
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, ServerId, Value};
+use tandem_protocol::types::{Key, KeySet, ServerId, Value};
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
@@ -135,4 +135,22 @@ fn a_returning_replica_keeps_its_data_across_another_restart() {
     pair.world.start(learner);
     let chunks = pair.finish();
     assert!(chunks <= 45, "{chunks} chunks");
+}
+
+/// No client has made the last write, so the deduplication table does not have its epoch.
+#[test]
+fn a_copy_that_starts_after_an_expiry_is_kept_across_a_restart() {
+    let mut pair = Pair::without_secondary();
+    let (key, learner) = (pair.keys[0].clone(), Node::Server(pair.learner));
+    pair.world.call(pair.client, Command::PutWithTtl { key, value: "x".into(), ttl_ms: 100 });
+    pair.world.until("the expiry", |world| world.truth.state(KeySet(0)).keys.len() < KEYS);
+    pair.world.wipe(pair.learner);
+    pair.world.start(learner);
+    pair.world.until("the first resync", World::is_fully_replicated);
+    pair.world.kill(learner);
+    pair.world.until_copies(1);
+    pair.world.milestones.clear();
+    pair.world.start(learner);
+    let chunks = pair.finish();
+    assert!(chunks < 5, "{chunks} chunks");
 }

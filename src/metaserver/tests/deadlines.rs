@@ -283,6 +283,18 @@ fn a_server_that_only_the_metaserver_misses_serves_until_it_is_replaced() {
 }
 
 #[test]
+fn a_lower_replica_count_ends_the_wait_for_a_full_server() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 3));
+    report_level(&mut cluster, 2, SpaceLevel::Hard);
+    cut(&mut cluster, 1, 2);
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 1));
+    assert_ne!(obstacles(&cluster), []);
+    cluster.ask(ClusterRequest::SetCopies { copies: 2 });
+    cluster.until("no obstacle", |it| obstacles(it).is_empty());
+    assert_eq!(holders(&mut cluster, 0), [1, 3]);
+}
+
+#[test]
 fn a_lower_replica_count_drops_the_primary_that_the_metaserver_misses() {
     let mut cluster = MetaHarness::initialized(settings(3, 1, 3));
     for server in 2..=3 {

@@ -364,6 +364,21 @@ fn system_rows_count_as_bytes_but_not_as_keys() {
 }
 
 #[test]
+fn the_change_log_grows_with_the_data() {
+    let known_from = |value_bytes: usize| {
+        let mut engine = MemoryEngine::new(2);
+        let value = Value::from(vec![0; value_bytes]);
+        for op in 1..=10_000 {
+            let put = entry(op, format!("{op:040}").into(), EntryChange::Put(value.clone()));
+            engine.apply(SET, revision(op), &put, false);
+        }
+        engine.contents(SET).change_log.known_from()
+    };
+    assert!(known_from(1) > Op(5_000));
+    assert_eq!(known_from(1_000), Op(0));
+}
+
+#[test]
 fn a_key_of_any_length_is_stored() {
     // A peer's frame may contain a key that exceeds the cluster's limit for clients. The engine
     // must not panic.

@@ -112,6 +112,27 @@ fn waiters_are_served_in_order_and_a_prepare_that_may_not_wait_conflicts() {
 }
 
 #[test]
+fn a_retry_of_a_waiting_prepare_does_not_wait_for_its_own_lock() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let (holder, waiter) = (node.begin(), node.begin());
+    node.prepare(holder, batch([put(&a, "holder")]));
+    let role = BatchRole::Prepare { id: waiter, may_wait: true, timeout_ms: 500 };
+    let input = node.request(in_role(batch([put(&a, "waiter")]), role));
+    let WorkerInput::Request { handle, request } = input else { panic!("{input:?}") };
+    let copies = [(); 2].map(|()| {
+        node.requests += 1;
+        let handle = RequestHandle { request: node.requests, ..handle };
+        node.input(WorkerInput::Request { handle, request: request.clone() });
+        Sent(node.requests)
+    });
+    node.abort(holder, KeySet(0));
+    for copy in copies {
+        let outcome = node.reply(copy).map(outcome);
+        assert!(matches!(outcome, Some(Outcome::Results(_))), "{outcome:?}");
+    }
+}
+
+#[test]
 fn an_abort_cancels_a_waiting_prepare() {
     let (mut node, a) = (Node::new(), key(0, 0));
     let (holder, waiter) = (node.begin(), node.begin());
