@@ -87,9 +87,19 @@ impl PartialCopy {
     }
 
     /// The base for a new resync, if the log has committed the op `committed`. `last` identifies
-    /// that write, unless it is older than the log's history.
+    /// that write, unless it is older than the log's history. Then the uncommitted write `next`
+    /// stands in for it: a primary that has a write also has the same earlier ones.
     #[must_use]
-    pub fn base(&self, committed: Op, last: Option<LogEntryId>) -> Option<ResyncBase> {
+    pub fn base(
+        &self,
+        committed: Op,
+        last: Option<LogEntryId>,
+        next: Option<LogEntryId>,
+    ) -> Option<ResyncBase> {
+        self.base_with(committed, last).or_else(|| self.base_with(committed, last.or(next)))
+    }
+
+    fn base_with(&self, committed: Op, last: Option<LogEntryId>) -> Option<ResyncBase> {
         if self.newest_chunk > Some(committed) {
             return None;
         }
@@ -131,7 +141,7 @@ mod tests {
     }
 
     fn base_at(copy: &PartialCopy, last: LogEntryId) -> Option<ResyncBase> {
-        copy.base(last.op, Some(last))
+        copy.base(last.op, Some(last), None)
     }
 
     fn stale_since(last: LogEntryId) -> PartialCopy {
@@ -152,12 +162,21 @@ mod tests {
     #[test]
     fn an_incremental_resync_continues_after_its_last_change() {
         let mut copy = stale_since(write(1, 2));
-        assert!(copy.base(Op(20), None).is_some(), "no row has changed");
+        assert!(copy.base(Op(20), None, None).is_some(), "no row has changed");
         copy.on_changes(Some(Op(10)), Op(20));
-        assert_eq!(copy.base(Op(20), None), None, "the history of the chunk is unknown");
+        assert_eq!(copy.base(Op(20), None, None), None, "the history of the chunk is unknown");
         let writes = vec![write(1, 2), write(3, 20)];
         let expected = ResyncBase { after: Op(10), through: None, writes };
         assert_eq!(base_at(&copy, write(3, 20)), Some(expected));
+    }
+
+    #[test]
+    fn an_uncommitted_write_identifies_a_commit_point_of_unknown_epoch() {
+        let copy = PartialCopy::of_complete(Op(7));
+        let expected = ResyncBase { after: Op(7), through: None, writes: vec![write(2, 8)] };
+        assert_eq!(copy.base(Op(7), None, Some(write(2, 8))), Some(expected));
+        let known = copy.base(Op(7), Some(write(1, 7)), Some(write(2, 8)));
+        assert_eq!(known, base_at(&copy, write(1, 7)), "the write may never commit");
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl StoredReplica {
     pub fn rebase(&mut self, at: Op, dedup: DedupSnapshot) {
         let op = self.committed;
         let last = self.history.epoch_of(op).map(|epoch| LogEntryId { epoch, op });
-        let base = self.partial.base(op, last);
+        let base = self.partial.base(op, last, self.entry(op.next()).map(|entry| entry.id()));
         self.restart(at, dedup);
         self.partial = PartialCopy::of_base(base);
     }

@@ -367,7 +367,8 @@ fn offer_base(
     run: CopyRunId,
     base: &ResyncBase,
 ) {
-    if base.through.is_none() {
+    // `RunHolds` claims all rows as of the first write.
+    if base.through.is_none() && base.writes.first().is_some_and(|first| first.op <= base.after) {
         ctx.send(link, set, PeerMessage::RunHolds { set, run, writes: base.writes.clone() });
     }
     if ResyncBase::of_writes(base.writes.clone()).as_ref() != Some(base) {

@@ -93,7 +93,7 @@ impl ReplicaState {
             true => self.log.prepared(),
             false => self.log.committed(),
         };
-        let base = self.partial.base(last, self.log.id_of(last))?;
+        let base = self.partial.base(last, self.log.id_of(last), self.log.id_of(last.next()))?;
         let is_forgotten = match base.through {
             Some(_) => planted(Mutant::ResyncStartsOver),
             None => planted(Mutant::ReturningReplicaErased),
