@@ -121,6 +121,20 @@ fn a_later_segment_goes_before_a_write_that_waits_for_an_earlier_one() {
 }
 
 #[test]
+fn a_later_segment_does_not_wait_for_an_expiry_that_is_behind_its_own_locks() {
+    let mut node = node();
+    let id = node.begin();
+    node.call(Command::PutWithTtl { key: key(0, 1), value: "x".into(), ttl_ms: 100 });
+    node.call(stage(id, 0, 0, appends(0..1)));
+    let write = node.send(standalone(appends(0..2)));
+    node.run_for(200);
+    let second = node.send(stage(id, 1, 0, appends(1..2)));
+    assert_eq!(node.reply(second).map(outcome), Some(Outcome::Aborted));
+    node.call(resolve(id.nonce, Decision::Abort));
+    node.run_until(|node| node.is_answered(write));
+}
+
+#[test]
 fn parts_last_as_long_as_their_heartbeats() {
     let mut node = node();
     let id = node.begin();

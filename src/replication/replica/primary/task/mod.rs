@@ -348,6 +348,14 @@ impl Tasks {
         }
     }
 
+    /// Whether a job that can have several keys waits for one of the keys of `task`.
+    fn has_waiter_with_other_keys(&self, task: &Task) -> bool {
+        let rows = task.rows.as_slice().iter();
+        rows.flat_map(|row| self.waiting.earlier_waiters(&row.key, true, Ticket(u64::MAX)))
+            .filter_map(|ticket| self.waiting.get(ticket))
+            .any(|waiter| !matches!(waiter.job, Job::Upkeep(..)))
+    }
+
     /// Returns a loaded task if it can be evaluated. A request that has found expired keys starts
     /// again behind their expiry, so that it never sees them.
     pub fn on_loaded(
@@ -380,6 +388,12 @@ impl Tasks {
                     }
                 }
                 if has_expired {
+                    // Behind the expiry, it would also be behind the waiters of its keys, which may
+                    // be waiting for the locks of its earlier segments (rule 61).
+                    if task.is_later_segment() && self.has_waiter_with_other_keys(&task) {
+                        state.reply_executed(ctx, queued.handle, Outcome::Aborted);
+                        return None;
+                    }
                     let task = Task { awaits_expiry: true, ..Task::new(task.job) };
                     self.wait(state, ctx, task, Obstacle::Lock, locks);
                     return None;
