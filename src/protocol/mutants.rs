@@ -147,6 +147,8 @@ mutants! {
         "a learner's base is looked up by its op, whatever the epoch";
     ReturningReplicaErased "returning-replica-erased"
         "a replica that has missed a few writes is erased, and copied in full";
+    OldDataNotKept "old-data-not-kept"
+        "a resync overwrites a stale replica without a snapshot";
     ResyncStartsOver "resync-starts-over"
         "an interrupted resync starts again from the first key";
     ChangesWithoutDeletes "changes-without-deletes"

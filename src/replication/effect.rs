@@ -221,6 +221,12 @@ pub enum WorkerInput {
         run: CopyRunId,
         through: Option<Key>,
     },
+    /// A `ReadSnapshot` has completed. `page` is `None` if the store has no intact snapshot.
+    SnapshotRead {
+        set: KeySet,
+        run: CopyRunId,
+        page: Option<ResyncSnapshotPage>,
+    },
     /// The `Persist` with this number is durable.
     Persisted {
         set: KeySet,
@@ -454,7 +460,15 @@ impl DamagedRead {
     }
 }
 
-/// A write to the store: to the records, the log or the persistent state.
+/// A page of the snapshot that a learner keeps (rule 12).
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct ResyncSnapshotPage {
+    pub records: Vec<Row>,
+    /// As in `WorkerInput::RangeDone`.
+    pub through: Option<Key>,
+}
+
+/// A write to the store, or an operation that is ordered with the writes.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum StoreEffect {
     /// Store each entry at its op in the log. Later entries remain, unless an entry replaces a
@@ -498,6 +512,14 @@ pub enum StoreEffect {
     Clear { set: KeySet, at: Op, dedup: DedupSnapshot },
     /// Like `Clear`, but keep the records as the base of a resync.
     Rebase { set: KeySet, at: Op, dedup: DedupSnapshot },
+    /// Keep a snapshot of the current records, which no later effect changes (rule 12). It is not
+    /// durable. The store takes none of a damaged key set, and may give it up at any time.
+    TakeSnapshot { set: KeySet },
+    /// Read the records of the snapshot after the key `after`, up to about twice `size`. Completes
+    /// as `SnapshotRead`, after all earlier store effects.
+    ReadSnapshot { set: KeySet, run: CopyRunId, after: Option<Key>, size: PageLimits },
+    /// Free the snapshot, if there is one.
+    ReleaseSnapshot { set: KeySet },
     /// Add these keys to the TTL table during a resync.
     Expire { set: KeySet, keys: Vec<(Key, Expiry)> },
     /// Add these recorded outcomes during a resync.
@@ -605,6 +627,17 @@ pub enum WorkerEvent {
     },
     /// A learner restarts its resync, because its stale replica is of no use (rule 60).
     StaleReplicaDiscarded {
+        set: KeySet,
+    },
+    /// A learner of a lost key set starts to restore its stale replica (rule 12).
+    SnapshotRestoreStarted {
+        set: KeySet,
+    },
+    SnapshotRestored {
+        set: KeySet,
+    },
+    /// The store cannot return the stale replica of a lost key set.
+    SnapshotUnreadable {
         set: KeySet,
     },
     /// An intent in `set` was aborted because `record_set` is in a later loss epoch and has no

@@ -16,6 +16,7 @@ pub mod changed_keys;
 pub mod memory;
 pub mod reference;
 pub mod screen;
+pub mod snapshot_overlay;
 pub mod stored_replica;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@
 //! replica's window.
 
 mod record;
+mod snapshot;
 mod sorted_index;
 
 use std::collections::BTreeMap;
@@ -40,6 +41,7 @@ use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::record::StoredRecord;
+pub use self::snapshot::MemorySnapshot;
 use self::sorted_index::{SlotKeyLookup, SortedIndex};
 use super::{ChunkRange, RangeReadPage};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
@@ -73,6 +75,8 @@ struct InMemoryKeySet {
     damage: DamagedRanges,
     counts: KeyCounts,
     bytes: u64,
+    /// `Eq` and `Hash` ignore it, because it affects no read.
+    snapshot: Option<Box<MemorySnapshot>>,
 }
 
 /// A slab of records, with a free list.
@@ -242,6 +246,12 @@ impl MemoryEngine {
             StoreEffect::DropTombstones { set } => self.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => self.clear(set, at),
             StoreEffect::Rebase { set, at, .. } => self.rebase(set, at),
+            StoreEffect::TakeSnapshot { set } => self.take_snapshot(set),
+            StoreEffect::ReadSnapshot { set, run, after, size } => {
+                let page = self.read_snapshot(set, after.as_deref(), size);
+                return Some(WorkerInput::SnapshotRead { set, run, page });
+            }
+            StoreEffect::ReleaseSnapshot { set } => drop(self.release_snapshot(set)),
             // Expiries are stored only for recovery, which this engine does not support.
             StoreEffect::Expire { .. } | StoreEffect::StoreOutcomes { .. } => {}
             // Nothing is persisted, so there is nothing to wait for.
@@ -256,10 +266,7 @@ impl MemoryEngine {
     /// The record of `key`.
     #[must_use]
     pub fn get(&self, set: KeySet, key: &[u8]) -> Option<StoredValue> {
-        let stored = self.contents(set).find(key)?;
-        let revision = stored.revision();
-        let expiration = stored.expiration();
-        Some(StoredValue { value: stored.value(), revision, expiration, kind: stored.kind() })
+        self.contents(set).get(key)
     }
 
     /// The records with `after < key` that start with `prefix`, in key order, up to `size`. Every
@@ -273,30 +280,7 @@ impl MemoryEngine {
         after: Option<&[u8]>,
         size: PageLimits,
     ) -> RangeReadPage {
-        let from = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            Some(_) | None => Bound::Included(prefix),
-        };
-        let mut page = RangeReadPage::default();
-        let mut bytes = 0;
-        let found = self.contents(set).from(from);
-        for stored in found.take_while(|stored| stored.key().starts_with(prefix)) {
-            bytes += size.bytes_of(stored.key(), stored.value_bytes().len());
-            if size.is_exceeded(page.records.len(), bytes)
-                && let Some(last) = page.records.last()
-            {
-                page.through = Some(last.key.clone());
-                break;
-            }
-            page.records.push(Row {
-                key: Bytes::copy_from_slice(stored.key()),
-                value: if size.keys_only { Value::new() } else { stored.value() },
-                revision: stored.revision(),
-                expiration: stored.expiration(),
-                kind: stored.kind(),
-            });
-        }
-        page
+        self.contents(set).range(prefix, after, size)
     }
 
     /// As `read_changed_keys`. `None` if the change log does not cover the query's span.
@@ -389,7 +373,9 @@ impl MemoryEngine {
         let contents = self.contents_mut(set);
         contents.change_log.restart(at);
         let change_log = std::mem::take(&mut contents.change_log);
-        *contents = InMemoryKeySet { change_log, ..InMemoryKeySet::default() };
+        let empty = InMemoryKeySet { change_log, ..InMemoryKeySet::default() };
+        let cleared = std::mem::replace(contents, empty);
+        contents.inherit_snapshot(cleared);
     }
 
     /// Drops the log of `set` and keeps its records; the log then starts after `at`.
@@ -426,6 +412,42 @@ impl InMemoryKeySet {
         self.table.find(hash(key), is_it).map(|&slot| self.slots.get(slot))
     }
 
+    #[inline]
+    fn get(&self, key: &[u8]) -> Option<StoredValue> {
+        let stored = self.find(key)?;
+        let revision = stored.revision();
+        let expiration = stored.expiration();
+        Some(StoredValue { value: stored.value(), revision, expiration, kind: stored.kind() })
+    }
+
+    /// As `MemoryEngine::range`.
+    fn range(&self, prefix: &[u8], after: Option<&[u8]>, size: PageLimits) -> RangeReadPage {
+        let from = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            Some(_) | None => Bound::Included(prefix),
+        };
+        let mut page = RangeReadPage::default();
+        let mut bytes = 0;
+        let found = self.from(from);
+        for stored in found.take_while(|stored| stored.key().starts_with(prefix)) {
+            bytes += size.bytes_of(stored.key(), stored.value_bytes().len());
+            if size.is_exceeded(page.records.len(), bytes)
+                && let Some(last) = page.records.last()
+            {
+                page.through = Some(last.key.clone());
+                break;
+            }
+            page.records.push(Row {
+                key: Bytes::copy_from_slice(stored.key()),
+                value: if size.keys_only { Value::new() } else { stored.value() },
+                revision: stored.revision(),
+                expiration: stored.expiration(),
+                kind: stored.kind(),
+            });
+        }
+        page
+    }
+
     /// The records in key order, starting at `bound`.
     fn from(&self, bound: Bound<&[u8]>) -> impl Iterator<Item = &StoredRecord> {
         self.index.from(bound, &self.slots).map(|slot| self.slots.get(slot))
@@ -445,6 +467,7 @@ impl InMemoryKeySet {
         expiration: Expiration,
         kind: ValueKind,
     ) {
+        self.save_for_snapshot(key);
         if !self.tombstones.is_empty() {
             self.tombstones.remove(key);
         }
@@ -463,6 +486,7 @@ impl InMemoryKeySet {
 
     /// Removes the key's record or tombstone.
     fn delete(&mut self, key: &[u8]) {
+        self.save_for_snapshot(key);
         self.tombstones.remove(key);
         let slots = &self.slots;
         let found = self.table.find_entry(hash(key), |&slot| slots.get(slot).key() == key);

@@ -70,6 +70,10 @@ impl ReferenceStore {
             StoreEffect::Persist { set, persistent_state, .. } => {
                 replicas[index(set)].remember(persistent_state.clone());
             }
+            // A restart loses snapshots.
+            StoreEffect::TakeSnapshot { .. }
+            | StoreEffect::ReadSnapshot { .. }
+            | StoreEffect::ReleaseSnapshot { .. } => return,
             StoreEffect::MarkDamaged { .. }
             | StoreEffect::Repair { .. }
             | StoreEffect::DropTombstones { .. }

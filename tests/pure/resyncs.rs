@@ -1,15 +1,17 @@
 //! Goal: a resync sends only what its learner lacks, however often it is interrupted (rule 5).
+//! Until it is complete, the old data of the learner can be recovered (rule 12).
 //! Method: two durable servers, and chunks of one key, which the test counts. The simulator's
 //! invariants compare the replicas.
 
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId, Value};
+use tandem_replication::replica::Replica;
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
 use tandem_sim::{ClientId, Node, World, WorldSettings};
 
-use crate::world::{Scripted, start_cluster};
+use crate::world::{SET, Scripted, start_cluster};
 
 const KEYS: usize = 200;
 
@@ -48,6 +50,12 @@ impl Pair {
 
     fn delete(&mut self, index: usize) {
         self.world.call(self.client, Command::Delete { key: self.keys[index].clone() });
+    }
+
+    /// The keys and values in the store of `server`.
+    fn values(&self, server: ServerId) -> Vec<(Key, Value)> {
+        let rows = self.world.rows_of(server, SET).into_iter();
+        rows.filter(|row| self.keys.contains(&row.key)).map(|row| (row.key, row.value)).collect()
     }
 
     fn until_chunks(&mut self, count: usize) {
@@ -135,4 +143,33 @@ fn a_returning_replica_keeps_its_data_across_another_restart() {
     pair.world.start(learner);
     let chunks = pair.finish();
     assert!(chunks <= 45, "{chunks} chunks");
+}
+
+#[test]
+fn a_key_set_that_is_lost_during_a_resync_is_recovered_from_the_old_data() {
+    let mut pair = Pair::without_secondary();
+    let (primary, learner) = (pair.world.configuration().primary, pair.learner);
+    let old = pair.values(primary.server);
+    assert_eq!(old.len(), KEYS);
+    (0..5).for_each(|index| pair.delete(index));
+    (5..KEYS).for_each(|index| pair.put(index));
+    pair.world.start(Node::Server(learner));
+    pair.until_chunks(20);
+    let is_complete =
+        |world: &World| world.replica_at(learner, SET).and_then(Replica::stale_log_end).is_some();
+    assert!(!is_complete(&pair.world));
+    assert_ne!(pair.values(learner)[..10], old[..10], "the resync has changed rows");
+
+    pair.world.inject(Fault::Fence(primary));
+    pair.world.until("the stale replica", is_complete);
+    pair.world.run(Span::from_millis(1_000));
+    pair.world.inject(Fault::Recover(SET, learner));
+    let is_open = |world: &World| world.replica_at(learner, SET).and_then(Replica::base).is_some();
+    pair.world.until("the recovery", is_open);
+    assert_eq!(pair.values(learner), old);
+
+    pair.world.run(Span::from_millis(1_000));
+    pair.world.kill(Node::Server(learner));
+    assert_eq!(pair.values(learner), old, "the disk has the same rows");
+    pair.world.assert_sound();
 }

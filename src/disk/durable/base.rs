@@ -160,6 +160,26 @@ pub trait BaseStore: Send + Sync {
         self.range(set, from, limit)
     }
 
+    /// Keeps the current records of `set` for `pinned_range`. Returns false if that is not
+    /// possible, as while there are losses to take.
+    fn pin(&self, _set: KeySet) -> bool {
+        false
+    }
+
+    /// As `try_range`, for the pinned records. `None` if the store has given them up, because a
+    /// full disk or a damaged table made it reopen its files.
+    fn pinned_range(
+        &self,
+        _set: KeySet,
+        _from: Bound<&[u8]>,
+        _limit: ScanLimit,
+    ) -> Result<Option<RangeReadPage>, BaseStoreError> {
+        Ok(None)
+    }
+
+    /// Lets the next checkpoint or `merge` free the pinned records of `set`.
+    fn unpin(&self, _set: KeySet) {}
+
     /// The records whose keys exceed the store's maximum key length. They are stored separately,
     /// and `get` and `range` do not return them.
     fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {

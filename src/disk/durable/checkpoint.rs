@@ -26,7 +26,7 @@ use super::{DurableEngine, GroupCommitBatch, Overlay};
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
 
 /// The memory budget allows this many bytes of memtable for each byte of log.
-const MEMTABLE_FACTOR: u64 = 2;
+pub(super) const MEMTABLE_FACTOR: u64 = 2;
 
 /// The allowed lag for each full resync. The two chunks that can arrive after a pause take
 /// about half of this, so they do not cause writers to be throttled.

@@ -32,11 +32,12 @@ pub mod log;
 mod overlay;
 pub mod record;
 mod sizes;
+mod snapshots;
 pub mod store;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
@@ -55,6 +56,7 @@ use self::log::{LogError, ReplayError, WriteAheadLog};
 pub use self::overlay::Overlay;
 use self::record::LogRecord;
 pub use self::sizes::{RecountPageRequest, RecountPageResult};
+use self::snapshots::DurableSnapshot;
 pub use self::store::compaction::RUNS_MAX;
 pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
@@ -185,6 +187,7 @@ pub struct DurableEngine {
     found: Vec<KeySet>,
     is_checkpoint_requested: bool,
     damage: DamageBacklog,
+    snapshots: BTreeMap<KeySet, DurableSnapshot>,
 }
 
 impl DurableEngine {
@@ -293,6 +296,7 @@ impl DurableEngine {
             found,
             is_checkpoint_requested: false,
             damage,
+            snapshots: BTreeMap::new(),
         };
         engine.take_losses();
         Ok(RecoveredEngine { engine, log, identity, recovered_replica })
@@ -409,6 +413,13 @@ impl DurableEngine {
                 layers.clear(set, at);
             }
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
+            StoreEffect::TakeSnapshot { set } => self.take_snapshot(set),
+            StoreEffect::ReadSnapshot { set, run, after, size } => {
+                let page = self.read_snapshot(set, after.as_deref(), size);
+                // Waiting for the sync of the previous page paces the restore.
+                self.wait(WorkerInput::SnapshotRead { set, run, page });
+            }
+            StoreEffect::ReleaseSnapshot { set } => self.release_snapshot(set),
             // The replica tracks these itself, and passes them to each checkpoint.
             StoreEffect::Expire { .. } | StoreEffect::StoreOutcomes { .. } => {}
             StoreEffect::Persist { set, number, persistent_state } => {

@@ -173,7 +173,10 @@ impl LogRecord {
                 as_of: *as_of,
                 rows: rows.clone(),
             },
-            StoreEffect::Settle => return None,
+            StoreEffect::TakeSnapshot { .. }
+            | StoreEffect::ReadSnapshot { .. }
+            | StoreEffect::ReleaseSnapshot { .. }
+            | StoreEffect::Settle => return None,
         })
     }
 

@@ -41,6 +41,8 @@ pub struct ReplicaContext<'a> {
     /// How full this server is, or `None` if that is not measured.
     pub level: Option<SpaceLevel>,
     pub is_exhausted: bool,
+    /// See `StorageReports::has_spare_space`.
+    pub has_spare_space: bool,
     /// See `WorkerInput::SpaceBudget`.
     pub space_budget: Option<&'a FreeSpace>,
     /// The total of all replicas of this worker, before this input.
@@ -193,6 +195,8 @@ pub struct PendingWork {
     pub retry_open_at: Option<Time>,
     /// The followers of a primary changed, so links may have to be opened or closed.
     pub followers_changed: bool,
+    /// The restore of a snapshot may read its next page (rule 12).
+    pub is_restore_due: bool,
 }
 
 impl PendingWork {
@@ -202,6 +206,7 @@ impl PendingWork {
             && self.read_indexes.is_empty()
             && self.leadership_checks.is_empty())
             || self.slices.has_turns()
+            || self.is_restore_due
     }
 }
 
@@ -210,6 +215,11 @@ impl ReplicaContext<'_> {
     #[inline]
     pub(super) fn free_space(&self) -> Option<FreeSpace> {
         Some(SpaceClaims::of(self.memory, self.counters).free_of(*self.space_budget?))
+    }
+
+    /// Whether the server has the space and the memory for the snapshots of learners (rule 12).
+    pub(super) fn can_keep_snapshots(&self) -> bool {
+        self.has_spare_space && !self.pending.resyncs.is_overloaded()
     }
 
     /// Whether values that exceed a row are stored in pages (rule 63).

@@ -581,6 +581,14 @@ impl Replica {
         }
     }
 
+    pub(crate) fn continue_restore(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.state.continue_restore(ctx);
+    }
+
+    pub(crate) fn release_spare_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.state.release_spare_snapshot(ctx);
+    }
+
     /// This server's space level changed. A follower reports that to its primary.
     pub(crate) fn on_space_level_changed(&mut self, ctx: &mut ReplicaContext<'_>) {
         if matches!(self.role, ReplicaRole::Secondary(_) | ReplicaRole::Learner(_)) {

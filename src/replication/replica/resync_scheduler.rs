@@ -50,6 +50,15 @@ impl ResyncScheduler {
         self.capacity.is_some()
     }
 
+    /// Whether the store can absorb another chunk.
+    pub fn accepts_chunks(&self) -> bool {
+        matches!(self.capacity, None | Some(ResyncCapacity::Available(_)))
+    }
+
+    pub fn is_overloaded(&self) -> bool {
+        self.capacity == Some(ResyncCapacity::Overloaded)
+    }
+
     /// Adds a resync. `schedule` must run before the learner's first acknowledgement.
     pub fn on_start(
         &mut self,

@@ -9,6 +9,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
     Configuration, Epoch, Expiry, KeySet, LinkId, Member, Origin, Position, Revision,
 };
+use tandem_protocol::view::View;
 
 use super::context::MemoryUsage;
 use super::primary::Primary;
@@ -107,6 +108,11 @@ impl Replica {
             epoch: log.last_epoch(),
             op: log.prepared(),
         })
+    }
+
+    /// Whether the key set is lost, and this replica has a snapshot of its stale copy (rule 12).
+    pub(crate) fn needs_restore(&self, view: &View) -> bool {
+        self.state.needs_restore(view)
     }
 
     /// Loads the fields that most inputs need into the CPU cache. The result has no meaning.

@@ -7,6 +7,7 @@
 //! | `Primary`, `Secondary` | `Unassigned` | it is removed or sealed, or its log is incomplete |
 //! | `Unassigned`, `Learner` | `Learner` | the primary starts a resync (rule 5) |
 //! | `Learner` | `Unassigned` | the primary changes, or the resync is superseded or cancelled |
+//! | `Learner` | `Unassigned` | the key set is lost, and the snapshot is restored (rule 12) |
 //!
 //! A replica obeys the newest configuration that it has seen, whether that came in a view update,
 //! in the reply to its own request, or from a peer. It rejects all older ones.
@@ -20,7 +21,7 @@ use super::follower::{EpochStart, Learner, ResyncStart, Secondary, reject_resync
 use super::primary::Primary;
 use super::state::ReplicaState;
 use super::{Replica, ReplicaContext, ReplicaRole};
-use crate::effect::WorkerEvent;
+use crate::effect::{ResyncSnapshotPage, WorkerEvent};
 use crate::links::PeerMessageSource;
 
 /// The circumstances of a configuration change.
@@ -171,13 +172,15 @@ impl Replica {
             return ctx.protocol_violation(sender, reason);
         }
         let accepts_any = planted(Mutant::HeirWiped);
-        if configuration.epoch < self.state.epoch() && !accepts_any {
+        // A late message of the lost primary must not overwrite a stale replica (rule 12).
+        let is_lost = configuration.epoch == self.state.epoch() && self.state.is_lost(ctx.view);
+        if (configuration.epoch < self.state.epoch() || is_lost) && !accepts_any {
             // The primary now streams the writes for the new resync, although that is rejected.
             if let ReplicaRole::Learner(learner) = &self.role
                 && learner.is_superseded_by(sender.member, start.id)
             {
                 self.role = ReplicaRole::Unassigned;
-                self.state.keep_as_resync_base();
+                self.state.keep_as_resync_base(ctx);
                 self.state.persist(ctx);
             }
             reject_resync(ctx, self.state.set, sender.link, start.id);
@@ -271,6 +274,18 @@ impl Replica {
         self.state.is_persisted()
     }
 
+    /// The store has read a page of the snapshot. Storing it ends the resync (rule 12).
+    pub(crate) fn on_snapshot_page(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        run: CopyRunId,
+        page: Option<ResyncSnapshotPage>,
+    ) {
+        if self.state.on_snapshot_page(ctx, run, page) {
+            self.role = ReplicaRole::Unassigned;
+        }
+    }
+
     fn take_role(&mut self) -> ReplicaRole {
         std::mem::replace(&mut self.role, ReplicaRole::Unassigned)
     }
@@ -355,7 +370,7 @@ impl ReplicaRole {
             ReplicaRole::Learner(learner) if state.primary() == Some(learner.primary()) => {
                 return ReplicaRole::Learner(learner);
             }
-            ReplicaRole::Learner(_) => state.keep_as_resync_base(),
+            ReplicaRole::Learner(_) => state.keep_as_resync_base(ctx),
             ReplicaRole::Secondary(_) | ReplicaRole::Unassigned => {}
         }
         ReplicaRole::Unassigned

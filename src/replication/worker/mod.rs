@@ -37,6 +37,7 @@ mod reports;
 mod requests;
 mod shutdown;
 mod slices;
+mod snapshots;
 mod startup;
 mod storage;
 #[cfg(test)]
@@ -321,6 +322,7 @@ impl Worker {
             clock: self.clock.read(now, me),
             level: self.storage.level(),
             is_exhausted: self.storage.is_exhausted(),
+            has_spare_space: self.storage.has_spare_space(),
             space_budget: self.storage.budget(),
             memory,
             write_window_open: self.write_window.is_open(memory),
@@ -384,6 +386,7 @@ impl Worker {
         let configurations = self.view().sets.iter().filter_map(|it| it.configuration.as_ref());
         self.counters.loss_epochs = configurations.map(|it| u64::from(it.loss_epoch.0)).sum();
         self.for_each_replica(now, effects, Replica::on_housekeeping);
+        self.continue_restore(now, effects);
         self.continue_leaving(now, effects);
         self.shutdown.report_quiesced(&self.replicas, &self.meta, effects);
         self.renew_leases(now, effects);
@@ -406,6 +409,9 @@ impl Worker {
             self.with_replica(set, now, effects, Replica::on_resolution_turn);
         }
         self.schedule_resyncs(now, effects);
+        if std::mem::take(&mut self.pending.is_restore_due) {
+            self.continue_restore(now, effects);
+        }
         self.report_free_space(now, effects);
         let mut dirty = std::mem::take(&mut self.pending.dirty);
         if self.me.is_some() {
@@ -429,6 +435,7 @@ impl Worker {
     fn on_space(&mut self, now: Time, space: SpaceUsage, effects: &mut Vec<WorkerEffect>) {
         let previous = (self.storage.level(), self.storage.is_exhausted());
         self.storage.set_space(space);
+        self.release_snapshots_if_short(now, effects);
         if self.me.is_some() {
             self.storage.report_space(&self.meta, effects);
         }
@@ -556,9 +563,17 @@ impl Machine for Worker {
                 self.with_replica(set, now, effects, |it, ctx| it.on_appended(ctx, through));
             }
             WorkerInput::ChunkStored { set, run, through } => {
+                let may_complete =
+                    through.is_none() && self.replica(set).is_some_and(Replica::is_learner);
                 self.with_replica(set, now, effects, |it, ctx| {
                     it.on_chunk_stored(ctx, run, through);
                 });
+                if may_complete {
+                    self.report_if_stale(set, effects);
+                }
+            }
+            WorkerInput::SnapshotRead { set, run, page } => {
+                self.on_snapshot_page(now, set, run, page, effects);
             }
             WorkerInput::Persisted { set, number } => {
                 self.with_replica(set, now, effects, |it, ctx| it.on_persisted(ctx, number));
@@ -576,6 +591,7 @@ impl Machine for Worker {
             }
             WorkerInput::ResyncCapacity(capacity) => {
                 self.pending.resyncs.set_capacity(capacity);
+                self.release_snapshots_if_short(now, effects);
                 self.schedule_resyncs(now, effects);
             }
             WorkerInput::Sizes { sizes } => {

@@ -23,6 +23,9 @@ use crate::space_claims::SpaceClaims;
 /// How often the generation advances while the disk is written to.
 const GENERATION_INTERVAL: Span = Span::from_millis(1_000);
 
+/// Snapshots are released at this usage, before they can cause a warning or evict a cache.
+const SNAPSHOTS_PER_MILLE_MAX: u64 = 750;
+
 /// The last size of each member replica, and the epoch in which it was measured.
 type ReplicaSizes = BTreeMap<KeySet, (Epoch, DataSize)>;
 
@@ -34,6 +37,7 @@ pub struct StorageReports {
     reports_for_server: bool,
     /// `None` if space is not measured.
     space: Option<SpaceUsage>,
+    has_spare_space: bool,
     budget: Option<FreeSpace>,
     /// The free space that all followers have reported, or are about to.
     reported_free: Option<FreeSpace>,
@@ -72,6 +76,7 @@ impl StorageReports {
         StorageReports {
             reports_for_server,
             space: None,
+            has_spare_space: true,
             budget: None,
             reported_free: None,
             sizes: ReplicaSizes::new(),
@@ -91,6 +96,11 @@ impl StorageReports {
         self.space.is_some_and(|space| space.is_exhausted())
     }
 
+    /// Whether the server has space for the snapshots of learners (rule 12).
+    pub fn has_spare_space(&self) -> bool {
+        self.has_spare_space
+    }
+
     /// Sends all measurements, on a new control link.
     pub fn report_all(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
         self.report_space(meta, effects);
@@ -100,6 +110,8 @@ impl StorageReports {
 
     pub fn set_space(&mut self, space: SpaceUsage) {
         self.space = Some(space);
+        self.has_spare_space =
+            space.level == SpaceLevel::Ok && space.per_mille() < SNAPSHOTS_PER_MILLE_MAX;
     }
 
     pub fn budget(&self) -> Option<&FreeSpace> {

@@ -594,6 +594,21 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             let message = "an incremental resync is not possible; restarting it as a full copy";
             summary::record(Level::INFO, set, message.to_owned(), format_args!(""));
         }
+        WorkerEvent::SnapshotRestoreStarted { set } => {
+            let message = "key sets were lost during a resync; restoring the stale replicas from \
+                before it. Do not restart this server until `tandem status` lists them";
+            summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::SnapshotRestored { set } => {
+            let message = "restored the stale replicas of lost key sets; `tandem admin recover` \
+                can reopen them";
+            summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::SnapshotUnreadable { set } => {
+            let message = "cannot restore the stale replicas of lost key sets: they were damaged, \
+                or were given up for lack of space or memory";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
         WorkerEvent::Kept { sets } => tracing::warn!(
             sets,
             "no other server can take over these key sets: they are unavailable until this server \

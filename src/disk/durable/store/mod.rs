@@ -29,6 +29,7 @@ mod damage;
 mod error;
 mod incremental_sync;
 pub(super) mod manifest;
+mod pins;
 mod recovery;
 pub(super) mod rows;
 pub(super) mod salvage;
@@ -38,7 +39,7 @@ mod view;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use tandem_os::clock;
 use tandem_protocol::row::StoredValue;
@@ -54,6 +55,7 @@ use crate::durable::store::change_files::{ChangeBlock, ChangeBudget, ChangeFiles
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
 use crate::durable::store::damage::SalvageState;
 use crate::durable::store::error::{from_fjall, io};
+use crate::durable::store::pins::PinnedViews;
 use crate::durable::store::rows::{KEY_MAX, get, page, row_key};
 use crate::durable::store::salvage::losses;
 use crate::durable::store::tables::{FjallDatabase, StoreResourceLimits};
@@ -65,7 +67,9 @@ pub struct FjallStore {
     resources: StoreResourceLimits,
     /// The snapshot that reads use. The lock is held for long only during a reopen. `None` if the
     /// disk was too full to reopen the store. Dropped before `tables`, because it pins their files.
-    view: RwLock<Option<KeyspaceSnapshot>>,
+    view: RwLock<Option<Arc<KeyspaceSnapshot>>>,
+    /// Older views. Dropped before `tables` too.
+    pins: Mutex<PinnedViews>,
     /// Held while the view or a copy is replaced, so that an older one never replaces a newer one.
     viewing: Mutex<()>,
     /// The write path of checkpoints and compactions. `None` as for `view`.
@@ -86,13 +90,14 @@ impl FjallStore {
         let repaired_at_open = tables.repaired_files;
         salvage::remove_unfinished(path)?;
         let tables = RwLock::new(Some(tables));
-        let view = RwLock::new(Some(view));
+        let view = RwLock::new(Some(Arc::new(view)));
         let salvages = SalvageState::default();
         salvages.set_losses(losses::load(path)?);
         Ok(FjallStore {
             path: path.to_path_buf(),
             resources,
             view,
+            pins: Mutex::default(),
             viewing: Mutex::new(()),
             tables,
             compactions: CompactionLock::default(),
@@ -116,7 +121,7 @@ impl FjallStore {
         act: impl FnOnce(&KeyspaceSnapshot) -> Result<R, BaseStoreError>,
     ) -> Result<R, BaseStoreError> {
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        view.as_ref().map_or_else(|| Err(closed()), act)
+        view.as_deref().map_or_else(|| Err(closed()), act)
     }
 
     /// Publishes the current tables to reads, and deletes obsolete tables.
@@ -125,9 +130,10 @@ impl FjallStore {
         let fresh = self.with(FjallDatabase::view)?;
         self.with(|tables| tables.copy_files(&self.path))?;
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
-        let outdated = view.replace(fresh);
+        let outdated = view.replace(Arc::new(fresh));
         drop(view);
         drop(outdated);
+        self.drop_unpinned_views();
         self.with(FjallDatabase::drop_old_manifests)
     }
 
@@ -151,8 +157,8 @@ impl FjallStore {
         Ok(())
     }
 
-    /// Closes and reopens the store, blocking reads. The old view is dropped first, because a later
-    /// drop would delete files by names that new tables may have reused.
+    /// Closes and reopens the store, blocking reads. The old views are dropped first, because a
+    /// later drop would delete files by names that new tables may have reused.
     fn reopen(&self) -> Result<(), BaseStoreError> {
         self.reopen_after(|| Ok(()))
     }
@@ -167,12 +173,14 @@ impl FjallStore {
         // wait as well.
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        let pins = std::mem::take(&mut *self.pins());
+        drop(pins);
         drop(view.take());
         drop(tables.take());
         let edited = edit();
         let (opened, seen) = FjallDatabase::open(&self.path, self.resources)?;
         self.salvages.set_losses(losses::load(&self.path)?);
-        (*tables, *view) = (Some(opened), Some(seen));
+        (*tables, *view) = (Some(opened), Some(Arc::new(seen)));
         edited
     }
 
@@ -287,6 +295,23 @@ impl BaseStore for FjallStore {
         self.read_known(|view| page(view, set, from, limit))
     }
 
+    fn pin(&self, set: KeySet) -> bool {
+        self.pin_view(set)
+    }
+
+    fn pinned_range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Option<RangeReadPage>, BaseStoreError> {
+        self.read_pinned(set, from, limit)
+    }
+
+    fn unpin(&self, set: KeySet) {
+        self.unpin_view(set);
+    }
+
     fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
         Ok(self.latest_checkpoint()?.1)
     }
@@ -325,6 +350,9 @@ impl BaseStore for FjallStore {
     }
 
     fn merge(&self) -> Result<(), BaseStoreError> {
+        let viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.drop_unpinned_views();
+        drop(viewing);
         self.despite_damage(None, || self.compact_if_due())
     }
 

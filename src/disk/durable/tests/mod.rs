@@ -23,6 +23,7 @@ mod model;
 mod sim_disk;
 mod sim_store;
 mod sizes;
+mod snapshots;
 mod table_layout;
 
 use std::cell::Cell;

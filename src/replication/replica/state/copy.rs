@@ -33,6 +33,7 @@ impl ReplicaState {
 
     /// Empties this replica. For a member of a new or reopened key set, that is a complete copy.
     pub fn reset(&mut self, ctx: &mut ReplicaContext<'_>, is_complete: bool) {
+        self.release_resync_snapshot(ctx);
         self.restart_log(ReplicaLog::default(), DedupTable::default());
         self.complete_at = is_complete.then_some(Op(0));
         if is_complete {
@@ -43,12 +44,12 @@ impl ReplicaState {
         self.clear_store(ctx, Op(0));
     }
 
-    fn clear_store(&mut self, ctx: &mut ReplicaContext<'_>, at: Op) {
+    pub(super) fn clear_store(&mut self, ctx: &mut ReplicaContext<'_>, at: Op) {
         self.damage = DamagedRanges::default();
         ctx.effect(StoreEffect::Clear { set: self.set, at, dedup: self.dedup.snapshot() });
     }
 
-    fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
+    pub(super) fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
         self.log = log;
         self.dedup = dedup;
         self.outcomes = OutcomeTable::default();
@@ -61,6 +62,7 @@ impl ReplicaState {
 
     /// Deletes the data of a former member, if any is left.
     pub fn drop_data(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.release_resync_snapshot(ctx);
         let is_empty = self.log == ReplicaLog::default()
             && self.complete_at.is_none()
             && self.partial.is_empty()
@@ -81,7 +83,8 @@ impl ReplicaState {
     }
 
     /// Marks the copy as incomplete, and keeps it as the base of the next resync.
-    pub fn keep_as_resync_base(&mut self) {
+    pub fn keep_as_resync_base(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.take_resync_snapshot(ctx);
         if let Some(complete_at) = self.complete_at.take() {
             self.partial = PartialCopy::of_complete(complete_at);
         }
@@ -109,7 +112,8 @@ impl ReplicaState {
         committed: Op,
         dedup: DedupSnapshot,
     ) {
-        self.keep_as_resync_base();
+        self.keep_as_resync_base(ctx);
+        self.cancel_restore();
         let is_older = |base: &ResyncBase| base.writes.iter().all(|write| write.op <= committed);
         self.partial = PartialCopy::of_base(self.resync_base().filter(is_older));
         self.restart_log(
@@ -135,5 +139,6 @@ impl ReplicaState {
         self.keeps_tombstones = false;
         ctx.effect(StoreEffect::DropTombstones { set: self.set });
         self.persist(ctx);
+        self.release_resync_snapshot(ctx);
     }
 }

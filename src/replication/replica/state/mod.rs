@@ -10,6 +10,7 @@ mod intent_space;
 pub mod log;
 mod persistence;
 mod resident;
+mod resync_snapshot;
 mod watch;
 mod watch_history;
 
@@ -34,6 +35,7 @@ use self::deletes::RecentDeletes;
 use self::log::ReplicaLog;
 use self::persistence::PersistentStateTracker;
 use self::resident::ResidentRows;
+use self::resync_snapshot::ResyncSnapshot;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use crate::dedup::DedupTable;
@@ -67,6 +69,8 @@ pub struct ReplicaState {
     pub complete_at: Option<Op>,
     /// Empty while `complete_at` is set.
     pub partial: PartialCopy,
+    /// The last complete state of an incomplete copy (rule 12).
+    resync_snapshot: Option<Box<ResyncSnapshot>>,
     /// Deletes leave tombstones during a resync, so that they mask older chunks.
     keeps_tombstones: bool,
     /// The replica has restarted from disk, and has not learned the newest configuration yet.
@@ -98,6 +102,7 @@ impl ReplicaState {
             promises: LeasePromises::default(),
             complete_at: None,
             partial: PartialCopy::default(),
+            resync_snapshot: None,
             keeps_tombstones: false,
             is_recovering: false,
             sealed_for: None,
@@ -284,6 +289,8 @@ impl ReplicaState {
         // Every decision about promises first drops those that have expired.
         self.promises.release(now, |_| false);
         self.persistence.canonicalize();
+        // No model recovers a lost key set, and a snapshot may be released at any time.
+        self.resync_snapshot = None;
         if !explored.questions {
             self.promises.forget_heard();
         }

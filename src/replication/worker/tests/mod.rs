@@ -20,6 +20,7 @@ mod resync;
 mod scans;
 mod seal;
 mod sizes;
+mod snapshots;
 mod space;
 mod ttl;
 mod updates;

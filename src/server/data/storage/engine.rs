@@ -14,6 +14,9 @@ use tandem_store::{MemoryEngine, RangeReadPage};
 use super::usage::CountedBytes;
 use super::writer::{DiskEvent, DiskThreads};
 
+/// A larger snapshot of the in-memory engine is freed outside the worker's thread.
+const INLINE_FREE_BYTES_MAX: u64 = 4 << 20;
+
 /// The storage engine of one worker.
 pub enum WorkerStorage {
     Memory(MemoryEngine),
@@ -30,9 +33,24 @@ impl WorkerStorage {
         effect: StoreEffect,
         inputs: &mut VecDeque<WorkerInput>,
     ) -> Result<()> {
-        match self {
-            WorkerStorage::Memory(engine) => inputs.extend(engine.perform(effect)),
-            WorkerStorage::Durable(engine, _) => engine.perform(effect)?,
+        match (self, effect) {
+            (WorkerStorage::Memory(engine), StoreEffect::ReleaseSnapshot { set }) => {
+                let snapshot = engine.release_snapshot(set);
+                if let Some(large) = snapshot.filter(|it| it.bytes() > INLINE_FREE_BYTES_MAX) {
+                    // If no thread can be started, the snapshot is freed here.
+                    let thread = std::thread::Builder::new().name("snapshot".to_owned());
+                    let _ = thread.spawn(move || drop(large));
+                }
+            }
+            (WorkerStorage::Memory(engine), effect) => inputs.extend(engine.perform(effect)),
+            (
+                WorkerStorage::Durable(engine, disk),
+                effect @ StoreEffect::ReleaseSnapshot { .. },
+            ) => {
+                engine.perform(effect)?;
+                disk.on_snapshot_released();
+            }
+            (WorkerStorage::Durable(engine, _), effect) => engine.perform(effect)?,
         }
         Ok(())
     }
@@ -97,7 +115,7 @@ impl WorkerStorage {
     /// The size of an in-memory engine, or 0 for a durable one.
     pub fn memory_bytes(&self) -> u64 {
         match self {
-            WorkerStorage::Memory(engine) => engine.stats().footprint(),
+            WorkerStorage::Memory(engine) => engine.stats().footprint() + engine.snapshot_bytes(),
             WorkerStorage::Durable(..) => 0,
         }
     }

@@ -132,6 +132,9 @@ impl WorkerQuotaUsage {
             | StoreEffect::DropTombstones { .. }
             | StoreEffect::MarkDamaged { .. }
             | StoreEffect::Rebase { .. }
+            | StoreEffect::TakeSnapshot { .. }
+            | StoreEffect::ReadSnapshot { .. }
+            | StoreEffect::ReleaseSnapshot { .. }
             | StoreEffect::Expire { .. }
             | StoreEffect::StoreOutcomes { .. }
             | StoreEffect::Persist { .. }

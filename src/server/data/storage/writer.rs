@@ -75,6 +75,8 @@ pub enum DiskEvent {
 /// The disk threads of one worker. They exit when this handle is dropped.
 pub struct DiskThreads {
     work: mpsc::Sender<LogWriterTask>,
+    /// Wakes the compaction thread.
+    merges: mpsc::Sender<Option<MajorCompaction>>,
     readers: ThreadPool<DiskEvent>,
     /// Separate from `readers`, because a count may have to scan a key set.
     counter: ThreadPool<DiskEvent>,
@@ -113,7 +115,7 @@ impl DiskThreads {
         let writer = WalWriter {
             log,
             events,
-            merges,
+            merges: merges.clone(),
             waiting: VecDeque::new(),
             full: false,
             syncs,
@@ -124,7 +126,7 @@ impl DiskThreads {
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None, can_cut })
+        Ok(DiskThreads { work, merges, readers, counter, hold_max, warned_at: None, can_cut })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -152,6 +154,12 @@ impl DiskThreads {
     /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
     pub fn on_checkpointed(&mut self, file: u64, written: Option<Arc<Overlay>>) {
         self.ask(LogWriterTask::Forget(file, written));
+    }
+
+    /// Deletes the tables that only a released snapshot has kept.
+    pub fn on_snapshot_released(&self) {
+        // The compaction thread exits only after it has reported its error.
+        let _ = self.merges.send(None);
     }
 
     /// Starts the disk reads and counts that `engine` is waiting for.

@@ -329,6 +329,9 @@ impl<'a> Fact<'a> {
             | StoreEffect::Persist { .. }
             | StoreEffect::MarkDamaged { .. }
             | StoreEffect::Repair { .. }
+            | StoreEffect::TakeSnapshot { .. }
+            | StoreEffect::ReadSnapshot { .. }
+            | StoreEffect::ReleaseSnapshot { .. }
             | StoreEffect::Settle => return None,
         })
     }
