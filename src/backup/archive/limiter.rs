@@ -1,8 +1,10 @@
 //! Enforces the size limit: measures the archive, and deletes its oldest segments.
 //!
 //! It has its own thread, because the archive also grows during a base backup and without
-//! checkpoints. The newest intact segment and all later ones are never deleted.
+//! checkpoints. A segment is deleted only if its cluster has a later one that is intact. So the
+//! base backup of a re-created, empty cluster never displaces the data that a restore needs.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -228,16 +230,24 @@ impl<'a> SizeLimiter<'a> {
         let may_delete = |MeasuredSegment { segment, .. }: &MeasuredSegment| {
             self.directory.owns(segment) && Some(segment.number) != current
         };
-        let first = segments.iter().position(may_delete).filter(|it| it + 1 < segments.len());
-        let Some(first) = first else { return (0, None) };
-        let is_intact = |&it: &usize| retention::is_intact(&segments[it].segment, &self.is_stopped);
-        let anchor = (first + 1..segments.len()).rfind(is_intact);
-        let mut has_failed = anchor.is_none();
+        let clusters = Vec::from_iter(segments.iter().map(|it| it.segment.cluster()));
+        let mut intact = BTreeMap::new();
+        let mut has_failed = false;
         let (mut freed, mut deleted) = (0, Vec::new());
-        for index in (first..anchor.unwrap_or(first)).filter(|&it| may_delete(&segments[it])) {
+        for index in (0..segments.len()).filter(|&it| may_delete(&segments[it])) {
             // A segment that a restore is reading costs newer history only if the disk is full.
-            if freed >= wanted || self.is_stopped() || has_failed && !is_urgent {
+            if freed >= wanted || has_failed && !is_urgent {
                 break;
+            }
+            // A segment that names no cluster is too damaged to restore.
+            let is_related =
+                |&it: &usize| clusters[index].is_none() || clusters[it] == clusters[index];
+            let is_superseded = (index + 1..segments.len()).rev().filter(is_related).any(|later| {
+                let read = || retention::is_intact(&segments[later].segment, &self.is_stopped);
+                *intact.entry(later).or_insert_with(read)
+            });
+            if !is_superseded || self.is_stopped() {
+                continue;
             }
             let MeasuredSegment { segment, bytes } = &segments[index];
             if self.directory.delete(segment, self.frontend) {
@@ -247,6 +257,7 @@ impl<'a> SizeLimiter<'a> {
                 has_failed = true;
             }
         }
+        has_failed |= freed < wanted && intact.values().any(|is_intact| !is_intact);
         self.state().retry_at = has_failed.then(|| clock::now() + RETRY_DELAY);
         self.state().has_deleted |= !deleted.is_empty();
         let later = deleted.last().map_or(&[][..], |last| &segments[last + 1..]);

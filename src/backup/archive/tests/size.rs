@@ -118,6 +118,15 @@ fn the_latest_intact_segment_stays_even_if_the_limit_cannot_be_met() {
 }
 
 #[test]
+fn a_new_cluster_does_not_displace_the_last_segment_of_its_predecessor() {
+    let archive = archive(&["a", "a", "b", "b"]);
+    let path = archive.path();
+    let (status, _) = limit(path, Some(1), ROOMY, 5_000, |it| it.on_disk_full());
+    assert_eq!((numbers(path), status.limit.is_exceeded), (vec![2, 4], true));
+    assert!(restore(path, Some(2_300)).is_ok());
+}
+
+#[test]
 fn a_failed_write_frees_one_segment_even_if_the_disk_seems_to_have_room() {
     let archive = archive(&["a"; 3]);
     let (status, _) = limit(archive.path(), None, ROOMY, 5_000, |it| it.on_disk_full());
