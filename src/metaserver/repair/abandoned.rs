@@ -9,17 +9,49 @@
 //!
 //! Invariant: a learner that keeps its role is reported by every heartbeat, so neither a lost
 //! message nor a restart of the metaserver leaves its data behind.
+//!
+//! A full server in the target may have a partial copy that it does not report, and `DropCopy` has
+//! no reply. So both messages are repeated for that server, with exponential backoff.
 
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
+use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{CopyRunId, Epoch, KeySet, LinkId, Member};
 
 use super::Repair;
 use super::batch::{BatchHeader, MessageBatch};
 use crate::context::{ClusterStateRef, MetaContext};
 use crate::placement::Placement;
+use crate::retry::ResendThrottle;
+
+/// How often the interval between two cancellations may double, which makes it several minutes.
+const DOUBLINGS_MAX: u32 = 10;
+
+/// Limits the rate at which the copies to one learner are cancelled.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct CancellationTimer {
+    throttle: ResendThrottle,
+    /// The number of `DropCopy` messages since the last sign of a copy.
+    drops: u32,
+}
+
+impl CancellationTimer {
+    /// The learner has data of a copy, or is about to receive some.
+    pub(super) fn on_copy(&mut self) {
+        self.drops = 0;
+    }
+
+    fn on_drop(&mut self) {
+        self.drops = (self.drops + 1).min(DOUBLINGS_MAX);
+    }
+
+    fn allow(&mut self, now: Time, timing: &Timing) -> bool {
+        self.throttle.allow(now, timing.retry.scaled(1 << self.drops, 1))
+    }
+}
 
 /// A primary's confirmation that the copies to `learner` up to `last_run` have ended.
 #[derive(Clone, Debug)]
@@ -34,7 +66,7 @@ impl Repair {
     /// Records `member` if it reports that it is a learner.
     pub(super) fn track_learner(&mut self, member: Member, report: ReplicaHeartbeat) {
         if matches!(report.activity, ReplicaActivity::Learner { .. }) {
-            self.epoch_mut(report.set).learners.entry(member).or_default();
+            self.epoch_mut(report.set).learners.entry(member).or_default().on_copy();
         }
     }
 
@@ -55,7 +87,7 @@ impl Repair {
         let learners = &mut self.epoch_mut(set).learners;
         learners.retain(|&it, _| state.ledger.is_live(it));
         for learner in abandoned {
-            if learners.entry(learner).or_default().allow(state.now, state.options.timing.retry) {
+            if learners.entry(learner).or_default().allow(state.now, &state.options.timing) {
                 batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });
             }
         }
@@ -79,8 +111,11 @@ impl Repair {
             {
                 by_link.entry(link).or_default().push((set, epoch));
                 // A server in the target keeps its entry, which limits the rate of these messages.
+                let learners = &mut self.epoch_mut(set).learners;
                 if state.is_outsider(set, learner.server) {
-                    self.epoch_mut(set).learners.remove(&learner);
+                    learners.remove(&learner);
+                } else {
+                    learners.entry(learner).and_modify(CancellationTimer::on_drop);
                 }
             }
         }

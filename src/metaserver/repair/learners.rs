@@ -95,7 +95,7 @@ impl Repair {
         self.start_timer(state, set, learner);
         let command = RetriedCommand::new(state.now, learner, &state.options.timing);
         self.epoch_mut(set).copy = Some(command);
-        self.epoch_mut(set).learners.entry(learner).or_default();
+        self.epoch_mut(set).learners.entry(learner).or_default().on_copy();
         send_copy(state, set, learner, batch);
     }
 

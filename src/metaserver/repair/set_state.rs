@@ -11,6 +11,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
+use super::abandoned::CancellationTimer;
 use super::former_members::FormerMembers;
 use super::progress::LatestCopy;
 use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
@@ -76,7 +77,7 @@ pub(super) struct EpochRepairState {
 
     pub(super) copy: Option<RetriedCommand>,
     /// The servers that may have data of a copy, with the timer of its cancellation.
-    pub(super) learners: BTreeMap<Member, ResendThrottle>,
+    pub(super) learners: BTreeMap<Member, CancellationTimer>,
     pub(super) handover: Option<RetriedCommand>,
     /// The member that was asked to keep its stale replica of this lost key set.
     pub(super) take_back: Option<(Member, ResendThrottle)>,

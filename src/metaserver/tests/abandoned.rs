@@ -75,3 +75,25 @@ fn a_full_server_in_the_target_deletes_a_copy_that_is_not_resumed() {
     until_cancelled(&mut cluster);
     assert!(is_dropped(&mut cluster, 1));
 }
+
+#[test]
+fn the_cancellation_for_a_full_server_backs_off_until_it_reports_a_copy() {
+    let mut cluster = copying(ClusterRequest::SetCopies { copies: 3 });
+    let full =
+        SpaceUsage { level: SpaceLevel::Hard, used: 97, capacity: 100, ..Default::default() };
+    cluster.restart_meta();
+    cluster.send(3, ToMeta::Space(full));
+    let retry = cluster.settings.timing.retry;
+    for doublings in 0..5 {
+        let dropped_at = cluster.now;
+        until_cancelled(&mut cluster);
+        assert!(doublings == 0 || cluster.now.since(dropped_at) >= retry.scaled(1 << doublings, 1));
+        assert!(is_dropped(&mut cluster, 1));
+    }
+    let (dropped_at, activity) = (cluster.now, ReplicaActivity::Learner { complete: false });
+    let report =
+        ReplicaHeartbeat { set: SET, epoch: Epoch(1), activity, committed: Op(0), prepared: Op(0) };
+    cluster.send(3, ToMeta::Heartbeat { sequence: u64::MAX, sets: vec![report] });
+    until_cancelled(&mut cluster);
+    assert!(cluster.now.since(dropped_at) <= retry.scaled(2, 1));
+}
