@@ -30,7 +30,9 @@ use self::backend::PreallocatedFile;
 pub use self::backend::{missing_reserve_bytes, release_reserve};
 use self::copy::JournalCopy;
 use crate::durable::log::is_full;
-use crate::rows::{FORMAT, MetaStore, RowDecodeError, decode, encode, is_extension, row};
+use crate::rows::{
+    FORMAT, MetaStore, RowDecodeError, decode, decode_known, encode, is_extension, is_optional, row,
+};
 
 /// The file in the metaserver's state directory.
 const FILE: &str = "meta.redb";
@@ -55,6 +57,10 @@ const DISKS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("
 /// journal with an unknown ordinary table, which would rule out a rollback.
 const EXTENSIONS: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
     MultimapTableDefinition::new("extensions");
+
+/// Optional rows, likewise.
+const OPTIONAL: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
+    MultimapTableDefinition::new("optional");
 
 /// The metaserver's durable state, open.
 #[derive(Debug)]
@@ -374,6 +380,12 @@ fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<
             rows.remove(row(record))?;
             continue;
         }
+        if is_optional(row(record).0) {
+            let mut optional = transaction.open_multimap_table(OPTIONAL)?;
+            optional.remove_all(row(record))?;
+            optional.insert(row(record), encode(record).as_slice())?;
+            continue;
+        }
         if is_extension(row(record).0) {
             extensions.remove_all(row(record))?;
             extensions.insert(row(record), encode(record).as_slice())?;
@@ -412,16 +424,18 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, MetaStoreEr
             records.push(record.map_err(|error| row_error(path, error))?);
         }
     }
-    let extensions = match transaction.open_multimap_table(EXTENSIONS) {
-        Err(TableError::TableDoesNotExist(_)) => return Ok(records),
-        opened => opened.map_err(|error| from_redb(path, error))?,
-    };
-    for found in extensions.iter().map_err(|error| from_redb(path, error))? {
-        let (key, values) = found.map_err(|error| from_redb(path, error))?;
-        for value in values {
-            let value = value.map_err(|error| from_redb(path, error))?;
-            let record = decode(key.value(), value.value());
-            records.push(record.map_err(|error| row_error(path, error))?);
+    for table in [EXTENSIONS, OPTIONAL] {
+        let rows = match transaction.open_multimap_table(table) {
+            Err(TableError::TableDoesNotExist(_)) => continue,
+            opened => opened.map_err(|error| from_redb(path, error))?,
+        };
+        for found in rows.iter().map_err(|error| from_redb(path, error))? {
+            let (key, values) = found.map_err(|error| from_redb(path, error))?;
+            for value in values {
+                let value = value.map_err(|error| from_redb(path, error))?;
+                let record = decode_known(key.value(), value.value());
+                records.extend(record.map_err(|error| row_error(path, error))?);
+            }
         }
     }
     Ok(records)

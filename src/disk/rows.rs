@@ -19,6 +19,14 @@ pub fn is_extension(kind: u8) -> bool {
     kind >= FIRST_EXTENSION_KIND
 }
 
+/// Whether rows of `kind` are *optional rows*: extension rows that any version may ignore. Version
+/// 0.2.0 rejects an unknown extension row, so each store keeps these where that version does not
+/// look either.
+#[must_use]
+pub fn is_optional(kind: u8) -> bool {
+    (64..128).contains(&kind)
+}
+
 /// Durable storage for the metaserver's rows.
 pub trait MetaStore: Send {
     /// Makes `records` durable atomically. A later record replaces an earlier one of the same row.
@@ -74,6 +82,7 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
         MetaRecord::Settings(_) => (24, 0),
         MetaRecord::Causes(_) => (28, 0),
         MetaRecord::Replication(_) => (32, 0),
+        MetaRecord::Placed(_) => (64, 0),
     }
 }
 
@@ -103,5 +112,16 @@ pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowDecodeError
         Ok((_, [])) => Err(corrupt("contains the record of a different row")),
         Ok((_, _)) => Err(RowDecodeError::Unknown(row_is("has trailing bytes"))),
         Err(error) => Err(RowDecodeError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
+    }
+}
+
+/// As `decode`, but returns `None` for an optional row that this version does not know.
+///
+/// # Errors
+/// As for `decode`.
+pub fn decode_known(key: (u8, u64), value: &[u8]) -> Result<Option<MetaRecord>, RowDecodeError> {
+    match decode(key, value) {
+        Err(RowDecodeError::Unknown(_)) if is_optional(key.0) => Ok(None),
+        decoded => decoded.map(Some),
     }
 }

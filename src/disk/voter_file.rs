@@ -17,7 +17,7 @@ use tandem_protocol::voter_encoding::{self, VoterDecodeError, later_state_in_mir
 use crate::journal::{
     MetaStoreError, io_error, keep_reserve, read_error, release_reserve, row_error,
 };
-use crate::rows::{decode, encode, row};
+use crate::rows::{decode_known, encode, is_optional, row};
 
 const FILE: &str = "majority";
 const FILE_CORRUPT: &str = "majority.corrupt";
@@ -149,7 +149,8 @@ impl VoterFile {
     }
 }
 
-/// The rows of a snapshot, each encoded as in the journal.
+/// The rows of a snapshot, each encoded as in the journal. Optional rows follow in a second map,
+/// which version 0.2.0 does not read.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotRows(BTreeMap<(u8, u64), Vec<u8>>);
 
@@ -162,10 +163,17 @@ impl SnapshotRows {
         encoded: &[u8],
         path: &Path,
     ) -> Result<(SnapshotRows, Vec<MetaRecord>), MetaStoreError> {
-        let rows: BTreeMap<_, Vec<u8>> = postcard::from_bytes(encoded).map_err(|error| {
-            MetaStoreError::Unknown { path: path.to_owned(), detail: error.to_string() }
-        })?;
-        let records: Result<_, _> = rows.iter().map(|(&key, value)| decode(key, value)).collect();
+        let unknown = |error: postcard::Error| MetaStoreError::Unknown {
+            path: path.to_owned(),
+            detail: error.to_string(),
+        };
+        let (mut rows, rest): (BTreeMap<_, Vec<u8>>, _) =
+            postcard::take_from_bytes(encoded).map_err(unknown)?;
+        if !rest.is_empty() {
+            rows.append(&mut postcard::from_bytes(rest).map_err(unknown)?);
+        }
+        let known = rows.iter().filter_map(|(&key, value)| decode_known(key, value).transpose());
+        let records: Result<_, _> = known.collect();
         Ok((SnapshotRows(rows), records.map_err(|error| row_error(path, error))?))
     }
 
@@ -180,7 +188,13 @@ impl SnapshotRows {
 
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(&self.0).expect("encoding into memory cannot fail").into()
+        let (optional, required): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            self.0.iter().partition(|(key, _)| is_optional(key.0));
+        let encoded = match optional.is_empty() {
+            true => postcard::to_stdvec(&required),
+            false => postcard::to_stdvec(&(required, optional)),
+        };
+        encoded.expect("encoding into memory cannot fail").into()
     }
 }
 
@@ -191,7 +205,8 @@ mod tests {
 
     use rustix::io::Errno;
     use tandem_protocol::majority::Term;
-    use tandem_protocol::types::RecoveryId;
+    use tandem_protocol::records::PlacedRow;
+    use tandem_protocol::types::{ClusterId, KeySet, RecoveryId};
 
     use super::*;
 
@@ -262,6 +277,19 @@ mod tests {
             file.scrub(&disk).expect("it can be written");
             assert_eq!(file.read().expect("it is intact"), Some(disk.clone()));
         }
+    }
+
+    #[test]
+    fn optional_rows_are_hidden_from_earlier_versions_and_may_be_unknown() {
+        let placed = PlacedRow { cluster: ClusterId([7; 16]), sets: [KeySet(1)].into() };
+        let records = [MetaRecord::LastBackup(1), MetaRecord::Placed(placed)];
+        let mut rows = SnapshotRows::default();
+        rows.apply(&records);
+        rows.0.insert((127, 0), vec![crate::rows::FORMAT, 127]);
+        let encoded = rows.encode();
+        assert_eq!(SnapshotRows::decode(&encoded, Path::new(FILE)).expect("it decodes").1, records);
+        let earlier: BTreeMap<(u8, u64), Vec<u8>> = postcard::from_bytes(&encoded).expect("a map");
+        assert_eq!(Vec::from_iter(earlier.into_keys()), [row(&records[0])]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! A record contains the complete new value of one row, so replaying a batch is idempotent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,7 @@ pub enum MetaRecord {
     /// The last row of a journal or of etcd. The other rows have moved to the majority store, and
     /// no metaserver may serve from this copy (rule 67).
     MovedToMajority,
+    Placed(PlacedRow),
 }
 
 /// The primary key of a row. A record replaces the earlier record with the same key.
@@ -60,6 +61,7 @@ pub enum RowKey {
     FormatGuard,
     Replication,
     MovedToMajority,
+    Placed,
 }
 
 impl MetaRecord {
@@ -80,6 +82,7 @@ impl MetaRecord {
             MetaRecord::FormatGuard(_) => RowKey::FormatGuard,
             MetaRecord::Replication(_) => RowKey::Replication,
             MetaRecord::MovedToMajority => RowKey::MovedToMajority,
+            MetaRecord::Placed(_) => RowKey::Placed,
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => RowKey::Recovery(*id),
         }
@@ -138,6 +141,13 @@ pub struct WriteFloorOverride {
     pub current: u16,
     /// The lowest value that was ever set. A server may still enforce that value.
     pub lowest: u16,
+}
+
+/// The key sets that an administrator has moved. Balancing leaves their replicas in place.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct PlacedRow {
+    pub cluster: ClusterId,
+    pub sets: BTreeSet<KeySet>,
 }
 
 /// Whether an administrator has drained a server.

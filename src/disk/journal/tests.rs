@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use tandem_protocol::records::{ClusterRow, Recovery, RecoveryStep, ServerRow, SetRow};
+use tandem_protocol::records::{ClusterRow, PlacedRow, Recovery, RecoveryStep, ServerRow, SetRow};
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, RecoveryId,
     ServerId, ViewVersion,
@@ -103,6 +103,23 @@ fn a_new_journal_is_empty_and_opens_again() {
     let dir = scratch.path().join("made/on/the/way");
     assert_eq!(records(&dir), []);
     assert_eq!(records(&dir), []);
+}
+
+#[test]
+fn an_optional_row_is_kept_outside_the_tables_of_earlier_versions() {
+    let (scratch, mut journal) = new_journal();
+    let placed = |set| {
+        MetaRecord::Placed(PlacedRow { cluster: ClusterId([7; 16]), sets: [KeySet(set)].into() })
+    };
+    journal.commit(&[cluster(4), placed(1)]).expect("commits");
+    journal.commit(&[placed(2)]).expect("commits");
+    let database = journal.database.as_ref().expect("it is open");
+    let transaction = database.begin_read().expect("readable");
+    let extensions = transaction.open_multimap_table(EXTENSIONS).expect("it exists");
+    assert_eq!(extensions.iter().expect("readable").count(), 0);
+    drop((extensions, transaction, journal));
+    let database = open_file(&scratch.path().join(FILE)).expect("it opens");
+    assert_eq!(read(&database, scratch.path()).expect("readable"), [cluster(4), placed(2)]);
 }
 
 #[test]

@@ -171,7 +171,7 @@ impl MetaServer {
     }
 
     fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
-        let cx = context!(self, now);
+        let cx = &mut context!(self, now);
         match request {
             ElasticRequest::Report => {
                 ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
@@ -179,7 +179,7 @@ impl MetaServer {
             ElasticRequest::Plan(command) => {
                 self.placement.dry_run(cx.state(), &self.repair, command)
             }
-            ElasticRequest::Rebalance => self.placement.rebalance(cx.state(), &self.repair),
+            ElasticRequest::Rebalance => self.placement.rebalance(cx, &self.repair),
             ElasticRequest::Cancel => {
                 self.placement.cancel_rebalance();
                 ClusterAnswer::Noted

@@ -48,8 +48,6 @@ pub(super) struct Balancer {
     moved_for_size: BTreeMap<KeySet, Time>,
     /// The key sets whose primary an administrator has chosen. Balancing does not swap their roles.
     pinned: BTreeSet<KeySet>,
-    /// The key sets that an administrator has moved. Balancing leaves their replicas in place.
-    placed: BTreeSet<KeySet>,
 }
 
 /// The differences in size that a rebalance acts on.
@@ -87,14 +85,6 @@ impl Balancer {
 
     pub(super) fn is_pinned(&self, set: KeySet) -> bool {
         self.pinned.contains(&set)
-    }
-
-    pub(super) fn keep_in_place(&mut self, set: KeySet) {
-        self.placed.insert(set);
-    }
-
-    pub(super) fn release_placed(&mut self) {
-        self.placed.clear();
     }
 }
 
@@ -211,7 +201,7 @@ impl Placement {
         let target = ledger.target(set);
         target.contains(&from)
             && !target.contains(&to)
-            && !self.balancer.placed.contains(&set)
+            && !ledger.is_placed(set)
             && self.stalls.allows(ledger, set, to)
             && !self.zones.conflicts(to, &without(target, from))
             && (target.first() != Some(&from) || loads.tolerates_move(self.loads.of(set), from, to))
@@ -291,7 +281,7 @@ impl Placement {
                 let fits = !needs_copy
                     || (shares.accepts(share, set)
                         && !self.zones.conflicts(to, secondaries)
-                        && !self.balancer.placed.contains(&set));
+                        && !ledger.is_placed(set));
                 let is_costly =
                     needs_copy && shares.footprints().known(set) >= Some(COSTLY_COPY_BYTES);
                 let relief = if is_costly { COSTLY_RELIEF_PERCENT } else { RELIEF_PERCENT };

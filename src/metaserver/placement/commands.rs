@@ -101,7 +101,7 @@ impl Placement {
 
     /// Moves one replica, and keeps balancing from moving the key set again.
     pub(crate) fn move_on_request(
-        &mut self,
+        &self,
         cx: &mut MetaContext,
         repair: &Repair,
         wanted: ReplicaMove,
@@ -126,7 +126,7 @@ impl Placement {
             row.target = new;
             cx.outbox.log(MetaEvent::Moving { set, from, to });
         }
-        self.balancer.keep_in_place(set);
+        cx.ledger.keep_in_place(set);
         let members = || cx.ledger.configuration(set).into_iter().flat_map(|it| it.members());
         let is_done = members().any(|it| it.server == to) && members().all(|it| it.server != from);
         ClusterAnswer::Moving { left: u16::from(!is_done) }
@@ -160,8 +160,9 @@ impl Placement {
 
     /// Starts a rebalance of sizes, counts and load, which includes the key sets that an
     /// administrator has moved.
-    pub(crate) fn rebalance(&mut self, state: ClusterStateRef, repair: &Repair) -> ClusterAnswer {
-        self.balancer.release_placed();
+    pub(crate) fn rebalance(&mut self, cx: &mut MetaContext, repair: &Repair) -> ClusterAnswer {
+        cx.ledger.release_placed();
+        let state = cx.state();
         let ClusterAnswer::Plan(moves) = self.dry_run(state, repair, MoveCommand::Rebalance) else {
             unreachable!("a rebalance is never refused");
         };

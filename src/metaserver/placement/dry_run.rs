@@ -38,7 +38,7 @@ impl Placement {
         };
         let answer = match command {
             MoveCommand::Rebalance => {
-                placement.balancer.release_placed();
+                cx.ledger.release_placed();
                 ClusterAnswer::Noted
             }
             MoveCommand::Membership(..) => ClusterAnswer::Noted,

@@ -17,8 +17,8 @@
 //! | `commands`, `dry_run` | an administrator requests it, or asks what a request would change |
 //!
 //! Its inputs are the servers' reports on space (`usage`) and on load (`load`), which `shares`
-//! projects onto the targets. Only the targets are durable. After a restart, usage and load are
-//! reported again, and the targets show which servers are spares.
+//! projects onto the targets. Only the targets and an administrator's moves are durable. After a
+//! restart, usage and load are reported again, and the targets show which servers are spares.
 //!
 //! Invariant: apart from epoch 1, placement never changes a configuration and never sends a
 //! message. Repair moves the data wherever a target differs from the configuration.

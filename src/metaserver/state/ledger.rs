@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
-    ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause, Recovery,
-    RecoveryCausesRow, RecoveryStep, ReplicationRow, RowKey, ServerRow, SetRow, SettingsRow,
+    ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlacedRow, PlannedCause,
+    Recovery, RecoveryCausesRow, RecoveryStep, ReplicationRow, RowKey, ServerRow, SetRow,
+    SettingsRow,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
@@ -46,6 +47,7 @@ pub(crate) struct Ledger {
     memberships: BTreeMap<ServerId, Membership>,
     last_backup: Option<u64>,
     replication: Option<ReplicationRow>,
+    placed: Option<PlacedRow>,
     settings: Option<Box<SettingsRow>>,
     /// Indexed by key set. Empty until the key sets are created.
     sets: Vec<SetRow>,
@@ -107,6 +109,7 @@ impl Ledger {
                 MetaRecord::Settings(row) => ledger.settings = Some(row),
                 MetaRecord::FormatGuard(_) | MetaRecord::MovedToMajority => {}
                 MetaRecord::Replication(row) => ledger.replication = Some(row),
+                MetaRecord::Placed(row) => ledger.placed = Some(row),
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -118,6 +121,7 @@ impl Ledger {
         // A rebuild, or an older version, leaves the row of an abandoned cluster in place.
         ledger.settings.take_if(|row| row.current.cluster != ledger.cluster.cluster);
         ledger.replication.take_if(|row| row.cluster != ledger.cluster.cluster);
+        ledger.placed.take_if(|row| row.cluster != ledger.cluster.cluster);
         ledger.causes.reconcile(&ledger.recoveries);
         ledger
     }
@@ -175,6 +179,7 @@ impl Ledger {
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
             RowKey::LastBackup => self.last_backup.map(MetaRecord::LastBackup),
             RowKey::Replication => self.replication.map(MetaRecord::Replication),
+            RowKey::Placed => self.placed.clone().map(MetaRecord::Placed),
             RowKey::Settings => self.settings.clone().map(MetaRecord::Settings),
             RowKey::MovedToMajority => None,
             RowKey::FormatGuard => Some(MetaRecord::FormatGuard(self.format())),
@@ -282,6 +287,7 @@ impl Ledger {
             .chain(losses)
             .chain(self.last_backup.map(MetaRecord::LastBackup))
             .chain(self.replication.map(MetaRecord::Replication))
+            .chain(self.placed.clone().map(MetaRecord::Placed))
             .chain(drained.map(MetaRecord::Drain))
             .collect()
     }
@@ -317,6 +323,25 @@ impl Ledger {
         if row != self.replication() {
             self.replication = Some(row);
             self.dirty.insert(RowKey::Replication);
+        }
+    }
+
+    /// Whether an administrator has moved `set` since the last requested rebalance.
+    pub(crate) fn is_placed(&self, set: KeySet) -> bool {
+        self.placed.as_ref().is_some_and(|row| row.sets.contains(&set))
+    }
+
+    pub(crate) fn keep_in_place(&mut self, set: KeySet) {
+        let none = PlacedRow { cluster: self.cluster.cluster, sets: BTreeSet::new() };
+        if self.placed.get_or_insert(none).sets.insert(set) {
+            self.dirty.insert(RowKey::Placed);
+        }
+    }
+
+    pub(crate) fn release_placed(&mut self) {
+        if let Some(row) = self.placed.as_mut().filter(|row| !row.sets.is_empty()) {
+            row.sets.clear();
+            self.dirty.insert(RowKey::Placed);
         }
     }
 

@@ -164,6 +164,10 @@ fn a_moved_key_set_stays_until_the_next_rebalance() {
     until_moved(&mut cluster, "the move", move_first(2, 4));
     converge(&mut cluster);
     assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2]);
+    cluster.restart_meta();
+    report_sizes(&mut cluster, |set| if set == 0 || set == other { GIB } else { 0 });
+    converge(&mut cluster);
+    assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2], "after a restart");
     until_moved(&mut cluster, "the rebalance", REBALANCE);
     assert_eq!(distribution(&mut cluster, &[0, other]), [1; 4]);
 }

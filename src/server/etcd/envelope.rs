@@ -18,9 +18,10 @@ pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: 0.1.1 sees an empty page. Method: the decoder of pages, which has not changed.
+    //! Goal: 0.1.1 sees an empty page, and 0.2.0 no optional one.
+    //! Method: the decoder of pages, which has not changed.
 
-    use super::super::{RowPage, encoded, page};
+    use super::super::{EtcdKeyValue, RowPage, encoded, page, page_key, page_of, parse_keys};
     use super::*;
 
     #[test]
@@ -29,5 +30,14 @@ mod tests {
         assert_eq!(page("a", &wrapped).expect("it decodes"), RowPage::new());
         assert_eq!(unwrap(&wrapped), Some(&b"anything"[..]));
         assert_eq!(unwrap(&encoded(&RowPage::new())), None);
+    }
+
+    #[test]
+    fn an_optional_page_is_found_although_it_is_not_page_0() {
+        let (id, rows) = (page_of(64, 0), RowPage::from([(0, vec![1])]));
+        let (key, value) = (page_key("", id).into_bytes(), wrap(&encoded(&rows)));
+        let found = vec![EtcdKeyValue { key, value, ..EtcdKeyValue::default() }];
+        let (_, pages, _) = parse_keys("", found).expect("it decodes");
+        assert_eq!(Vec::from_iter(pages), [((64, 1), rows)]);
     }
 }

@@ -6,10 +6,11 @@
 //!   PREFIX/CLUSTER/rows/KIND.PAGE the rows of a kind whose ID is PAGE modulo `PAGES`
 //!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`rows::is_extension`)
 //!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
+//!   PREFIX/CLUSTER/rows/KIND.1    all rows of an optional kind (`rows::is_optional`)
 //!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
 //! ```
 //!
-//! The last three are wrapped in an `envelope`.
+//! The last four are wrapped in an `envelope`.
 //!
 //! A batch of records is one etcd transaction, which is limited to 128 operations by default. Rows
 //! are therefore grouped into pages. Each transaction is fenced by its metaserver's term, and is a
@@ -32,7 +33,9 @@ use std::sync::Arc;
 
 use tandem_config::ClusterConfig;
 use tandem_disk::journal::MetaStoreError;
-use tandem_disk::rows::{MetaStore, RowDecodeError, decode, encode, is_extension, row};
+use tandem_disk::rows::{
+    MetaStore, RowDecodeError, decode_known, encode, is_extension, is_optional, row,
+};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
 
@@ -228,8 +231,7 @@ impl MetaStore for EtcdRows {
         let mut changed: BTreeMap<RowPageId, RowPage> = BTreeMap::new();
         for record in records {
             let (kind, number) = row(record);
-            let pages = if is_extension(kind) { 1 } else { PAGES };
-            let id = (kind, u8::try_from(number % pages).expect("there are few pages"));
+            let id = page_of(kind, number);
             let known = || self.pages.get(&id).cloned().unwrap_or_default();
             let page = changed.entry(id).or_insert_with(known);
             if let MetaRecord::RecoveryForgotten(_) = record {
@@ -258,6 +260,13 @@ pub fn location(config: &ClusterConfig) -> PathBuf {
     PathBuf::from(format!("etcd ({endpoints})"))
 }
 
+/// The page of a row. Version 0.2.0 reads only page 0 of an extension kind, and the parts that it
+/// names. An optional page must therefore be smaller than `PART_BYTES`.
+fn page_of(kind: u8, number: u64) -> RowPageId {
+    let page = if is_extension(kind) { is_optional(kind).into() } else { number % PAGES };
+    (kind, u8::try_from(page).expect("there are few pages"))
+}
+
 fn page_key(base: &str, id: RowPageId) -> String {
     let (kind, page) = id;
     format!("{base}rows/{kind}.{page}")
@@ -267,10 +276,10 @@ fn decode_pages(pages: &BTreeMap<RowPageId, RowPage>) -> Result<Vec<MetaRecord>,
     let mut rows = BTreeMap::new();
     for (&(kind, _), page) in pages {
         for (&number, value) in page {
-            rows.insert((kind, number), decode((kind, number), value)?);
+            rows.insert((kind, number), decode_known((kind, number), value)?);
         }
     }
-    Ok(rows.into_values().collect())
+    Ok(rows.into_values().flatten().collect())
 }
 
 /// Parses the stored keys into the latest batch's revision, the pages, and the references to parts.
@@ -300,7 +309,8 @@ fn parse_keys(
         }
     }
     let mut references = PagePartsIndex::new();
-    for (&id, value) in extensions.iter().filter(|(id, _)| id.1 == 0 && id.0 != registry::KIND) {
+    let is_page = |id: RowPageId| id == page_of(id.0, 0) && id.0 != registry::KIND;
+    for (&id, value) in extensions.iter().filter(|(id, _)| is_page(**id)) {
         let name = page_key("", id);
         let Some(reference) = PagePartsLocation::decode(value) else {
             pages.insert(id, page(&name, value)?);

@@ -14,8 +14,7 @@ use crate::parser::values;
 /// Move a replica of a key set to another server.
 ///
 /// Waits until the move finishes. Client requests do not fail during the move. Automatic balancing
-/// leaves the key set in place until `admin rebalance` or a metaserver restart. The default timeout
-/// is 1h.
+/// leaves the key set in place until `admin rebalance`. The default timeout is 1h.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -130,7 +130,7 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         // A metaserver that started without its state, and rejected every server, leaves this row.
         MetaRecord::Cluster(row) => !row.initialized,
         MetaRecord::LastBackup(_) => true,
-        MetaRecord::Settings(_) | MetaRecord::Replication(_) => true,
+        MetaRecord::Settings(_) | MetaRecord::Replication(_) | MetaRecord::Placed(_) => true,
         MetaRecord::Server(_)
         | MetaRecord::Set(_)
         | MetaRecord::Recovery(_)
