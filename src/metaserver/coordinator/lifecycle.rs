@@ -189,6 +189,8 @@ impl MetaServer {
                 let has_data = admission == RegistrationDecision::WithData;
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
+                } else {
+                    self.placement.on_data_lost(admitted.registration.server);
                 }
                 let member =
                     self.register(now, link, admitted.registration, has_data, &admitted.lost);

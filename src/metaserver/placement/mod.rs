@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `creation` | the cluster is new |
 //! | `targets` | the replication factor changes, or a server must be vacated |
+//! | `returns` | a server returns with its data soon after it was replaced |
 //! | `second_choice` | a copy or a handover has missed its deadline |
 //! | `offload` | a server is nearly full |
 //! | `zones` | two replicas are in the same zone |
@@ -31,6 +32,7 @@ mod dry_run;
 mod load;
 mod major;
 mod offload;
+mod returns;
 mod scaling;
 mod second_choice;
 mod shares;
@@ -57,6 +59,7 @@ use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 use balance::Balancer;
 use load::KeySetLoads;
+use returns::Replacements;
 use scaling::Autoscaler;
 use second_choice::RecentStalls;
 use shares::ServerAllocations;
@@ -88,6 +91,7 @@ pub(crate) struct Placement {
     scaler: Autoscaler,
     balancer: Balancer,
     stalls: RecentStalls,
+    replacements: Replacements,
     /// The latest decisions of scaling and balancing, oldest first.
     decisions: VecDeque<(Time, ElasticDecision)>,
 }
@@ -112,6 +116,7 @@ impl Placement {
             scaler: Autoscaler::default(),
             balancer: Balancer::default(),
             stalls: RecentStalls::default(),
+            replacements: Replacements::default(),
             decisions: VecDeque::new(),
         }
     }
@@ -153,6 +158,7 @@ impl Placement {
         if crate::replication::is_everywhere(pass.cx.options, pass.cx.ledger) {
             self.match_replicas_to_servers(pass);
         }
+        self.reinstate_returned_servers(pass);
         self.grow_targets(pass);
         self.shrink_targets(pass);
         self.take_second_choices(pass);

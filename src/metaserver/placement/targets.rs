@@ -113,7 +113,7 @@ impl Placement {
     }
 
     /// Reassigns the replicas of the servers that are being vacated.
-    pub(super) fn reassign_replicas(&self, pass: &mut PlacementPass) {
+    pub(super) fn reassign_replicas(&mut self, pass: &mut PlacementPass) {
         let state = pass.state();
         // After a rebuild, a target can name a server that has no row in the ledger (rule 17).
         let mut vacating: BTreeSet<_> = pass.rows().flat_map(|row| &row.target).copied().collect();
@@ -132,7 +132,13 @@ impl Placement {
         sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
         let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
         for set in sets {
-            for server in self.reassign_in(&mut pass.cx, set, &vacating, &mut shares) {
+            let before = pass.cx.ledger.target(set).to_vec();
+            let replaced = self.reassign_in(&mut pass.cx, set, &vacating, &mut shares);
+            let successors = pass.cx.ledger.target(set).iter().filter(|it| !before.contains(it));
+            for (&server, &successor) in replaced.iter().zip(successors) {
+                self.on_replaced(pass.state(), set, server, successor);
+            }
+            for server in replaced {
                 *reassigned.entry(server).or_default() += 1;
             }
         }

@@ -66,6 +66,11 @@ impl FormerMembers {
 }
 
 impl Repair {
+    /// Whether `server` has failed as a member of `set`, and was not told to delete its replica.
+    pub(crate) fn is_former_member(&self, set: KeySet, server: ServerId) -> bool {
+        self.set(set).former_members.contains(server)
+    }
+
     /// No member of `set` has one of the damaged ranges of `primary`. Returns whether a former
     /// member may have it.
     pub(crate) fn on_repair_impossible(

@@ -282,7 +282,7 @@ impl Repair {
         learner: Member,
     ) -> bool {
         let mut failed = recovery::invalidated_in(state.ledger, set).map(|it| it.failed);
-        state.options.durable && self.set(set).former_members.contains(learner.server)
+        state.options.durable && self.is_former_member(set, learner.server)
             || failed.any(|failed| {
                 let has_restarted = failed.server == learner.server && !failed.is_placeholder();
                 failed == learner || (has_restarted && state.options.durable)

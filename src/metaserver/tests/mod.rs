@@ -24,6 +24,7 @@ mod raise;
 mod registration;
 mod repeats;
 mod replication;
+mod returns;
 mod settings;
 mod shutdown;
 mod sizes;
