@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tandem_protocol::limits::RESERVATION_TIMEOUT;
+use tandem_os::clock;
+use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, RESERVATION_TIMEOUT};
 use tandem_protocol::message::{Command, Decision, Resolution, ResolveCommand, TransactionNonce};
-use tandem_protocol::time::Span;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
 use crate::api::handle::Session;
@@ -20,6 +21,8 @@ pub(crate) struct Claims {
     session: Session,
     pub(crate) nonce: TransactionNonce,
     sets: Mutex<BTreeSet<KeySet>>,
+    /// `None` for reservations, whose heartbeats never pause.
+    last_progress: Mutex<Option<Time>>,
 }
 
 impl Claims {
@@ -31,7 +34,8 @@ impl Claims {
             u128::from(hasher.finish())
         };
         let nonce = TransactionNonce(draw() << 64 | draw());
-        Arc::new(Claims { session: session.clone(), nonce, sets: Mutex::default() })
+        let (sets, last_progress) = (Mutex::default(), Mutex::default());
+        Arc::new(Claims { session: session.clone(), nonce, sets, last_progress })
     }
 
     fn sets(&self) -> MutexGuard<'_, BTreeSet<KeySet>> {
@@ -59,6 +63,19 @@ impl Claims {
         self.session.spawn(send_heartbeats(self.session.clone(), Arc::downgrade(self)));
     }
 
+    /// From the first call on, heartbeats pause while this is not called. Otherwise a transaction
+    /// that waits for an unavailable key set would hold up those that wait for its keys, whatever
+    /// their own timeouts are (rule 61).
+    pub(crate) fn on_progress(&self) {
+        *self.last_progress.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+    }
+
+    /// The time since `on_progress` was called.
+    pub(crate) fn stalled_for(&self) -> Span {
+        let last_progress = *self.last_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        last_progress.map_or(Span::ZERO, |at| clock::now().since(at))
+    }
+
     pub(crate) fn resolution(&self, set: KeySet, decision: Decision) -> Command {
         let resolutions = vec![Resolution { nonce: self.nonce, decision }];
         Command::Resolve(Box::new(ResolveCommand { set, resolutions }))
@@ -83,9 +100,12 @@ impl Drop for Claims {
 }
 
 async fn send_heartbeats(session: Session, claims: Weak<Claims>) {
-    while session.sleep_until(tandem_os::clock::now() + HEARTBEAT_INTERVAL).await
+    while session.sleep_until(clock::now() + HEARTBEAT_INTERVAL).await
         && let Some(claims) = claims.upgrade()
     {
+        if claims.stalled_for() >= INTENT_TIMEOUT_MAX {
+            continue;
+        }
         let heartbeat = |&set: &KeySet| Command::KeepAlive { set, nonce: claims.nonce };
         let heartbeats = claims.sets().iter().map(heartbeat).collect();
         claims.send(heartbeats);

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tandem_os::clock;
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Decision, Outcome, Refusal, Reply,
     SetRevision, TransactionId,
@@ -157,6 +156,7 @@ impl StagedAttempt<'_> {
         // 37).
         for (&set, segments) in segments {
             self.claims.add(set);
+            self.claims.on_progress();
             // A stage has a long timeout, so probes detect an outage or a blocked wait.
             let revision = tokio::select! {
                 biased;
@@ -190,15 +190,14 @@ impl StagedAttempt<'_> {
 
     /// Returns once a key set has been unavailable or blocked for the session's timeout.
     async fn until_stalled(&self, set: KeySet) -> AttemptFailure {
-        let mut last_progress = clock::now();
         loop {
             self.session.sleep(LIVENESS_INTERVAL).await;
             match self.probe(set).await {
                 Ok((Outcome::Alive { is_blocked: true, .. }, _)) => {}
-                Ok(_) => last_progress = clock::now(),
+                Ok(_) => self.claims.on_progress(),
                 Err(failure) => return failure,
             }
-            if Duration::from(clock::now().since(last_progress)) >= self.session.timeout() {
+            if Duration::from(self.claims.stalled_for()) >= self.session.timeout() {
                 return AttemptFailure::NotDone(busy());
             }
         }

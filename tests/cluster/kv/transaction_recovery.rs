@@ -27,7 +27,7 @@ use tandem_session::session::SessionCallOutcome;
 
 use super::transactions::{keys_in, values};
 use crate::cluster::harness::metrics::{self, metric};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 fn key_in(session: &Session, prefix: &str, set: KeySet) -> Key {
     keys_in(session, prefix, set).next().expect("there is no end")
@@ -172,4 +172,38 @@ fn the_status_names_the_key_set_that_blocks_a_transaction() {
     until(&cluster, "aborts", json!({ "conflict": 0, "recovery": 1 }));
     until(&cluster, "blocked", json!([]));
     assert_eq!(metric(port, "tandem_transaction_intents"), Ok(0.0));
+}
+
+#[test]
+fn a_large_transaction_that_waits_for_an_outage_releases_its_keys_and_commits_later() {
+    let plan = ClusterSpec { servers: 2, replicas: 1, spawn: false, ..ClusterSpec::default() };
+    let (mut cluster, port) = metrics::start(plan);
+    let client = client(&cluster);
+    let status = until_healthy(&client);
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    let healthy = primary(&status, KeySet(15));
+    let led_by_healthy = |set: &KeySet| primary(&status, *set) == healthy;
+    let first = (0..15).map(KeySet).find(led_by_healthy).expect("it leads half of the key sets");
+    let down = (first.0..15).map(KeySet).find(|set| !led_by_healthy(set)).expect("two servers");
+    let [locked, last] = [first, KeySet(15)].map(|set| key_in(&session, "key/", set));
+    let bulk = Vec::from_iter(keys_in(&session, "bulk/", down).take(40));
+    cluster.kill(Role::Server(primary(&status, down))).expect("the server runs");
+
+    std::thread::scope(|threads| {
+        let holder = threads.spawn(|| {
+            let mut transaction = client.session().with_timeout(4 * RECOVERY_TIMEOUT).transaction();
+            for key in bulk.iter().chain([&locked, &last]) {
+                transaction.put_blind(key.clone(), vec![7; 500_000], Ttl::Endless);
+            }
+            block_on(transaction.commit()).is_ok()
+        });
+        wait::until("the intent", RECOVERY_TIMEOUT, || {
+            let intents = metric(port + healthy.0, "tandem_transaction_intents")?;
+            if intents > 0.0 { Ok(()) } else { Err("there is none".to_owned()) }
+        });
+        block_on(session.put(locked.clone(), "earlier")).expect("the lock is released");
+        cluster.start_server(primary(&status, down)).expect("the server starts");
+        assert!(holder.join().expect("no panic"));
+    });
+    assert_eq!(values(&session, &[locked, last]), vec![Some(Value::from(vec![7; 500_000])); 2]);
 }
