@@ -37,14 +37,17 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Wait until every key set is available and fully replicated, and this client reaches every
-    /// server that holds replicas.
-    #[arg(long, required_unless_present = "certificates")]
+    /// Wait until every key set is available and fully replicated.
+    #[arg(long, required_unless_present_any = ["certificates", "reachable"])]
     ready: bool,
+
+    /// Like --ready, and also wait until this client reaches every server that holds replicas.
+    #[arg(long)]
+    reachable: bool,
 
     /// Wait until all metaservers, servers and sidecars trust as many CAs as this client, and have
     /// a certificate from its CA.
-    #[arg(long, conflicts_with = "ready")]
+    #[arg(long, conflicts_with_all = ["ready", "reachable"])]
     certificates: bool,
     #[command(flatten)]
     health: HealthExitCodeArgs,
@@ -53,6 +56,7 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem wait --ready --timeout 1m
+  tandem wait --reachable         # on an application's host
   tandem wait --certificates --timeout 10m";
 
 impl ClientTask for Args {
@@ -75,7 +79,8 @@ impl ClientTask for Args {
             }
             match metaserver::status(context, left.into()) {
                 Ok(status)
-                    if status::is_ready(&status)
+                    if self.reachable
+                        && status::is_ready(&status)
                         && let Err(reason) = contact_workers(context) =>
                 {
                     (last, has_responded) = (Some(reason), false);

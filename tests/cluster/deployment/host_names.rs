@@ -122,7 +122,7 @@ fn a_running_process_rejoins_when_the_address_of_its_host_changes() {
             cluster.until_logged(log, &["is no longer the address of this host: restarting"]);
             until_healthy(&client);
         }
-        let wait = ["wait", "--ready", "--timeout", "1m"];
+        let wait = ["wait", "--reachable", "--timeout", "1m"];
         network.on(CLIENT, || cluster.run_ok(ADMIN, &wait));
         assert_serves(&client);
         assert_eq!(cluster.processes().expect("the processes are listed"), before);
@@ -138,8 +138,10 @@ fn a_server_that_only_the_clients_cannot_reach_is_reported() {
         let named = "server 3 at 10.77.0.4:";
         network.cut(CLIENT, 4);
         wait::until_contains(named, || {
-            run(&["wait", "--ready", "--timeout", "1s"]).assert_code(3).stderr
+            run(&["wait", "--reachable", "--timeout", "1s"]).assert_code(3).stderr
         });
+        // An administrator's host may have access to the metaserver only.
+        run(&["wait", "--ready", "--timeout", "1m"]).assert_code(0);
 
         let sidecar = network.on(CLIENT, || Sidecar::start(&cluster, &["--timeout", "500ms"]));
         sidecar.until_logged(&format!("cannot reach {named}"));

@@ -145,6 +145,8 @@ pub const CASES: &[Case] = &[
     ("tandem status --exit-code", 0, "key sets"),
     ("tandem status --watch 1ms", 2, "at least 50ms"),
     ("tandem wait --ready --exit-code", 0, "="),
+    ("tandem wait --reachable", 0, "="),
+    ("tandem wait --reachable --certificates", 2, "cannot be used with"),
     ("tandem wait", 2, "--ready"),
     ("tandem admin revive 1", 2, "--accept-loss"),
     ("tandem admin fence s2", 2, "such as s2.7"),
