@@ -117,7 +117,7 @@ fn rebuilding(overview: &Overview) -> Option<Problem> {
     let count =
         copies.filter(is_short).filter(|&&set| !obstacles::is_blocked(overview, set)).count();
     let summary = format!("Rebuilding {}.", counted(count, "replica"));
-    let remedy = "No action is needed. Do not stop a server until `tandem wait` returns.";
+    let remedy = "No action is needed. Do not stop a server until `tandem wait --ready` returns.";
     (count > 0).then(|| Problem::warning("rebuilding", summary, remedy))
 }
 

@@ -223,6 +223,15 @@ fn a_blocked_repair_is_not_shown_as_in_progress() {
 }
 
 #[test]
+fn the_remedy_for_a_rebuild_is_a_complete_command() {
+    let mut overview = healthy();
+    overview.status.sets[0].redundant = false;
+    lack(&mut overview, ShortageAction::Copied);
+    let found = find(&overview, NOW);
+    assert!(found.iter().any(|it| it.remedy.contains("`tandem wait --ready`")), "{found:?}");
+}
+
+#[test]
 fn a_dead_host_is_one_problem_with_the_remedy_of_its_installation() {
     let mut overview = healthy();
     kill(&mut overview, ShortageAction::NoRoom);
