@@ -10,6 +10,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::status::Status;
 use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
 use tandem_server::Exit;
 use tandem_server::safety::ETCD_REMEDY;
 
@@ -19,6 +20,9 @@ use crate::output::counted;
 
 /// The interval between two requests of a command that polls the metaserver.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The timeout of a request that precedes a command with a long timeout.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends `request`, and blocks until the reply arrives or `timeout` expires.
 pub fn request(
@@ -33,6 +37,18 @@ pub fn status(context: &CommandContext, timeout: Duration) -> Result<Status, Com
     match request(context, ClusterRequest::Status, timeout)? {
         ClusterAnswer::Status(status) => Ok(*status),
         _ => unexpected_response(),
+    }
+}
+
+/// Fails if the cluster's key sets do not include `set`. The metaserver would refuse it as if it
+/// were merely in the wrong state.
+pub fn require_key_set(context: &CommandContext, set: KeySet) -> Result<(), CommandError> {
+    match status(context, context.timeout.min(LOOKUP_TIMEOUT))?.sets.len().checked_sub(1) {
+        Some(last) if usize::from(set.0) > last => Err(CommandError::refused(format!(
+            "key set {} does not exist; the cluster has the key sets 0 to {last}",
+            set.0
+        ))),
+        _ => Ok(()),
     }
 }
 

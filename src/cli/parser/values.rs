@@ -97,3 +97,9 @@ pub fn server(text: &str) -> Result<ServerId, String> {
     let number = text.strip_prefix('s').unwrap_or(text).parse().map(ServerId);
     number.map_err(|_| "expected a server ID such as 1".to_owned())
 }
+
+/// Parses a key set number such as `12` or `k12`.
+pub fn key_set(text: &str) -> Result<u16, String> {
+    let number = text.strip_prefix('k').unwrap_or(text).parse::<u16>();
+    number.map_err(|_| "expected a key set number such as 12".to_owned())
+}

@@ -31,6 +31,7 @@ mod verify_backup;
 use tandem_protocol::types::KeySet;
 
 use crate::command::CommandEntry;
+use crate::parser::values;
 
 /// Back up, scale, configure and repair the cluster.
 ///
@@ -78,7 +79,7 @@ pub const COMMANDS: &[CommandEntry] = &[
 #[group(required = true, multiple = false)]
 pub struct KeySets {
     /// Key set number, as shown by `status`.
-    #[arg(value_name = "KEYSET")]
+    #[arg(value_name = "KEYSET", value_parser = values::key_set)]
     set: Option<u16>,
     /// Apply to all affected key sets.
     #[arg(long)]

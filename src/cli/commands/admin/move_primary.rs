@@ -9,6 +9,7 @@ use super::moves;
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::metaserver;
 use crate::parser::values;
 
 /// Transfer the primary role of a key set to another replica.
@@ -18,7 +19,7 @@ use crate::parser::values;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Key set number, as shown by `status --sets`.
-    #[arg(value_name = "KEYSET")]
+    #[arg(value_name = "KEYSET", value_parser = values::key_set)]
     set: u16,
     /// ID of the new primary, which must hold a replica of the key set.
     #[arg(value_name = "SERVER", value_parser = values::server)]
@@ -36,6 +37,7 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let set = KeySet(self.set);
         let server = self.server;
+        metaserver::require_key_set(context, set)?;
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::ChoosePrimary { set, server });
         }

@@ -73,7 +73,10 @@ impl ClientTask for Args {
                 Some(set) if losses.iter().any(|it| it.set == set && it.lost) => {
                     ClusterRefusal::NoOldCopy { set, server: from }
                 }
-                Some(set) => ClusterRefusal::NotLost(set),
+                Some(set) => {
+                    metaserver::require_key_set(context, set)?;
+                    ClusterRefusal::NotLost(set)
+                }
                 None => {
                     let message = format!("server {} has no replica of any lost key set", from.0);
                     return Err(CommandError::refused(message));

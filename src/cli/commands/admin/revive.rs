@@ -33,7 +33,10 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let sets: Vec<KeySet> = match self.sets.one() {
-            Some(set) => vec![set],
+            Some(set) => {
+                metaserver::require_key_set(context, set)?;
+                vec![set]
+            }
             None => {
                 let status = metaserver::status(context, context.timeout)?;
                 let lost = status.sets.iter().filter(|it| it.state == SetState::Lost);
