@@ -67,7 +67,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     text.extend(overview.causes.as_ref().map(planned::table));
     if all_sets {
         text.push_str("\nset    state        epoch  replicas (primary first)\n");
-        status.sets.iter().for_each(|it| set_line(&mut text, it));
+        status.sets.iter().for_each(|it| set_line(&mut text, overview, it));
     }
     if !status.recoveries.is_empty() {
         text.push_str(
@@ -203,19 +203,20 @@ pub fn bytes(count: u64) -> String {
     format!("{} {}", count >> (10 * unit), UNITS[unit])
 }
 
-fn set_line(text: &mut String, it: &SetStatus) {
+fn set_line(text: &mut String, overview: &Overview, it: &SetStatus) {
     let configuration = it.configuration.as_ref();
     let members = configuration.map(|it| it.members().map(|it| it.to_string()).collect());
     let members: Vec<String> = members.unwrap_or_default();
     let _ = writeln!(
         text,
-        "{:<5}  {:<11}  {:>5}  {}{}{}",
+        "{:<5}  {:<11}  {:>5}  {}{}{}{}",
         it.set.to_string(),
         set_state(it.state),
         configuration.map_or(0, |it| it.epoch.0),
         members.join(" "),
         if it.redundant { "" } else { "  (under-replicated)" },
         if it.open { "" } else { "  (not open)" },
+        data_size::contents(overview, it.set),
     );
 }
 
