@@ -23,6 +23,7 @@ pub mod import;
 mod manifest;
 mod omissions;
 mod page_check;
+mod partial_index;
 mod positions;
 mod recovery_point;
 pub mod remote;

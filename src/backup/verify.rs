@@ -1,6 +1,5 @@
 //! Verifies a backup by reading all of it, and computes a digest of its contents.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -15,6 +14,7 @@ use super::collections::{self, paged_id, spool_pages};
 use super::file::{BackupBlock, BackupFileReader};
 use super::in_parallel;
 use super::manifest::{BackupManifest, ManifestKeySet};
+use super::partial_index::{INDEX_BYTES_MAX, PartialIndex};
 use super::replay::BlockStream;
 use super::row::{LiveLeases, SavedRow};
 use super::system::SystemRows;
@@ -69,7 +69,7 @@ pub fn verify_backup(
     let progress = frontend.start(Stage::Verify, Some(manifest.bytes()));
     let total = Mutex::new(BackupContentSummary::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
-        let checked = check_set(directory, manifest.spread(), manifest.format(), &leases, file);
+        let checked = check_set(directory, manifest, &leases, file, INDEX_BYTES_MAX);
         progress.advance(file.bytes);
         let content = checked?;
         let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,15 +93,47 @@ fn may_belong_to(partitioner: Partitioner, format: FormatVersion, key: &[u8], se
 /// collection is complete.
 fn check_set(
     directory: &Path,
-    partitioner: Partitioner,
-    format: FormatVersion,
+    manifest: &BackupManifest,
     leases: &LiveLeases,
     file: &ManifestKeySet,
+    index_bytes_max: usize,
 ) -> Result<BackupContentSummary, BackupError> {
+    let fill =
+        |keys: &mut PartialIndex<VerifiedValue>| read_keys(directory, manifest, leases, file, keys);
+    let mut total = BackupContentSummary::default();
+    for keys in PartialIndex::parts(index_bytes_max, fill) {
+        let keys = keys?.into_entries();
+        let headers = keys.values().filter_map(|it| match it {
+            VerifiedValue::Paged(_, header) => Some(header),
+            VerifiedValue::Summarized(..) => None,
+        });
+        let reader = BackupFileReader::open(file.path(directory), KeySet(file.set))?;
+        let pages = spool_pages(BlockStream::new(reader, file, None, leases)?, headers)?;
+        for (key, verified) in keys {
+            let (bytes, hash) = match verified {
+                VerifiedValue::Summarized(bytes, hash) => (bytes, hash),
+                VerifiedValue::Paged(kind, header) => summarize(&key, kind, header, &pages)?,
+            };
+            total.keys += 1;
+            total.bytes += bytes;
+            total.digest = total.digest.wrapping_add(hash);
+        }
+    }
+    Ok(total)
+}
+
+/// Reads the whole file, and checks the keys that `keys` covers.
+fn read_keys(
+    directory: &Path,
+    manifest: &BackupManifest,
+    leases: &LiveLeases,
+    file: &ManifestKeySet,
+    keys: &mut PartialIndex<VerifiedValue>,
+) -> Result<(), BackupError> {
+    let (partitioner, format) = (manifest.spread(), manifest.format());
     let (path, set) = (file.path(directory), KeySet(file.set));
     let corrupt = |why: &str| BackupError::damaged_file(&path, why);
     let mut reader = BackupFileReader::open(path.clone(), set)?;
-    let mut keys: BTreeMap<Key, VerifiedValue> = BTreeMap::new();
     let no_pages = PageSpool::default();
     loop {
         match reader.next()?.0 {
@@ -110,7 +142,7 @@ fn check_set(
             | BackupBlock::Rows(_)) => {
                 let rows = block.into_rows().filter(|it| PageKey::decode(&it.key).is_none());
                 for SavedRow { key, value, kind, .. } in rows.map(|it| it.restored(leases)) {
-                    let Some(value) = value else {
+                    let Some(value) = value.filter(|_| keys.covers(&key)) else {
                         keys.remove(&key);
                         continue;
                     };
@@ -135,28 +167,10 @@ fn check_set(
                 if revision != file.revision() {
                     return Err(corrupt("does not have the revision recorded in the manifest"));
                 }
-                reader.end()?;
-                break;
+                return reader.end();
             }
         }
     }
-    let headers = keys.values().filter_map(|it| match it {
-        VerifiedValue::Paged(_, header) => Some(header),
-        VerifiedValue::Summarized(..) => None,
-    });
-    let source = BlockStream::new(BackupFileReader::open(path, set)?, file, None, leases)?;
-    let pages = spool_pages(source, headers)?;
-    let mut total = BackupContentSummary::default();
-    for (key, verified) in keys {
-        let (bytes, hash) = match verified {
-            VerifiedValue::Summarized(bytes, hash) => (bytes, hash),
-            VerifiedValue::Paged(kind, header) => summarize(&key, kind, header, &pages)?,
-        };
-        total.keys += 1;
-        total.bytes += bytes;
-        total.digest = total.digest.wrapping_add(hash);
-    }
-    Ok(total)
 }
 
 /// The size and the hash of a key and its content.
@@ -183,10 +197,39 @@ fn hash(key: &[u8], value: &[u8]) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a key in its key set of format 1 is not taken for damage.
-    //! Method: a key with the prefix of a numbered database, which later formats place by that tag.
+    //! Goal: a key in its key set of format 1 is not taken for damage, and the summary does not
+    //! depend on the memory of the index.
+    //! Method: a key with the prefix of a numbered database, which later formats place by that tag;
+    //! a file with an overwrite and a delete, read with room for one key and for all.
+
+    use tandem_protocol::types::Revision;
 
     use super::*;
+    use crate::file::BackupFileWriter;
+    use crate::manifest::path_of;
+
+    #[test]
+    fn a_key_set_that_exceeds_the_index_has_the_same_summary() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (set, revision) = (KeySet(0), Revision::default());
+        let put = |key: &'static str, value: &'static str| {
+            SavedRow::new(key.into(), Some(value.into()), ValueKind::String, None, None)
+        };
+        let writer = BackupFileWriter::create(&path_of(directory.path(), set), set);
+        let mut writer = writer.expect("writable");
+        writer.write_rows([put("b", "1"), put("c", "1"), put("d", "1")]).expect("writable");
+        let changes = [put("a", "22"), SavedRow::delete("b".into()), put("d", "333")];
+        writer.write_rows(changes).expect("writable");
+        let file = ManifestKeySet::new(set, revision, writer.end(revision).expect("writable"));
+        let manifest = BackupManifest::new(String::new(), vec![file.clone()]);
+        let [in_parts, at_once] = [0, INDEX_BYTES_MAX].map(|bytes_max| {
+            let total =
+                check_set(directory.path(), &manifest, &LiveLeases::new(), &file, bytes_max);
+            total.map(|it| (it.keys, it.bytes, it.digest)).expect("the file is intact")
+        });
+        assert_eq!(in_parts, at_once);
+        assert_eq!((in_parts.0, in_parts.1), (3, 9));
+    }
 
     #[test]
     fn a_key_may_be_where_format_1_has_placed_it() {

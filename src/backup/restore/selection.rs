@@ -13,6 +13,7 @@ use crate::collections::{paged_id, spool_pages};
 use crate::file::BackupBlock;
 use crate::manifest::ManifestKeySet;
 use crate::omissions::OmittedKeys;
+use crate::partial_index::{INDEX_BYTES_MAX, PartialIndex};
 use crate::recovery_point::RecoveryPoint;
 use crate::row::{SavedExpiration, SavedRow};
 use crate::transfer::local::CollectionView;
@@ -40,7 +41,7 @@ pub(super) struct LatestKeyVersion {
     pub(super) expiration: SavedExpiration,
 }
 
-/// The selected keys of one key set.
+/// The selected keys of one key set, or of a range of its keys.
 pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 
 impl RestoreSelection<'_> {
@@ -57,17 +58,21 @@ impl RestoreSelection<'_> {
         all
     }
 
-    /// Reads a key set once, without keeping its values.
-    pub(super) fn index(&self, file: &ManifestKeySet) -> Result<SelectedKeyIndex, BackupError> {
-        let mut source = self.point.source(file)?;
-        let mut index = SelectedKeyIndex::new();
-        for number in 0.. {
-            match source.next()?.0 {
-                BackupBlock::End { .. } => break,
-                block => apply(&mut index, |key| self.contains(key), block, number),
+    /// Reads a key set once for each part of its index, without keeping its values.
+    pub(super) fn index_parts(
+        &self,
+        file: &ManifestKeySet,
+    ) -> impl Iterator<Item = Result<PartialIndex<LatestKeyVersion>, BackupError>> {
+        PartialIndex::parts(INDEX_BYTES_MAX, move |index| {
+            let mut source = self.point.source(file)?;
+            for number in 0.. {
+                match source.next()?.0 {
+                    BackupBlock::End { .. } => break,
+                    block => apply(index, |key| self.contains(key), block, number),
+                }
             }
-        }
-        Ok(index)
+            Ok(())
+        })
     }
 
     /// Reads a key set again if `index` has collections with pages.
@@ -86,20 +91,22 @@ fn is_selected(prefixes: &[Key], key: &Key) -> bool {
 }
 
 fn apply(
-    index: &mut SelectedKeyIndex,
+    index: &mut PartialIndex<LatestKeyVersion>,
     selects: impl Fn(&Key) -> bool,
     block: BackupBlock,
     number: u32,
 ) {
     if let BackupBlock::Ttls(ttls) = block {
         for (key, ttl_ms) in ttls {
-            index.entry(key).and_modify(|it| it.expiration = SavedExpiration::After(ttl_ms));
+            if let Some(version) = index.get_mut(&key) {
+                version.expiration = SavedExpiration::After(ttl_ms);
+            }
         }
         return;
     }
     let is_key = |it: &SavedRow| selects(&it.key) && PageKey::decode(&it.key).is_none();
     for SavedRow { key, value, expiration, kind } in block.into_rows().filter(is_key) {
-        let Some(value) = value else {
+        let Some(value) = value.filter(|_| index.covers(&key)) else {
             index.remove(&key);
             continue;
         };
@@ -134,7 +141,7 @@ pub(super) fn describe_prefix(prefix: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     //! Goal: only the last version of a selected key counts, with the TTL of that version.
-    //! Method: handwritten blocks.
+    //! Method: handwritten blocks, and an index with room for one key or for all.
 
     use tandem_protocol::types::{Record, Revision};
 
@@ -149,25 +156,35 @@ mod tests {
         keys.iter().map(record).collect()
     }
 
-    fn indexed(prefixes: &[Key]) -> Vec<(Key, u32, SavedExpiration)> {
+    fn blocks() -> [BackupBlock; 4] {
         let deleted = vec![Key::from("b"), Key::from("elsewhere")];
-        let blocks = [
+        [
             BackupBlock::Records(records(&["a", "b", "c"])),
             BackupBlock::Ttls(["a", "b", "c"].map(|key| (Key::from(key), 7)).into()),
             BackupBlock::Changes { records: records(&["c"]), deleted },
             BackupBlock::Records(records(&["d"])),
-        ];
-        let mut index = SelectedKeyIndex::new();
+        ]
+    }
+
+    fn indexed(prefixes: &[Key], bytes_max: usize) -> Vec<(Key, u32, SavedExpiration)> {
         let selects = |key: &Key| is_selected(prefixes, key);
-        (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, selects, block, number));
-        index.into_iter().map(|(key, it)| (key, it.block, it.expiration)).collect()
+        let parts = PartialIndex::parts(bytes_max, |index| {
+            (0..).zip(blocks()).for_each(|(number, block)| apply(index, selects, block, number));
+            Ok::<(), ()>(())
+        });
+        let versions = parts.flat_map(|part| part.expect("no block fails").into_entries());
+        versions.map(|(key, it)| (key, it.block, it.expiration)).collect()
     }
 
     #[test]
     fn the_last_version_of_a_selected_key_counts() {
         let [a, c, d] = ["a", "c", "d"].map(Key::from);
         let (ttl, never) = (SavedExpiration::After(7), SavedExpiration::Never);
-        assert_eq!(indexed(&[]), [(a.clone(), 0, ttl), (c, 2, never), (d.clone(), 3, never)]);
-        assert_eq!(indexed(&[a.clone(), d.clone()]), [(a, 0, ttl), (d, 3, never)]);
+        let all = [(a.clone(), 0, ttl), (c, 2, never), (d.clone(), 3, never)];
+        for bytes_max in [0, INDEX_BYTES_MAX] {
+            assert_eq!(indexed(&[], bytes_max), all);
+            let selected = indexed(&[a.clone(), d.clone()], bytes_max);
+            assert_eq!(selected, [all[0].clone(), all[2].clone()]);
+        }
     }
 }

@@ -66,19 +66,21 @@ pub(super) fn check(
     let prefixes = selection.prefixes_in_all_databases();
     let in_all_databases = RestoreSelection { prefixes: &prefixes, ..*selection };
     in_parallel(threads, &selection.point.manifest.sets, |file| {
-        let mut index = in_all_databases.index(file)?;
-        for (key, _) in index.extract_if(.., |key, _| !selection.contains(key)) {
-            let mut demand = demand.lock().unwrap_or_else(PoisonError::into_inner);
-            *demand.omitted.entry(Database::split(&key).0).or_default() += 1;
-        }
-        let pages = &selection.pages(file, &index)?;
-        for (key, version) in &mut index {
-            if let Some(header) = version.paged_header.take() {
-                let collection = CollectionView { kind: version.kind, header, pages };
-                version.value_bytes = collections::check(key, &collection)?.value_bytes();
+        for part in in_all_databases.index_parts(file) {
+            let mut index = part?.into_entries();
+            for (key, _) in index.extract_if(.., |key, _| !selection.contains(key)) {
+                let mut demand = demand.lock().unwrap_or_else(PoisonError::into_inner);
+                *demand.omitted.entry(Database::split(&key).0).or_default() += 1;
             }
+            let pages = &selection.pages(file, &index)?;
+            for (key, version) in &mut index {
+                if let Some(header) = version.paged_header.take() {
+                    let collection = CollectionView { kind: version.kind, header, pages };
+                    version.value_bytes = collections::check(key, &collection)?.value_bytes();
+                }
+            }
+            demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
         }
-        demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
         Ok::<(), BackupError>(())
     })?;
     let demand = demand.into_inner().unwrap_or_else(PoisonError::into_inner);

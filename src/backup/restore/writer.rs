@@ -24,10 +24,11 @@ use super::collection::CollectionRestore;
 use super::key::{ConflictPolicy, KeyRequest, KeyRestore, RestoreOutcome};
 use super::leases::RestoredLeases;
 use super::rate_limit::RateLimit;
-use super::selection::RestoreSelection;
+use super::selection::{LatestKeyVersion, RestoreSelection};
 use super::summary::{IncompleteRestore, RestoreSummary};
 use crate::file::BackupBlock;
 use crate::manifest::ManifestKeySet;
+use crate::partial_index::PartialIndex;
 use crate::row::SavedRow;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
@@ -156,9 +157,7 @@ impl<'a> RestoreWriter<'a> {
         file: &ManifestKeySet,
         progress: &Progress,
     ) -> Result<(), RestoreAborted> {
-        let outcome = self
-            .start_all(selection, file, progress)
-            .and_then(|()| self.wait_while(|writer| writer.keys_in_flight() > 0));
+        let outcome = self.write_all(selection, file, progress);
         let stopped_at = clock::now();
         while self.keys_in_flight() > 0 && clock::now().since(stopped_at) < self.grace() {
             self.poll(POLL);
@@ -177,17 +176,34 @@ impl<'a> RestoreWriter<'a> {
         })
     }
 
-    fn start_all(
+    fn write_all(
         &mut self,
         selection: &RestoreSelection<'_>,
         file: &ManifestKeySet,
         progress: &Progress,
     ) -> Result<(), RestoreAborted> {
         let shared = self.shared;
-        let fail = |failure| shared.fail(failure);
         shared.proceed()?;
-        let mut index = selection.index(file).map_err(fail)?;
-        let pages = Rc::new(selection.pages(file, &index).map_err(fail)?);
+        for part in selection.index_parts(file) {
+            let index = part.map_err(|failure| shared.fail(failure))?;
+            self.start_part(selection, file, index, progress)?;
+            // Nothing polls the requests while the next part is read.
+            self.wait_while(|writer| writer.keys_in_flight() > 0)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the key set, and starts the keys of `index`.
+    fn start_part(
+        &mut self,
+        selection: &RestoreSelection<'_>,
+        file: &ManifestKeySet,
+        mut index: PartialIndex<LatestKeyVersion>,
+        progress: &Progress,
+    ) -> Result<(), RestoreAborted> {
+        let shared = self.shared;
+        let fail = |failure| shared.fail(failure);
+        let pages = Rc::new(selection.pages(file, index.entries()).map_err(fail)?);
         let mut source = selection.point.source(file).map_err(fail)?;
         for number in 0.. {
             shared.proceed()?;
@@ -195,8 +211,11 @@ impl<'a> RestoreWriter<'a> {
             if matches!(block, BackupBlock::End { .. }) {
                 break;
             }
-            for SavedRow { key, value, .. } in block.into_rows() {
-                let version = index.get(&key).filter(|it| it.block == number);
+            let mut rows = block.into_rows().peekable();
+            // Every part reads the block, but only one counts it.
+            let is_counted = index.covers(rows.peek().map_or(&Key::new(), |row| &row.key));
+            for SavedRow { key, value, .. } in rows {
+                let version = index.entries().get(&key).filter(|it| it.block == number);
                 let Some((value, version)) = value.zip(version) else { continue };
                 let kind = version.kind;
                 let saved = version.expiration;
@@ -216,7 +235,7 @@ impl<'a> RestoreWriter<'a> {
             }
             // Sends the started requests before the next block is read.
             self.poll(Span::ZERO);
-            progress.advance(bytes);
+            progress.advance(if is_counted { bytes } else { 0 });
         }
         Ok(())
     }
