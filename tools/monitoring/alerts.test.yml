@@ -125,3 +125,25 @@ tests:
             exp_annotations: { summary: "A sidecar's certificate for client/app expires in 1d 0h 0m 0s" }
       - { alertname: TandemServerUnreachable, eval_time: 8m, exp_alerts: [] }
       - { alertname: TandemSidecarCertificateEnds, eval_time: 8m, exp_alerts: [] }
+  - name: the archiver's alerts fire and resolve
+    interval: 1m
+    input_series:
+      - { series: 'tandem_archive_retention_shortened{instance="short"}', values: 1x9 0x5 }
+      - { series: 'tandem_archive_limit_exceeded{instance="short"}', values: 0x15 }
+      - { series: 'tandem_archive_disk_full{instance="short"}', values: 0x15 }
+      - { series: 'tandem_archive_latest_seconds{instance="short"}', values: 0+60x15 }
+      - { series: 'tandem_archive_retention_shortened{instance="over"}', values: 0x15 }
+      - { series: 'tandem_archive_limit_exceeded{instance="over"}', values: 1x9 0x5 }
+      - { series: 'tandem_archive_disk_full{instance="full"}', values: 1x9 0x5 }
+      - { series: 'tandem_archive_latest_seconds{instance="stuck"}', values: 0x9 600+60x5 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~"TandemArchive.*", alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="TandemArchiveLimited", instance="short"}', value: 1 }
+          - { labels: '{alertname="TandemArchiveLimited", instance="over"}', value: 1 }
+          - { labels: '{alertname="TandemArchiveStalled", instance="full"}', value: 1 }
+          - { labels: '{alertname="TandemArchiveStalled", instance="stuck"}', value: 1 }
+      - expr: ALERTS{alertname=~"TandemArchive.*"}
+        eval_time: 12m
+        exp_samples: []

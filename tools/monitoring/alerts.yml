@@ -128,6 +128,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.process }} differs from the cluster's by {{ $value | humanizeDuration }}"
+      - alert: TandemArchiveLimited
+        expr: tandem_archive_retention_shortened + tandem_archive_limit_exceeded > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The size limit of the archive on {{ $labels.instance }} is too low for its retention period"
+      - alert: TandemArchiveStalled
+        expr: tandem_archive_disk_full > 0 or time() - tandem_archive_latest_seconds > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive on {{ $labels.instance }} has a full disk, or lacks the latest writes"
       - alert: TandemBackupOld
         expr: time() - tandem_last_backup_seconds > 2 * 86400
         for: 1m
