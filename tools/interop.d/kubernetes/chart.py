@@ -51,7 +51,8 @@ VALID = {
         "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}, "interval": "15s"},
         "example": {"enabled": True},
         **dict.fromkeys(["server", "meta", "admin"], POD_VALUES),
-        **dict.fromkeys(["backup", "archive"], POD_VALUES | {"enabled": True}),
+        "backup": POD_VALUES | {"enabled": True},
+        "archive": POD_VALUES | {"enabled": True, "maxSize": "40GiB"},
     },
     # Its cluster.toml exceeds Linux's limit of 128 KiB for a variable.
     "large": {"server": {"count": 48, "workers": 32}},
@@ -111,6 +112,7 @@ INVALID = {
     "image.digest=latest": "digest",
     "admin.mountArchive=true,archive.enabled=true": "needs the volume for itself",
     "networkPolicy.enabled=true,networkPolicy.clients=null": "--reset-then-reuse-values",
+    "archive.maxSize=40Gi": "maxSize",
     "meta.etcd.secretName=etcd": "secretKeys",
     "server.stopWaitSeconds=150": "terminationGracePeriodSeconds",
     "admin.mountBackups=true": "needs a volume",
@@ -232,11 +234,12 @@ def check_integration(objects):
     for container in clients + example["initContainers"]:
         (endpoints,) = [it["value"] for it in container["env"] if it["name"] == "TANDEM_ENDPOINTS"]
         assert re.findall(r"meta-(\d)\.", endpoints) == ["1", "2", "3"], endpoints
+    assert pods["archive"]["spec"]["containers"][0]["args"][-2:] == ["--max-size=40GiB", "--metrics=0.0.0.0:9700"]
 
     monitor = objects["ServiceMonitor", "integrated-tandem"]
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
     assert monitor["spec"]["endpoints"] == [{"port": "http", "interval": "15s"}]
-    for role, client_ports in {"meta": {4701}, "server": {4702, 4703}}.items():
+    for role, client_ports in {"meta": {4701}, "server": {4702, 4703}, "archive": set()}.items():
         assert monitor["spec"]["selector"]["matchLabels"].items() <= objects["Service", role]["metadata"]["labels"].items()
         own, outside = set(), set()
         for rule in objects["NetworkPolicy", role]["spec"]["ingress"]:

@@ -176,6 +176,7 @@ archive:
   enabled: false
   keep: 7d  # the retention period
   fullEvery: 1d  # the interval between base backups
+  maxSize: ""  # the size limit, such as 40GiB; default: the space on the volume
   existingClaim: ""  # default: a new claim, which `helm uninstall` keeps
   storage:
     size: 50Gi

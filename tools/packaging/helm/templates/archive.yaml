@@ -1,7 +1,37 @@
 {{- if (.Values.archive).enabled }}
-{{- $values := .Values.archive }}
+{{- $values := deepCopy .Values.archive }}
+{{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9700" }}
+{{- $_ := set $values "podAnnotations" (merge (dict) ($values.podAnnotations | default dict) $scrape) }}
 {{- $identity := print "admin-" (first .Values.admins) }}
 {{ include "tandem.keptClaim" (list . "archive") }}
+---
+# For the ServiceMonitor.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "tandem.metadata" (list . "archive" "archive") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "tandem.selector" (list . "archive") | nindent 4 }}
+  ports:
+    - {name: http, port: 9700, protocol: TCP}
+{{- if (.Values.networkPolicy).enabled }}
+{{- $release := omit (include "tandem.selector" (list . "archive") | fromYaml) "app.kubernetes.io/component" }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "tandem.metadata" (list . "archive" "archive") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "tandem.selector" (list . "archive") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from: {{ prepend .Values.networkPolicy.monitoring (dict "podSelector" (dict "matchLabels" $release)) | toJson }}
+      ports: [{port: 9700, protocol: TCP}]
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -29,6 +59,12 @@ spec:
             - /archive/data
             - {{ print "--keep=" $values.keep | quote }}
             - {{ print "--full-every=" $values.fullEvery | quote }}
+            {{- with $values.maxSize }}
+            - {{ print "--max-size=" . | quote }}
+            {{- end }}
+            - "--metrics={{ include "tandem.wildcard" . }}:9700"
+          ports:
+            - {name: http, containerPort: 9700, protocol: TCP}
           env:
             {{- include "tandem.clientEnv" (list . $identity) | nindent 12 }}
             - {name: XDG_STATE_HOME, value: /tmp}

@@ -8,7 +8,7 @@ metadata:
   labels:
     {{- merge (dict) ($monitor.labels | default dict) (include "tandem.labels" (list . "monitoring") | fromYaml) | toYaml | nindent 4 }}
 spec:
-  # One job for both services, because the alerts group the processes by job.
+  # One job for all services, because the alerts group the processes by job.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
