@@ -7,6 +7,7 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::thread;
 use std::time::Duration;
@@ -153,6 +154,17 @@ fn source_towards(remote: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|it| !it.is_loopback() && !it.is_unspecified())
 }
 
+/// Whether `address` is known not to belong to this machine.
+pub(crate) fn is_foreign(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    // Hosts that run keepalived often set `net.ipv4.ip_nonlocal_bind`, and can then bind any
+    // address. But only their own address can be the source of a route.
+    let routed = UdpSocket::bind(address).and_then(|socket| socket.connect(socket.local_addr()?));
+    routed.is_err_and(|error| {
+        matches!(error.kind(), ErrorKind::AddrNotAvailable | ErrorKind::NetworkUnreachable)
+    })
+}
+
 /// The wildcard address of the same IP version as `ip`.
 fn wildcard(ip: IpAddr) -> IpAddr {
     if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
@@ -186,6 +198,6 @@ fn resolve(address: &Address) -> Result<Vec<SocketAddr>> {
     if found.is_empty() {
         bail!("{name} does not resolve to any address");
     }
-    found.sort_by_cached_key(|it| (it.is_ipv6(), UdpSocket::bind((it.ip(), 0)).is_err()));
+    found.sort_by_cached_key(|it| (it.is_ipv6(), is_foreign(*it)));
     Ok(found)
 }

@@ -4,8 +4,7 @@
 //! the process, so it has nothing to hand over, and restarts as after a crash. A changed name or
 //! file alone restarts nothing: that could stop all hosts at once, while they still work.
 
-use std::io::ErrorKind;
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use anyhow::Result;
 use tandem_config::Address;
 
 use crate::finish_logs;
+use crate::own_address::is_foreign;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -35,28 +35,23 @@ impl OwnAddress {
     pub fn of(address: SocketAddr, name: Option<&Address>) -> Option<OwnAddress> {
         if address.ip().is_unspecified() || address.ip().is_loopback() {
             None
-        } else if is_local(address) {
-            Some(OwnAddress::Local(address))
-        } else {
+        } else if is_foreign(address) {
             let name = name.filter(|name| name.ip().is_none())?;
             Some(OwnAddress::Translated(address, name.clone()))
+        } else {
+            Some(OwnAddress::Local(address))
         }
     }
 
     fn if_gone(&self) -> Option<SocketAddr> {
         match self {
-            OwnAddress::Local(address) => (!is_local(*address)).then_some(*address),
+            OwnAddress::Local(address) => is_foreign(*address).then_some(*address),
             OwnAddress::Translated(address, name) => {
                 let mut found = name.to_string().to_socket_addrs().ok()?;
                 found.all(|it| it != *address).then_some(*address)
             }
         }
     }
-}
-
-fn is_local(mut address: SocketAddr) -> bool {
-    address.set_port(0);
-    !UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 /// Watches `addresses` on a thread. `next` resolves the addresses with which a new process would
