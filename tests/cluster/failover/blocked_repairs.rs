@@ -102,5 +102,11 @@ fn an_administrator_moves_a_replica_under_load() {
     cluster.run_ok(ADMIN, &["admin", "move", "0", "--from", &from_text, "--to", &to_text]);
     let status = until_healthy(&client);
     assert!(holds(&status, to) && !holds(&status, from), "{status:?}");
+    let again = cluster.run(ADMIN, &["admin", "move", "k0", "--from", "9", "--to", &to_text]);
+    let text = again.assert_code(0).stdout;
+    assert!(text.contains("already has a replica"), "{text}");
+    let absent = cluster.run(ADMIN, &["admin", "move", "5000", "--from", "1", "--to", "2"]);
+    let text = absent.assert_code(5).stderr;
+    assert!(text.contains("key set 5000 does not exist"), "{text}");
     finish_without_failures(load, &client);
 }

@@ -9,6 +9,7 @@ use super::moves;
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::metaserver;
 use crate::parser::values;
 
 /// Move a replica of a key set to another server.
@@ -19,7 +20,7 @@ use crate::parser::values;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Key set number, as shown by `status --sets`.
-    #[arg(value_name = "KEYSET")]
+    #[arg(value_name = "KEYSET", value_parser = values::key_set)]
     set: u16,
     /// ID of the server that gives up its replica.
     #[arg(long, value_name = "SERVER", value_parser = values::server)]
@@ -44,12 +45,17 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let wanted = ReplicaMove { set: KeySet(self.set), from: self.from, to: self.to };
         let request = ClusterRequest::MoveReplica { wanted, dry_run: self.dry_run };
+        metaserver::require_key_set(context, wanted.set)?;
         if self.dry_run {
             return moves::print_plan(context, request);
         }
-        moves::complete(context, &request)?;
+        let moved = moves::complete(context, &request)?;
         let (set, from, to) = (self.set, self.from.0, self.to.0);
-        let text = format!("key set {set} has moved from server {from} to server {to}");
+        let text = if moved == 0 {
+            format!("key set {set} already has a replica on server {to}, and none on server {from}")
+        } else {
+            format!("key set {set} has moved from server {from} to server {to}")
+        };
         context.succeed(|| json!({ "key_set": set, "from": from, "to": to }), &text)
     }
 }
