@@ -393,7 +393,7 @@ impl Archiver<'_, '_> {
         let Some(at) = self.complete_ms else { return Ok(()) };
         if at.abs_diff(self.reported_ms) >= REPORT_INTERVAL_MS {
             self.reported_ms = at;
-            if has_complete_base(current) {
+            if current.segment().has_complete_base() {
                 tokio::spawn(report_to_metaserver(self.context.client.clone(), at));
             }
         }
@@ -481,7 +481,7 @@ impl Archiver<'_, '_> {
     fn on_base_backup(&mut self, manifest: &BackupManifest) {
         let frontend = self.context.frontend;
         if let Err(failure) = require_complete("base backup", &manifest.omitted, frontend) {
-            if self.current.as_ref().is_some_and(has_complete_base) {
+            if self.current.as_ref().is_some_and(|it| it.segment().has_complete_base()) {
                 frontend.warn(&format!("{failure}; continuing the previous segment instead"));
                 return self.retry_backup(INCOMPLETE_RETRY_DELAY);
             }
@@ -543,10 +543,6 @@ impl<'scope> Archiver<'scope, '_> {
             let _ = done.send(job(&cancel));
         });
     }
-}
-
-fn has_complete_base(writer: &SegmentWriter) -> bool {
-    BackupManifest::load(&writer.segment().backup()).is_ok_and(|it| it.omitted.is_empty())
 }
 
 enum WatchProgress {

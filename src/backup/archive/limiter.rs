@@ -3,6 +3,7 @@
 //! It has its own thread, because the archive also grows during a base backup and without
 //! checkpoints. A segment is deleted only if its cluster has a later one that is intact. So the
 //! base backup of a re-created, empty cluster never displaces the data that a restore needs.
+//! Likewise, a base backup that omits damaged keys never replaces a complete one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -231,6 +232,7 @@ impl<'a> SizeLimiter<'a> {
             self.directory.owns(segment) && Some(segment.number) != current
         };
         let clusters = Vec::from_iter(segments.iter().map(|it| it.segment.cluster()));
+        let is_complete = Vec::from_iter(segments.iter().map(|it| it.segment.has_complete_base()));
         let mut intact = BTreeMap::new();
         let mut has_failed = false;
         let (mut freed, mut deleted) = (0, Vec::new());
@@ -240,12 +242,15 @@ impl<'a> SizeLimiter<'a> {
                 break;
             }
             // A segment that names no cluster is too damaged to restore.
-            let is_related =
-                |&it: &usize| clusters[index].is_none() || clusters[it] == clusters[index];
-            let is_superseded = (index + 1..segments.len()).rev().filter(is_related).any(|later| {
-                let read = || retention::is_intact(&segments[later].segment, &self.is_stopped);
-                *intact.entry(later).or_insert_with(read)
-            });
+            let may_replace = |&it: &usize| {
+                (clusters[index].is_none() || clusters[it] == clusters[index])
+                    && (is_complete[it] || !is_complete[index])
+            };
+            let is_superseded =
+                (index + 1..segments.len()).rev().filter(may_replace).any(|later| {
+                    let read = || retention::is_intact(&segments[later].segment, &self.is_stopped);
+                    *intact.entry(later).or_insert_with(read)
+                });
             if !is_superseded || self.is_stopped() {
                 continue;
             }

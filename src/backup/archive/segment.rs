@@ -295,6 +295,11 @@ impl ArchiveSegment {
         recorded.or_else(|| BackupManifest::load(&self.backup()).ok().map(|it| it.cluster))
     }
 
+    /// Whether the base backup exists, and omits no damaged keys.
+    pub fn has_complete_base(&self) -> bool {
+        BackupManifest::load(&self.backup()).is_ok_and(|it| it.omitted.is_empty())
+    }
+
     /// The name of its directory.
     pub fn name(&self) -> String {
         self.path.file_name().unwrap_or(self.path.as_os_str()).to_string_lossy().into_owned()

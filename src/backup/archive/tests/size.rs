@@ -11,6 +11,7 @@ use super::*;
 use crate::archive::budget::DiskSpace;
 use crate::archive::limiter::SizeLimiter;
 use crate::archive::{ArchiveStatus, LimitStatus, RetentionPolicy};
+use crate::omissions::Omission;
 use crate::{BackupError, Frontend, Progress, SignalCheck, Stage, Verified};
 
 const ROOMY: DiskSpace = DiskSpace { total: 1 << 40, available: 1 << 39 };
@@ -124,6 +125,20 @@ fn a_new_cluster_does_not_displace_the_last_segment_of_its_predecessor() {
     let (status, _) = limit(path, Some(1), ROOMY, 5_000, |it| it.on_disk_full());
     assert_eq!((numbers(path), status.limit.is_exceeded), (vec![2, 4], true));
     assert!(restore(path, Some(2_300)).is_ok());
+}
+
+#[test]
+fn a_base_backup_that_omits_keys_does_not_displace_the_last_complete_one() {
+    let archive = archive(&["a"; 4]);
+    let path = archive.path();
+    for segment in &segments(path)[2..] {
+        let backup = segment.backup();
+        let Ok(mut manifest) = BackupManifest::load(&backup) else { panic!("unreadable") };
+        manifest.omitted.push(Omission::key(b"damaged"));
+        manifest.store(&backup).expect("writable");
+    }
+    let (status, _) = limit(path, Some(1), ROOMY, 5_000, |_| ());
+    assert_eq!((numbers(path), status.limit.is_exceeded), (vec![2, 4], true));
 }
 
 #[test]
