@@ -130,6 +130,20 @@ fn a_running_process_rejoins_when_the_address_of_its_host_changes() {
 }
 
 #[test]
+fn a_host_that_can_bind_any_address_notices_that_its_own_has_changed() {
+    isolated(|| {
+        let network = Network::new(CLIENT);
+        let enabled = network.on(2, || std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1"));
+        enabled.expect("the namespace belongs to this test");
+        let (cluster, mut directory, client) = start_on_nodes(&network);
+        directory.readdress(&network, 2);
+        cluster.until_logged("server-1", &["is no longer the address of this host: restarting"]);
+        until_healthy(&client);
+        assert_serves(&client);
+    });
+}
+
+#[test]
 fn a_server_that_only_the_clients_cannot_reach_is_reported() {
     isolated(|| {
         let network = Network::new(CLIENT);
