@@ -108,6 +108,8 @@ pub struct Linearizable {
     late_pages: BTreeMap<(KeySet, Position), Op>,
     /// The prefix, and the last key and its revision, of each page that a damaged range has ended.
     cut_pages: BTreeSet<(KeySet, Key, Key, Revision)>,
+    /// The keys at which a damaged range has ended a read without a row.
+    empty_cuts: BTreeMap<KeySet, BTreeSet<Key>>,
 }
 
 impl Invariant for Linearizable {
@@ -179,6 +181,10 @@ impl Invariant for Linearizable {
                     let latest = self.late_pages.entry((set, position)).or_default();
                     *latest = applied.max(*latest);
                 }
+                Ok(())
+            }
+            Fact::EmptyReadCutByDamage { set, through } => {
+                self.empty_cuts.entry(set).or_default().insert(through.clone());
                 Ok(())
             }
             Fact::PageCutByDamage { set, prefix, last } => {
@@ -332,6 +338,7 @@ impl Linearizable {
             || is_uncommitted()
             || self.fits_as_last_page(completed, state)
             || self.fits_later_read(completed, state, truth)
+            || self.fits_after_empty_cut(completed, state, truth)
         {
             return Ok(());
         }
@@ -362,6 +369,40 @@ impl Linearizable {
         later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {
             state.apply(revision, write);
             fits(command, answer, None, &state) || self.fits_as_last_page(completed, &state)
+        })
+    }
+
+    /// Whether a page continues an empty read that a damaged range has ended. The rest must match
+    /// one later state, and each key that it has passed must have been absent in the meantime.
+    fn fits_after_empty_cut(
+        &self,
+        completed: &CompletedOperation,
+        state: &State,
+        truth: &GroundTruth,
+    ) -> bool {
+        let CompletedOperation { set, command, answer, .. } = completed;
+        let (Command::Scan { prefix, after, .. }, Some(position)) = (command, answer.position())
+        else {
+            return false;
+        };
+        let Some(&latest) = self.late_pages.get(&(*set, position)) else { return false };
+        let is_after = |key: &&Key| Some(*key) > after.as_ref();
+        self.empty_cuts.get(set).into_iter().flatten().filter(is_after).any(|cut| {
+            let mut rest = command.clone();
+            if let Command::Scan { after, .. } = &mut rest {
+                *after = Some(cut.clone());
+            }
+            let passed = state.keys.keys().filter(is_after).filter(|key| *key <= cut);
+            let mut missed = Vec::from_iter(passed.filter(|key| key.starts_with(prefix)));
+            let mut state = state.clone();
+            let later = truth.writes_after(*set, position.revision());
+            later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {
+                state.apply(revision, write);
+                missed.retain(|key| state.keys.contains_key(*key));
+                missed.is_empty()
+                    && (fits(&rest, answer, None, &state)
+                        || self.fits_as_last_page(completed, &state))
+            })
         })
     }
 

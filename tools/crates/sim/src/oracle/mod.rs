@@ -239,6 +239,12 @@ pub enum Fact<'a> {
         prefix: &'a Key,
         last: &'a Row,
     },
+    /// A range read has ended at the edge of a damaged range without a row, so a later read
+    /// continues its page after `through`.
+    EmptyReadCutByDamage {
+        set: KeySet,
+        through: &'a Key,
+    },
     /// A process keeps its old replica from the loss epoch `lost` as the start of `loss_epoch`.
     KeptForRecovery {
         process: Process,
@@ -515,6 +521,7 @@ impl GroundTruth {
             | Fact::Requested { .. }
             | Fact::Answered { .. }
             | Fact::PageCutByDamage { .. }
+            | Fact::EmptyReadCutByDamage { .. }
             | Fact::Admitted { .. }
             | Fact::Abandoned { .. }
             | Fact::Invoked { .. }

@@ -234,9 +234,11 @@ impl World {
         if let StoreRead::Range { set, ref prefix, .. } = read
             && let WorkerInput::RangeDone { records, through: Some(through), .. } = &done
             && is_followed_by_damage(engine, set, through)
-            && let Some(last) = records.iter().rfind(|row| !is_system(&row.key))
         {
-            self.record(Fact::PageCutByDamage { set, prefix, last });
+            self.record(match records.iter().rfind(|row| !is_system(&row.key)) {
+                Some(last) => Fact::PageCutByDamage { set, prefix, last },
+                None => Fact::EmptyReadCutByDamage { set, through },
+            });
         }
         Some(done)
     }
