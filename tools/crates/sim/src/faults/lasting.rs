@@ -1,13 +1,14 @@
 //! Faults that stay while the cluster must recover: see `invariants::liveness`.
 
 use tandem_protocol::majority::MetaserverId;
+use tandem_protocol::message::PeerMessage;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
 
 use super::Fault;
 use crate::Node;
-use crate::network::{Channel, Side};
+use crate::network::{Channel, Payload, Side};
 use crate::world::{Event, World};
 
 /// A stalling disk completes nothing for `STALL` in each `STALL_PERIOD`.
@@ -34,7 +35,8 @@ pub enum LastingFault {
     HungDisk(ServerId),
     /// The store stalls periodically.
     StallingDisk(ServerId),
-    /// The bulk messages of a key set reach the server at least this far apart.
+    /// The ranges of a key set reach the server at least this far apart. Its changed keys are not
+    /// slowed, because no resync ends on a link that is slower than the writes.
     SlowResync(ServerId, KeySet, Span),
 }
 
@@ -142,10 +144,11 @@ impl World {
         &mut self,
         link: LinkId,
         to: Side,
-        channel: Channel,
+        payload: &Payload,
         earliest: Time,
     ) -> Time {
-        let Channel::Bulk(set) = channel else { return earliest };
+        let &Payload::Peer(PeerMessage::CopyChunk { set, .. }) = payload else { return earliest };
+        let channel = Channel::Bulk(set);
         let receiver = self.network.links.get(&link).map(|it| it.end(to).node);
         let gap = self.lasting_faults().iter().find_map(|fault| match *fault {
             LastingFault::SlowResync(server, slow_set, gap) => {

@@ -427,7 +427,7 @@ impl World {
             Channel::Bulk(_) => self.delay() + self.delay(),
             Channel::Control | Channel::Set(_) => self.delay(),
         };
-        let arrives = self.pace(link, side.other(), channel, self.now() + delay);
+        let arrives = self.pace(link, side.other(), &payload, self.now() + delay);
         if let Some(at) = self.network.send(link, side, channel, payload, arrives) {
             self.events.schedule(at, Event::Lane { link, to: side.other(), channel });
         }
