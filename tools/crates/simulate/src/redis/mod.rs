@@ -276,22 +276,32 @@ mod tests {
             failovers: 100,
             ..SimulationOptions::default()
         };
-        let mut counts = Counts::default();
-        for seed in (1..=8).chain([14, 20]) {
+        let options_of = |seed| {
             let more: &[Feature] = match seed {
                 1..=4 => &[],
                 5..=8 => &[Feature::Staging],
                 _ => &[Feature::Staging, Feature::Users, Feature::Space, Feature::Draining],
             };
-            let with = options.with | more.iter().copied().collect();
-            let options = SimulationOptions { with, ..options };
-            let report = simulate(seed, options);
+            SimulationOptions { with: options.with | more.iter().copied().collect(), ..options }
+        };
+        let run = |seed| {
+            let report = simulate(seed, options_of(seed));
             assert!(report.violation.is_none(), "{report}");
-            assert_eq!(report.hash, simulate(seed, options).hash, "seed {seed}");
+            report
+        };
+        let mut counts = Counts::default();
+        for seed in 1..=10 {
+            let report = run(seed);
+            assert_eq!(report.hash, run(seed).hash, "seed {seed}");
             counts.merge(&report.counts);
         }
+        // The rarest situations occur in one of several worlds, and any change moves them to others.
+        let mut further_seeds = 11..=60;
         for count in Count::ALL.into_iter().skip_while(|count| *count != Count::RedisReplies) {
-            assert!(counts.of(count) > 0, "no {}", count.name());
+            while counts.of(count) == 0 {
+                let seed = further_seeds.next().unwrap_or_else(|| panic!("no {}", count.name()));
+                counts.merge(&run(seed).counts);
+            }
         }
     }
 }
