@@ -295,7 +295,7 @@ mod tests {
             assert_eq!(report.hash, run(seed).hash, "seed {seed}");
             counts.merge(&report.counts);
         }
-        // The rarest situations occur in one of several worlds, and any change moves them to others.
+        // The rarest situations occur in few worlds, and any change moves them to others.
         let mut further_seeds = 11..=60;
         for count in Count::ALL.into_iter().skip_while(|count| *count != Count::RedisReplies) {
             while counts.of(count) == 0 {
