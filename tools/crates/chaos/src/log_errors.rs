@@ -1,7 +1,7 @@
 //! Finds panics and errors in the logs of a run.
 //!
 //! An error calls for an operator, and so fails the run: the cluster must recover from every
-//! injected fault unaided. Only the reports of damage that the nemesis has caused are expected.
+//! injected fault unaided. Only the reports of the nemesis's damage and full disks are expected.
 
 use std::fs::File;
 use std::io::Write;
@@ -39,12 +39,18 @@ pub fn mark(directory: &Path, server: ServerId, marker: &str) -> Result<()> {
     written.with_context(|| format!("writing {}", path.display()))
 }
 
-/// The panics and errors in the logs in `directory`, each with its file name. If the run
-/// `has_damage`, reports of damaged files are expected.
+/// The injected faults that a server has to report as errors.
+#[derive(Clone, Copy, Default)]
+pub struct ExpectedErrors {
+    pub has_damage: bool,
+    pub has_full_disk: bool,
+}
+
+/// The panics and unexpected errors in the logs in `directory`, each with its file name.
 ///
 /// # Errors
 /// A log cannot be read.
-pub fn find(directory: &Path, has_damage: bool) -> Result<Vec<String>> {
+pub fn find(directory: &Path, expected: ExpectedErrors) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let show = || format!("reading {}", directory.display());
     for entry in std::fs::read_dir(directory).with_context(show)? {
@@ -55,7 +61,8 @@ pub fn find(directory: &Path, has_damage: bool) -> Result<Vec<String>> {
         let mut awaits_repair = false;
         let bad = text.lines().filter(|&line| {
             awaits_repair = line == DAMAGED_MARKER || awaits_repair && line != REPAIRED_MARKER;
-            let is_expected = has_damage && is_damage_report(line)
+            let is_expected = expected.has_damage && is_damage_report(line)
+                || expected.has_full_disk && line.contains("server is full")
                 || awaits_repair && POWER_CUT_DAMAGE_REPORTS.iter().any(|it| line.contains(it));
             line.contains("panicked") || line.contains(" ERROR ") && !is_expected
         });
@@ -77,18 +84,22 @@ mod tests {
         let directory = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&directory).expect("a temporary directory");
         std::fs::write(directory.join("meta.log"), "all is well\n").expect("a writable directory");
-        assert_eq!(find(&directory, false).expect("logs"), Vec::<String>::new());
+        assert_eq!(
+            find(&directory, ExpectedErrors::default()).expect("logs"),
+            Vec::<String>::new()
+        );
         let bad = "fine\nthread 'worker-0' panicked at src/a.rs:1:1:\n0 ERROR a log is damaged\n";
         std::fs::write(directory.join("server-1.log"), bad).expect("a writable directory");
         let panicked = "server-1.log: thread 'worker-0' panicked at src/a.rs:1:1:";
         let damaged = "server-1.log: 0 ERROR a log is damaged";
-        assert_eq!(find(&directory, false).expect("logs"), [panicked, damaged]);
+        assert_eq!(find(&directory, ExpectedErrors::default()).expect("logs"), [panicked, damaged]);
 
         let error = |time: u8| format!("{time} ERROR this disk is missing acknowledged writes");
         for line in [&error(1), DAMAGED_MARKER, &error(2), REPAIRED_MARKER, &error(3)] {
             mark(&directory, ServerId(1), line).expect("a writable log");
         }
-        let found = find(&directory, true).expect("logs");
+        let found = find(&directory, ExpectedErrors { has_damage: true, has_full_disk: false })
+            .expect("logs");
         std::fs::remove_dir_all(&directory).expect("a writable directory");
         let [before, after] = [1, 3].map(|time| format!("server-1.log: {}", error(time)));
         assert_eq!(found, [panicked, &before, &after]);

@@ -117,6 +117,9 @@ pub struct Arguments {
     /// availability or the lateness of expiry.
     #[arg(long)]
     light: bool,
+    /// Fail if one thread of a sidecar times out on key sets that serve its other thread.
+    #[arg(long)]
+    check_stalls: bool,
     /// Clients send some transactions one operation at a time. The run must fail, which shows that
     /// torn transactions are detected.
     #[arg(long)]

@@ -137,7 +137,10 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
     let has_damage = trace.faults.iter().any(|fault| fault.kind.is_damage());
-    for line in log_errors::find(&folder.join("logs"), has_damage)? {
+    let has_full_disk =
+        arguments.lasting_scenario(seed) == Some(lasting::LastingScenario::FullDisk);
+    let expected = log_errors::ExpectedErrors { has_damage, has_full_disk };
+    for line in log_errors::find(&folder.join("logs"), expected)? {
         failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
     if arguments.hosts

@@ -6,7 +6,7 @@
 //! of those succeed quickly, the key sets were healthy, and the bystander must not fail.
 //!
 //! Each thread of a sidecar has its own connections, and a witness. They share the network and the
-//! servers, so one witness must not time out while another one succeeds quickly throughout.
+//! servers, so with `--check-stalls`, one witness must not time out while another one succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -37,7 +37,6 @@ const WITNESS_PAUSE: Span = Span::from_millis(10);
 
 pub struct Isolation {
     context: AppContext,
-    /// False on a busy machine, which may itself stall one thread.
     checks_stalls: bool,
     key_sets: u16,
     /// The planted bug: the bystander's pipeline includes a key of its neighbours' key set.
@@ -75,7 +74,7 @@ impl Isolation {
         let key_sets = context.cluster.config.key_sets();
         Ok(Isolation {
             context: context.clone(),
-            checks_stalls: !arguments.light,
+            checks_stalls: arguments.check_stalls,
             key_sets,
             couples_clients: arguments.couple_clients,
             surroundings,
@@ -103,6 +102,9 @@ impl Isolation {
 struct WitnessReport {
     has_failed: bool,
     latency_max: Span,
+    /// When the slowest write and the last write were answered.
+    slowest_at: Time,
+    last_at: Time,
 }
 
 impl WitnessReport {
@@ -111,13 +113,17 @@ impl WitnessReport {
     }
 }
 
-/// Whether one thread of a sidecar has timed out on key sets that another one found healthy.
+/// Whether one thread of a sidecar has timed out while another one found the key sets healthy. A
+/// fault that begins after the last write of one witness can still hit that of another.
 fn has_stalled_thread(reports: &[WitnessReport]) -> bool {
-    reports.iter().any(WitnessReport::is_healthy)
-        && reports.iter().any(|report| report.latency_max >= sidecars::TIMEOUT)
+    let mut timeouts = reports.iter().filter(|report| report.latency_max >= sidecars::TIMEOUT);
+    timeouts.any(|slow| {
+        let mut healthy = reports.iter().filter(|report| report.is_healthy());
+        healthy.any(|report| report.last_at + HEALTHY_LATENCY_MAX >= slow.slowest_at)
+    })
 }
 
-/// When the witnesses of a round stop. A healthy one outlasts the slow write of any other.
+/// When the witnesses of a round stop. Each waits for a slow write that began before the end.
 struct RoundEnd {
     has_replies: AtomicBool,
     /// The witnesses that have not completed their writes since the bystander got its replies.
@@ -138,7 +144,10 @@ fn witness(
                 let reply = connection.pipeline(std::slice::from_ref(write))?.remove(0);
                 let latency = clock::now().since(since);
                 since += latency;
-                report.latency_max = report.latency_max.max(latency);
+                report.last_at = since;
+                if latency >= report.latency_max {
+                    (report.latency_max, report.slowest_at) = (latency, since);
+                }
                 report.has_failed |= CommandOutcome::of(&reply, ok)?.applied().is_none();
             }
             if is_over() {
@@ -234,8 +243,13 @@ mod tests {
 
     #[test]
     fn a_timeout_next_to_a_healthy_thread_is_a_stall() {
-        let report =
-            |has_failed, ms| WitnessReport { has_failed, latency_max: Span::from_millis(ms) };
+        let end = Time(0) + Span::from_millis(500);
+        let report = |has_failed, ms| {
+            let latency_max = Span::from_millis(ms);
+            WitnessReport { has_failed, latency_max, slowest_at: end, last_at: end }
+        };
+        let early = WitnessReport { last_at: Time(0), ..report(false, 20) };
+        assert!(!has_stalled_thread(&[early, report(true, 500)]), "an outage after the round");
         assert!(has_stalled_thread(&[report(false, 20), report(true, 500)]));
         assert!(!has_stalled_thread(&[report(false, 400), report(true, 500)]), "an outage");
         assert!(!has_stalled_thread(&[report(false, 20), report(true, 5)]), "a refusal");
