@@ -88,7 +88,7 @@ impl PartialCopy {
 
     /// The base for a new resync, if the log has committed the op `committed`. `last` identifies
     /// that write, unless it is older than the log's history. Then the uncommitted write `next`
-    /// stands in for it: a primary that has a write also has the same earlier ones.
+    /// identifies the base instead, by the log matching property (see `history`).
     #[must_use]
     pub fn base(
         &self,
