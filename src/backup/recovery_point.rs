@@ -114,6 +114,11 @@ impl RecoveryPoint {
 
     /// The point in time as RFC 3339; none for a backup.
     pub fn at(&self) -> Option<String> {
+        self.replay.as_ref().map(|it| format_time(it.complete_until()))
+    }
+
+    /// The time that selects this state again. It is later than `at` at the start of a segment.
+    pub fn selected_by(&self) -> Option<String> {
         self.replay.as_ref().map(|it| format_time(it.at()))
     }
 

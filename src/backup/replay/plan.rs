@@ -42,6 +42,8 @@ pub struct RestoreTime {
 pub struct ReplayPlan {
     /// The requested time; none for the last checkpoint.
     requested: Option<u64>,
+    /// The time of an ordered cut that is before the start of `window`, and so cannot be requested.
+    before_window: Option<u64>,
     /// The ordered cut to restore; none to select the changes by their commit times.
     ordered: Option<Cut>,
     window: SegmentRecoveryWindow,
@@ -78,8 +80,8 @@ impl KeySetReplay {
 
 impl ReplayPlan {
     pub fn new(log: PathBuf, window: SegmentRecoveryWindow, requested: Option<u64>) -> ReplayPlan {
-        let format = FormatVersion::V1;
-        ReplayPlan { requested, ordered: None, window, log, format, sets: Vec::new() }
+        let (format, sets) = (FormatVersion::V1, Vec::new());
+        ReplayPlan { requested, before_window: None, ordered: None, window, log, format, sets }
     }
 
     /// Selects the latest ordered cut at or before the requested time, if the log has such cuts.
@@ -94,11 +96,11 @@ impl ReplayPlan {
         let mut reader = ArchiveLogReader::open(&self.log).map_err(BackupError::damaged)?;
         let selection = OrderedSelection::find(&mut reader, base, requested, end);
         let Some(selection) = selection.map_err(BackupError::damaged)? else { return Ok(()) };
-        let complete_until = |lacks_since: u64| {
-            lacks_since.saturating_sub(1).max(selection.at).max(self.window.from)
-        };
-        let earlier = selection.lacks_since.map_or(requested, complete_until);
-        if earlier + ACCURACY_MS < requested {
+        let before = |lacks_since: u64| lacks_since.saturating_sub(1).max(selection.at);
+        let complete_until = selection.lacks_since.map_or(requested, before);
+        // The window starts when the base backup has been written, which is after its cut.
+        let earlier = complete_until.max(self.window.from);
+        if complete_until + ACCURACY_MS < requested {
             let unknown = format!(
                 "the archive does not know the order of the writes in different key sets at {}",
                 format_time(requested)
@@ -118,8 +120,9 @@ impl ReplayPlan {
                     later.unwrap_or_default()
                 )));
             }
-            warn(format!("{unknown}; restoring {} instead", format_time(earlier)));
+            warn(format!("{unknown}; restoring {} instead", format_time(complete_until)));
         }
+        self.before_window = (complete_until < earlier).then_some(complete_until);
         if earlier < requested {
             self.requested = Some(earlier);
         }
@@ -127,9 +130,14 @@ impl ReplayPlan {
         Ok(())
     }
 
-    /// The time that is restored.
+    /// The time that selects the restored state.
     pub fn at(&self) -> u64 {
         self.requested.unwrap_or(self.window.to)
+    }
+
+    /// The restored state has the writes up to this time.
+    pub fn complete_until(&self) -> u64 {
+        self.before_window.unwrap_or(self.at())
     }
 
     /// The time from the end of the base backup to the restored time.

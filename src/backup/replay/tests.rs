@@ -44,6 +44,10 @@ fn now(ms: u64) -> ClockReadings {
     ClockReadings { monotonic: Time((1 + ms) * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
 }
 
+fn before_t0() -> ClockReadings {
+    ClockReadings { monotonic: Time(0), wall: now(0).wall - 1_000_000 }
+}
+
 fn revision(op: u64) -> Revision {
     Revision { op: Op(op), ..Revision::default() }
 }
@@ -74,11 +78,18 @@ struct TestArchive {
 }
 
 impl TestArchive {
-    /// The base backup has no keys. It may have the intent, as op 1 of key set 0.
+    /// An archive whose first recovery point is `T0`.
     fn begin(has_intent: bool) -> TestArchive {
+        let mut archive = TestArchive::during_base(has_intent);
+        archive.writer.end_base(before_t0());
+        archive.checkpoint(0);
+        archive
+    }
+
+    /// The base backup has no keys. It may have the intent, as op 1 of key set 0.
+    fn during_base(has_intent: bool) -> TestArchive {
         let directory = TempDir::new().expect("a temporary directory");
-        let before = ClockReadings { monotonic: Time(0), wall: now(0).wall - 1_000_000 };
-        let mut writer = SegmentWriter::create(directory.path(), "a", before).expect("writable");
+        let writer = SegmentWriter::create(directory.path(), "a", before_t0()).expect("writable");
         let (backup, ops) = (writer.segment().backup(), [has_intent.into(), 0]);
         std::fs::create_dir(&backup).expect("writable");
         let cut: Cut = ops.map(revision).into_iter().collect();
@@ -92,10 +103,7 @@ impl TestArchive {
         SystemRows { resident, ttl_clock: TTL_CLOCK }.store(&backup, &cut).expect("writable");
         let manifest = BackupManifest::new("a".to_owned(), files.into());
         manifest.store(&backup).expect("writable");
-        writer.end_base(before);
-        let mut archive = TestArchive { directory, writer, ops };
-        archive.checkpoint(0);
-        archive
+        TestArchive { directory, writer, ops }
     }
 
     fn append(&mut self, set: usize, ms: u64, changes: impl IntoIterator<Item = RowChange>) {
@@ -276,6 +284,23 @@ fn a_restore_ends_at_an_ordered_cut_and_reports_its_time() {
     assert!(refusal.contains(&remedy), "{refusal}");
     assert_eq!(outcome(&archive, 1_500, true), Ok((1, time(1_500), 0)));
     assert_eq!(outcome(&archive, 2_010, false), Ok((2, time(2_010), 0)));
+}
+
+#[test]
+fn a_cut_before_the_end_of_the_base_backup_is_reported_with_its_own_time() {
+    let (mut archive, time) = (TestArchive::during_base(false), |ms| format_time(T0 + ms));
+    archive.append(0, 100, [put("first")]);
+    archive.append(1, 110, [put("second")]);
+    archive.writer.end_base(now(1_999));
+    let advanced = SETS.map(|set| SetRevision { set, revision: revision(1) }).into();
+    let cuts = [OrderedCut { at: now(2_100).monotonic.into(), advanced }];
+    archive.writer.append_cuts(&cuts, now(3_000)).expect("writable");
+    archive.checkpoint(3_000);
+    assert_eq!(outcome(&archive, 2_010, false), Ok((0, time(99), 1)));
+    assert_eq!(outcome(&archive, 2_100, false), Ok((2, time(2_100), 0)));
+    let requested = RestoreTime { at: Some(T0 + 2_010), by_timestamp: false };
+    let point = RecoveryPoint::open(archive.directory.path(), requested, &mut drop);
+    assert_eq!(point.expect("restorable").selected_by(), Some(time(2_000)));
 }
 
 #[test]

@@ -109,6 +109,11 @@ impl<'a> Restore<'a> {
         self.point.at()
     }
 
+    /// The time with which another restore selects the same state; none for a backup.
+    pub fn selected_by(&self) -> Option<String> {
+        self.point.selected_by()
+    }
+
     /// Restores all key sets, or only counts in a dry run.
     pub fn write(&self) -> Result<RestoreSummary, IncompleteRestore> {
         let Restore { context, options, point, target, .. } = self;

@@ -97,8 +97,8 @@ pub(super) fn incomplete(
         count => format!(", and {count} more may have been written"),
     };
     // A relative time, or "latest", would select a different point in time in the next run.
-    let at = restore.at().map(|at| format!(", and with --at {at} instead of any other time"));
-    let at = at.unwrap_or_default();
+    let instead = |at| format!(", and with --at {at} instead of any other time");
+    let at = restore.selected_by().map(instead).unwrap_or_default();
     let over = match options {
         RestoreOptions { omitted_by: Some(_), .. } => "",
         RestoreOptions { over_ttl: true, .. } => " with --over-ttl",

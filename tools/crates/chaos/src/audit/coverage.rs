@@ -13,12 +13,15 @@ pub struct Coverage {
     run: Range<Time>,
     /// Disjoint, sorted and within `run`.
     covered: Vec<Range<Time>>,
+    /// The starts of the segments that began during the run.
+    starts: Vec<Time>,
 }
 
 impl Coverage {
     /// `spans` are those of the archive's segments, which may overlap.
     pub fn new(mut spans: Vec<Range<Time>>, run: Range<Time>) -> Coverage {
         spans.sort_by_key(|it| it.start);
+        let starts = spans.iter().map(|it| it.start).filter(|it| run.contains(it)).collect();
         let mut covered: Vec<Range<Time>> = Vec::new();
         let clipped = spans.into_iter().map(|it| it.start.max(run.start)..it.end.min(run.end));
         for span in clipped.filter(|it| !it.is_empty()) {
@@ -29,7 +32,7 @@ impl Coverage {
                 _ => covered.push(span),
             }
         }
-        Coverage { run, covered }
+        Coverage { run, covered, starts }
     }
 
     pub fn gaps(&self) -> Vec<Range<Time>> {
@@ -48,8 +51,12 @@ impl Coverage {
         self.gaps().into_iter().filter(is_wrong).map(describe).collect()
     }
 
-    /// A uniformly random restorable time, if there is any.
+    /// A random restorable time, if there is any. One in four is the start of a segment, where the
+    /// base backup meets the log.
     pub fn draw(&self, rng: &mut Rng) -> Option<Time> {
+        if !self.starts.is_empty() && rng.below(4) == 0 {
+            return Some(self.starts[rng.below(self.starts.len() as u64) as usize]);
+        }
         let lengths: Vec<u64> = self.covered.iter().map(|it| it.end.since(it.start).0).collect();
         let span = (!lengths.is_empty()).then(|| &self.covered[rng.weighted(&lengths)])?;
         Some(span.start + Span(rng.below(span.end.since(span.start).0)))
