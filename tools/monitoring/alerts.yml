@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: "No metaserver is active: automatic failover is unavailable"
       - alert: TandemServerFull
-        expr: tandem_server_space_used_ratio >= 0.95
+        expr: tandem_server_full == 1
         for: 15s
         labels: { severity: critical }
         annotations:

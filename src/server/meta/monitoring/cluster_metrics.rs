@@ -11,7 +11,7 @@ use tandem_protocol::message::{
     CausesReport, ClockOwner, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
 use tandem_protocol::records::{PlannedCause, Recovery};
-use tandem_protocol::space::DataSize;
+use tandem_protocol::space::{DataSize, SpaceLevel};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::view::SetState;
 use tokio::sync::{mpsc, oneshot};
@@ -254,6 +254,11 @@ impl MetricsSource for ClusterMetrics {
             "Used fraction of the server's fullest resource, from 0 to 1",
             used,
         );
+        let full = overview
+            .spaces
+            .iter()
+            .map(|(id, space)| (label("server", id.0), f64::from(space.level == SpaceLevel::Hard)));
+        sheet.gauges("server_full", "1 if the server rejects writes that need more space", full);
         let gone = overview.losses.iter().filter(|it| it.gone.is_some()).count() as f64;
         let help = "Key sets that have lost acknowledged writes";
         sheet.gauge("key_sets_with_lost_writes", help, gone);
