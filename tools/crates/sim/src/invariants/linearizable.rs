@@ -470,6 +470,14 @@ mod tests {
         facts: &[Fact<'_>],
         history: &[(u64, u64, Command, Option<u64>, Reply)],
     ) -> Result<(), String> {
+        check_history_with(Linearizable::default(), facts, history)
+    }
+
+    fn check_history_with(
+        mut checker: Linearizable,
+        facts: &[Fact<'_>],
+        history: &[(u64, u64, Command, Option<u64>, Reply)],
+    ) -> Result<(), String> {
         let mut truth = GroundTruth::default();
         let entries: [Rc<ReplicationLogEntry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
@@ -488,7 +496,6 @@ mod tests {
             events.push((*ended, Fact::Ended { operation, write, ending }));
         }
         events.sort_by_key(|(at, _)| *at);
-        let mut checker = Linearizable::default();
         for (at, fact) in &events {
             checker.check(Time(*at), fact, &truth)?;
         }
@@ -560,6 +567,41 @@ mod tests {
         assert!(check_history_after(&cut, &scan(row(2, "z"), true)).is_err());
         let earlier = [Fact::PageCutByDamage { set, prefix, last: &row(1, "x") }];
         assert!(check_history_after(&earlier, &scan(row(2, "y"), true)).is_err());
+    }
+
+    #[test]
+    fn a_page_after_an_empty_read_at_a_damaged_range_omits_no_key() {
+        let (set, prefix) = (SET, Key::from("a"));
+        // The page has the position of op 1, and was sent after op 2.
+        let check = |through: &'static str, value: Option<&'static str>| {
+            let row = |value| Row {
+                key: prefix.clone(),
+                value: Value::from(value),
+                revision: revision(2),
+                expiration: Expiration::Never,
+                kind: ValueKind::String,
+            };
+            let (position, keys_only) = (position(1, 1), false);
+            let records = Vec::from_iter(value.map(|it| row(it).into()));
+            let scan = Command::Scan {
+                set,
+                prefix: prefix.clone(),
+                after: None,
+                items_max: 9,
+                bytes_max: 999,
+                keys_only,
+                may_skip: false,
+            };
+            let page = Reply::Page { position, records, keys_only, more: false };
+            let late_pages = BTreeMap::from([((set, position), Op(2))]);
+            let cut = [Fact::EmptyReadCutByDamage { set, through: &Key::from(through) }];
+            let checker = Linearizable { late_pages, ..Linearizable::default() };
+            check_history_with(checker, &cut, &[(1, 2, scan, None, page)])
+        };
+        assert_eq!(check("0", Some("y")), Ok(()));
+        assert!(check("0", Some("z")).is_err());
+        assert!(check("0", None).is_err());
+        assert!(check("b", None).is_err(), "the read has passed a key that existed throughout");
     }
 
     #[test]
