@@ -221,6 +221,10 @@ impl MetaServer {
                 self.repair.on_copy_progress(cx.state(), &self.placement, member, &received);
                 false
             }
+            ToMeta::PeerUnreachable(peer) => {
+                self.repair.on_peer_unreachable(cx.state(), member, peer);
+                false
+            }
             ToMeta::RepairImpossible(set) => {
                 self.repair.on_repair_impossible(cx.state(), agenda, member, set)
             }

@@ -2,7 +2,8 @@
 //!
 //! The metaserver cannot tell a cut link from a stalled disk at either end, so it records the pair,
 //! in both directions. Repairs skip a pair only while it has just stalled, and then try the pair
-//! that stalled longest ago. Optional moves avoid a pair for much longer, with exponential backoff.
+//! that stalled longest ago. Optional moves avoid a pair for much longer, with exponential backoff,
+//! and for as long as one server reports that it cannot connect to the other.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,8 @@ pub(crate) struct StalledLinks {
     stalls: BTreeMap<ServerPair, LinkStall>,
     /// When a learner last reported chunks from the other server.
     last_progress: BTreeMap<ServerPair, Time>,
+    /// When the latest report of a failed dial expires.
+    unreachable_until: BTreeMap<ServerPair, Time>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -51,6 +54,10 @@ impl StalledLinks {
         let stall =
             LinkStall { last_seen: state.now, avoided_until: state.now + avoidance, doublings };
         self.stalls.insert(pair, stall);
+    }
+
+    pub(super) fn on_unreachable(&mut self, state: ClusterStateRef, pair: ServerPair) {
+        self.unreachable_until.insert(pair, state.now + state.options.stall_timeout());
     }
 
     pub(super) fn on_progress(&mut self, now: Time, pair: ServerPair) {
@@ -84,6 +91,8 @@ impl StalledLinks {
 
     /// The pairs that optional moves must not depend on.
     pub(crate) fn avoided(&self, now: Time) -> impl Iterator<Item = ServerPair> {
-        self.stalls.keys().copied().filter(move |&pair| self.is_avoided(now, pair))
+        let stalled = self.stalls.keys().filter(move |&&pair| self.is_avoided(now, pair));
+        let unreachable = self.unreachable_until.iter().filter(move |(_, until)| now < **until);
+        stalled.chain(unreachable.map(|(pair, _)| pair)).copied()
     }
 }

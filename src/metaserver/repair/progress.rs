@@ -203,6 +203,18 @@ impl Repair {
             self.links.on_stall(state, copy.pair());
         }
     }
+
+    /// `member` cannot connect to `peer`. That says nothing about the link if `peer` is down.
+    pub(crate) fn on_peer_unreachable(
+        &mut self,
+        state: ClusterStateRef,
+        member: Member,
+        peer: Member,
+    ) {
+        if state.is_available(peer) {
+            self.links.on_unreachable(state, ServerPair::new(member.server, peer.server));
+        }
+    }
 }
 
 /// Queries.

@@ -69,6 +69,7 @@ impl InputSchedulingClass {
                 | ToMeta::CopyCancelled { .. }
                 | ToMeta::CopyProgress(_)
                 | ToMeta::DiskStalled { .. }
+                | ToMeta::PeerUnreachable(_)
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }

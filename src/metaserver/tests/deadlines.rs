@@ -110,6 +110,22 @@ fn another_primary_reaches_the_learner_if_every_server_is_needed() {
     }
 }
 
+#[test]
+fn balancing_waits_until_a_server_can_connect_across_a_cut_link() {
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 3));
+    cut(&mut cluster, 1, 3);
+    cluster.until("the key sets have all replicas", is_settled);
+    let (before, timeout) = (cluster.status().sets, cluster.settings.stall_timeout());
+    // Longer than the backoff after a stall.
+    for _ in 0..40 {
+        cluster.send(1, ToMeta::PeerUnreachable(cluster.member(3)));
+        cluster.run(timeout.scaled(1, 2));
+    }
+    assert_eq!(cluster.status().sets, before);
+    cluster.run(timeout.scaled(2, 1));
+    assert!((0..6).any(|set| cluster.configuration(set).primary.server != ServerId(2)));
+}
+
 /// Server 2 is a learner for `seconds`, and reports `bytes` in each.
 fn learn(cluster: &mut MetaHarness, seconds: u32, bytes: u64) {
     for _ in 0..seconds {

@@ -279,6 +279,9 @@ pub enum ToMeta {
         set: KeySet,
         epoch: Epoch,
     },
+    /// Every few seconds while this worker cannot connect to a former follower (rule 80). Requires
+    /// `FEATURE_OBSTACLES`.
+    PeerUnreachable(Member),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

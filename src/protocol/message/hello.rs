@@ -71,8 +71,8 @@ pub const FEATURE_AUTOMATIC_FORMAT: u64 = 1 << 49;
 /// A server that accepts `PeerMessage::ResyncProgress`.
 pub const FEATURE_RESUMABLE_RESYNCS: u64 = 1 << 50;
 
-/// A metaserver that accepts `ToMeta::CopyProgress`, `ToMeta::DiskStalled` and
-/// `ClusterRequest::MoveReplica`.
+/// A metaserver that accepts `ToMeta::CopyProgress`, `ToMeta::DiskStalled`,
+/// `ToMeta::PeerUnreachable` and `ClusterRequest::MoveReplica`.
 pub const FEATURE_OBSTACLES: u64 = 1 << 51;
 
 /// A client that accepts `HelloRefusal::Standby`; a metaserver that accepts

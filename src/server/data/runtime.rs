@@ -3,7 +3,7 @@
 //! This module makes no decisions. An effect that the engine completes immediately becomes an input
 //! of the same batch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -90,6 +90,8 @@ pub struct WorkerRuntime {
     pub meta: Option<QuicConnection>,
     /// The followers that this worker stays connected to.
     pub wanted: BTreeMap<Member, Rc<dial::LinkStopSignal>>,
+    /// The former followers that no dial has reached since.
+    pub unreachable: BTreeSet<Member>,
     /// The number of key sets that paused in this batch.
     paused: usize,
     /// The remainder of `SLOW_PAGES`.
@@ -133,6 +135,7 @@ impl WorkerRuntime {
             executors: ScriptExecutors::new(0),
             meta: None,
             wanted: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             paused: 0,
             slow_pages: 0,
             knows_epoch: false,

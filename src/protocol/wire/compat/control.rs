@@ -22,7 +22,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
-        ToMeta::CopyProgress(_) | ToMeta::DiskStalled { .. }
+        ToMeta::CopyProgress(_) | ToMeta::DiskStalled { .. } | ToMeta::PeerUnreachable(_)
             if features & FEATURE_OBSTACLES == 0 =>
         {
             None
@@ -195,6 +195,8 @@ mod tests {
         assert!(for_metaserver(older, &ToMeta::CopyProgress(Vec::new())).is_none());
         let stalled = ToMeta::DiskStalled { set: KeySet(0), epoch: crate::types::Epoch(1) };
         assert!(for_metaserver(older, &stalled).is_none());
+        let peer = crate::types::Member::unregistered(ServerId(1));
+        assert!(for_metaserver(older, &ToMeta::PeerUnreachable(peer)).is_none());
         let wanted =
             crate::message::ReplicaMove { set: KeySet(0), from: ServerId(1), to: ServerId(2) };
         let request = ClusterRequest::MoveReplica { wanted, dry_run: false };

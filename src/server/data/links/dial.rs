@@ -37,6 +37,7 @@ use super::super::transaction_stats;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 use super::process_report::ProcessReporter;
+use super::unreachable::report_while_unreachable;
 use crate::mutex::lock;
 
 /// The bounds of the exponential backoff between attempts.
@@ -280,7 +281,7 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
     while !wanted.ended.get() {
         match dial_peer(&driver, peer, LinkPurpose::Replication).await {
             // A newer task may already have a link to this peer, which must not be replaced.
-            Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
+            Ok(connection) if wanted.ended.get() => return connection.close(CloseReason::Done),
             Ok(connection) => {
                 failures = DialFailures::default();
                 backoff = RedialBackoff::new();
@@ -288,6 +289,7 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
                     let link = runtime.next_link();
                     WorkerRuntime::open_shared_lanes(&connection);
                     runtime.peers.insert(link, connection.clone());
+                    runtime.unreachable.remove(&peer);
                     link
                 });
                 let features = connection.ack().features;
@@ -322,6 +324,9 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
                 wanted.pause(backoff.next()).await;
             }
         }
+    }
+    if failures.is_lasting() {
+        report_while_unreachable(&driver, peer).await;
     }
 }
 

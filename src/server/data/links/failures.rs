@@ -23,6 +23,11 @@ impl DialFailures {
         self.warned = Some(now);
         Some(now.since(first))
     }
+
+    /// Whether dials have failed for longer than a restart takes.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.warned.is_some()
+    }
 }
 
 #[cfg(test)]

@@ -14,3 +14,4 @@ pub mod delivery_times;
 pub mod dial;
 mod failures;
 mod process_report;
+mod unreachable;

@@ -174,6 +174,7 @@ impl RebuildReportCollector {
             | ToMeta::RepairImpossible(_)
             | ToMeta::CopyProgress(_)
             | ToMeta::DiskStalled { .. }
+            | ToMeta::PeerUnreachable(_)
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

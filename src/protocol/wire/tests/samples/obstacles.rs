@@ -33,6 +33,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_meta.disk_stalled",
             Message::ToMeta(ToMeta::DiskStalled { set: SET, epoch: Epoch(7) }),
         ),
+        (
+            "to_meta.peer_unreachable",
+            Message::ToMeta(ToMeta::PeerUnreachable(crate::types::Member::unregistered(to))),
+        ),
         ("cluster_request.move_replica", Message::ClusterRequest(request)),
         ("cluster_answer.cannot_receive", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
         ("overview.obstacles", overview(Overview { obstacles, ..Overview::default() })),
