@@ -117,7 +117,8 @@ pub struct Arguments {
     /// availability or the lateness of expiry.
     #[arg(long)]
     light: bool,
-    /// Fail if one thread of a sidecar times out on key sets that serve its other thread.
+    /// Fail if one thread of a sidecar times out on key sets that serve its other thread. The
+    /// sidecars then get no large values, which delay the other requests on their connection.
     #[arg(long)]
     check_stalls: bool,
     /// Clients send some transactions one operation at a time. The run must fail, which shows that

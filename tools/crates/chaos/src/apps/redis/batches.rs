@@ -23,6 +23,7 @@ const PAGED_ONE_IN: u64 = 12;
 
 pub struct Batches {
     generations: Generations,
+    has_paged_values: bool,
     groups: Mutex<BTreeMap<u64, Group>>,
 }
 
@@ -49,8 +50,12 @@ struct Mget {
 }
 
 impl Batches {
-    pub fn new(key_sets: u16) -> Batches {
-        Batches { generations: Generations::new(key_sets), groups: Mutex::default() }
+    pub fn new(key_sets: u16, has_paged_values: bool) -> Batches {
+        Batches {
+            generations: Generations::new(key_sets),
+            has_paged_values,
+            groups: Mutex::default(),
+        }
     }
 
     fn keys(&self, generation: u64) -> [String; KEYS] {
@@ -68,7 +73,7 @@ impl Workload for Batches {
         let mut keys = self.keys(generation);
         keys.rotate_left(client.rng.below(KEYS as u64) as usize);
         let mut pairs = keys.each_ref().map(|key| format!("{key} {id}"));
-        if client.rng.below(PAGED_ONE_IN) == 0 {
+        if client.rng.below(PAGED_ONE_IN) == 0 && self.has_paged_values {
             pairs[0] = format!("{} {}{id}", keys[0], "0".repeat(VALUE_BYTES_MAX));
         }
         let pairs = pairs.join(" ");

@@ -86,9 +86,9 @@ impl RedisApp {
         let mut all: Vec<Arc<dyn Workload>> = vec![
             Arc::new(counters::Counters::new(key_sets)),
             Arc::new(order::PipelineOrder::new(key_sets)),
-            Arc::new(batches::Batches::new(key_sets)),
+            Arc::new(batches::Batches::new(key_sets, !arguments.check_stalls)),
             Arc::new(transfers::Transfers::new(key_sets)),
-            Arc::new(queues::JobQueues::new(key_sets)),
+            Arc::new(queues::JobQueues::new(key_sets, !arguments.check_stalls)),
             Arc::new(isolation::Isolation::new(context, arguments)?),
             Arc::new(eviction::Eviction::default()),
         ];

@@ -33,6 +33,7 @@ const BLOCK_SECONDS: &str = "0.1";
 
 pub struct JobQueues {
     generations: Generations,
+    has_paged_values: bool,
     queues: Mutex<BTreeMap<u64, QueueHistory>>,
 }
 
@@ -50,8 +51,12 @@ struct QueueHistory {
 }
 
 impl JobQueues {
-    pub fn new(key_sets: u16) -> JobQueues {
-        JobQueues { generations: Generations::new(key_sets), queues: Mutex::default() }
+    pub fn new(key_sets: u16, has_paged_values: bool) -> JobQueues {
+        JobQueues {
+            generations: Generations::new(key_sets),
+            has_paged_values,
+            queues: Mutex::default(),
+        }
     }
 
     /// The lists of waiting and of started jobs. Every second generation has them in two key sets.
@@ -75,7 +80,7 @@ impl Workload for JobQueues {
         push.extend(jobs.iter().map(|id| format!("{id:0JOB_BYTES$}")));
         if let Entry::Vacant(new) = lock(&self.queues).entry(generation) {
             new.insert(QueueHistory::default());
-            if generation.is_multiple_of(4) {
+            if generation.is_multiple_of(4) && self.has_paged_values {
                 push[2].insert_str(0, &"0".repeat(LARGE_JOB_BYTES - JOB_BYTES));
             }
         }
