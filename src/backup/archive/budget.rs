@@ -26,6 +26,8 @@ pub struct ArchiveSizes {
     /// All segments that have or had recovery points.
     pub finished: u64,
     pub unfinished: u64,
+    /// The part of `finished` that is the last segment of a previous cluster, and has to stay.
+    pub of_previous_clusters: u64,
     /// The two parts of the newest finished segment. The next base backup should be as large.
     pub base: u64,
     pub log: u64,
@@ -53,7 +55,10 @@ impl SpaceBudget {
         let reserve = (disk.total / 20).min(RESERVE_BYTES_MAX);
         let disk_limit = sizes.total().saturating_add(disk.available).saturating_sub(reserve);
         let limit = bytes_max.map_or(disk_limit, |bytes_max| bytes_max.min(disk_limit));
-        let log_share = limit.saturating_sub(2 * sizes.base) / SEGMENTS_MIN;
+        let after_bases =
+            |count: u64| limit.saturating_sub(sizes.of_previous_clusters + count * sizes.base);
+        // Two whole segments fit next to the room for a base backup, so some history always stays.
+        let log_share = (after_bases(2) / SEGMENTS_MIN).min(after_bases(3) / 2);
         SpaceBudget {
             limit,
             is_limited_by_disk: limit == disk_limit,
@@ -84,7 +89,7 @@ mod tests {
             let log = logs.pop_back().expect("the newest segment stays") + STEP;
             logs.push_back(log);
             let finished = logs.iter().map(|log| base + log).sum();
-            let sizes = ArchiveSizes { finished, unfinished: 0, base, log };
+            let sizes = ArchiveSizes { finished, base, log, ..ArchiveSizes::default() };
             let disk = DiskSpace { total, available: total - finished };
             let budget = SpaceBudget::new(sizes, disk, bytes_max);
             peak = peak.max(finished);
@@ -107,6 +112,23 @@ mod tests {
                 assert!(base > GIB || history >= 10 * GIB, "{base}: {history}");
             }
         }
+    }
+
+    #[test]
+    fn with_room_for_four_base_backups_a_whole_log_of_history_stays() {
+        let (_, history) = simulate(4 * GIB, 1_000 * GIB, Some(16 * GIB));
+        assert!(history >= 2 * GIB - 2 * STEP, "{history}");
+    }
+
+    #[test]
+    fn the_segment_of_a_previous_cluster_shortens_the_log() {
+        let is_log_full = |of_previous_clusters| {
+            let (finished, base, log) = (of_previous_clusters + 2 * GIB, GIB, GIB);
+            let sizes = ArchiveSizes { finished, unfinished: 0, of_previous_clusters, base, log };
+            let disk = DiskSpace { total: 1_000 * GIB, available: 900 * GIB };
+            SpaceBudget::new(sizes, disk, Some(8 * GIB)).is_log_full
+        };
+        assert_eq!([0, 4 * GIB].map(is_log_full), [false, true]);
     }
 
     #[test]

@@ -215,6 +215,12 @@ impl<'a> SizeLimiter<'a> {
         if let Some(newest) = segments.last() {
             sizes.log = size_of_files(&newest.segment.log());
             sizes.base = size_of_files(&newest.segment.backup());
+            let mut last = BTreeMap::from_iter(
+                segments.iter().filter_map(|it| Some((it.segment.cluster()?, it.bytes))),
+            );
+            let own = newest.segment.cluster();
+            last.retain(|cluster, _| Some(cluster) != own.as_ref());
+            sizes.of_previous_clusters = last.values().sum();
         }
         Ok((segments, sizes))
     }

@@ -59,8 +59,8 @@ impl LimitStatus {
         });
         let exceeded = self.is_exceeded.then(|| {
             format!(
-                "the archive cannot stay within {limit}: it needs room for its newest intact \
-                 segment, which is never deleted, and for the next base backup; {remedy}"
+                "the archive cannot stay within {limit}: it needs room for the next base backup, \
+                 and for the newest intact segment of this and any previous cluster; {remedy}"
             )
         });
         let full = self.is_disk_full.then(|| {
