@@ -127,7 +127,7 @@ impl ClientTask for RestoreOptions {
         // All checks have passed: from here on the cluster is changed, unless this is a dry run.
         let raised = (!self.dry_run).then(|| raise_revisions(context, &restore));
         let written = restore.write().map_err(|it| summary::incomplete(it, &restore, self))?;
-        summary::print(written, context.format, self, restore.at(), raised)?;
+        summary::print(written, context.format, self, &restore, raised)?;
         restore.require_complete()?;
         restore.refusal().map_or(Ok(Exit::Success), |refusal| Err(refusal.into()))
     }

@@ -14,14 +14,15 @@ use crate::output::{self, OutputFormat, counted};
 /// The maximum number of skipped keys that the text output lists.
 const LISTED_MAX: usize = 20;
 
-/// Prints the result of a complete restore. `at` is the point in time in an archive.
+/// Prints the result of a complete restore.
 pub(super) fn print(
     mut summary: RestoreSummary,
     format: OutputFormat,
     restore: &RestoreOptions,
-    at: Option<String>,
+    source: &Restore<'_>,
     revisions_raised: Option<bool>,
 ) -> Result<(), CommandError> {
+    let (at, selected_by) = (source.at(), source.selected_by());
     summary.skipped_keys.sort();
     let restored = summary.written().plus(summary.unchanged);
     let writes = if restore.dry_run { 0 } else { summary.written().keys };
@@ -40,13 +41,18 @@ pub(super) fn print(
         if let Some(raised) = revisions_raised {
             result["revisions_above_backup"] = raised.into();
         }
-        if let Some(at) = at {
+        if let Some((at, selected_by)) = at.zip(selected_by) {
             result["at"] = at.into();
+            result["selected_by"] = selected_by.into();
         }
         return Ok(output::json(&result)?);
     }
     let keys = counted(restored.keys, "key");
-    let at = at.map(|at| format!(" as of {at}")).unwrap_or_default();
+    let at = match at.zip(selected_by) {
+        Some((at, selected_by)) if at == selected_by => format!(" as of {at}"),
+        Some((at, selected_by)) => format!(" as of {at} (--at {selected_by})"),
+        None => String::new(),
+    };
     if restore.dry_run {
         output::line(format_args!("dry run: {keys} would be restored{at}"))?;
     } else {
