@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use tandem_client::{Key, Session, block_on};
+use tandem_os::clock::wall_clock;
 
 use super::transactional_load::increment;
 use crate::harness::background::Background;
@@ -18,7 +19,7 @@ pub fn start(session: Session) -> Background<u64> {
             let counters = (0..COUNTERS).map(|number| Key::from(format!("cross-shard/{number}")));
             let previous = (round > 1).then_some(round - 1);
             block_on(increment(&session, counters, previous))
-                .context("transactions across key sets")?;
+                .with_context(|| format!("transactions across key sets, at {}", wall_clock()))?;
             if is_last {
                 return Ok(round);
             }

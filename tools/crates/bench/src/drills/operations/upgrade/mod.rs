@@ -154,8 +154,10 @@ impl UpgradeDrill {
 
     fn rolling_restart(&mut self, phase: &'static str, binary: &Path) -> Result<()> {
         self.testbed.cluster.set_binary(binary);
-        let servers = self.testbed.cluster.config().servers().iter().map(|it| Role::Server(it.id));
-        let roles: Vec<Role> = servers.chain([Role::Meta]).collect();
+        let config = self.testbed.cluster.config();
+        let servers = config.servers().iter().map(|it| Role::Server(it.id));
+        let standbys = (2..).take(config.standbys().len()).map(Role::Standby);
+        let roles: Vec<Role> = servers.chain(standbys).chain([Role::Meta]).collect();
         let bar = bar(phase, roles.len() as u64)?;
         for role in roles {
             bar.suspend(|| self.restart(phase, role))?;
@@ -174,7 +176,8 @@ impl UpgradeDrill {
     fn restart(&mut self, phase: &str, role: Role) -> Result<()> {
         let name = match role {
             Role::Server(id) => format!("server {}", id.0),
-            Role::Meta | Role::Standby(_) | Role::Client => "metaserver".to_owned(),
+            Role::Standby(id) => format!("standby {id}"),
+            Role::Meta | Role::Client => "metaserver".to_owned(),
         };
         let done = restart(&mut self.testbed, &self.load, role)?;
         println!(
