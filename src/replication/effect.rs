@@ -633,7 +633,15 @@ pub enum WorkerEvent {
     SnapshotRestoreStarted {
         set: KeySet,
     },
+    /// The server is full.
+    SnapshotRestorePaused {
+        set: KeySet,
+    },
     SnapshotRestored {
+        set: KeySet,
+    },
+    /// Space or memory is too short to keep a stale replica during its resync.
+    SnapshotGivenUp {
         set: KeySet,
     },
     /// The store cannot return the stale replica of a lost key set.

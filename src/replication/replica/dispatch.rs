@@ -482,6 +482,8 @@ impl Replica {
         if epoch != self.state.epoch() || self.state.is_recovering {
             return false;
         }
+        // A learner may hear that its copy is abandoned only later.
+        self.state.release_resync_snapshot(ctx);
         if matches!(self.role, ReplicaRole::Unassigned) && !self.state.is_member(ctx.me) {
             self.state.drop_data(ctx);
         }

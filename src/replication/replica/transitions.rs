@@ -215,7 +215,7 @@ impl Replica {
             && !state.is_recovering
         {
             self.role = ReplicaRole::Unassigned;
-            state.drop_data(ctx);
+            state.drop_partial_copy(ctx);
         }
     }
 

@@ -602,6 +602,15 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
                 before it. Do not restart this server until `tandem status` lists them";
             summary::record(Level::WARN, set, message.to_owned(), format_args!(""));
         }
+        WorkerEvent::SnapshotRestorePaused { set } => {
+            let message = "the restore of stale replicas waits for space: it needs as much as \
+                they take. Free some space or enlarge the disk, but do not restart this server";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
+        WorkerEvent::SnapshotGivenUp { set } => {
+            let message = "space or memory is too short to keep the old data during a resync";
+            summary::record(Level::INFO, set, message.to_owned(), format_args!(""));
+        }
         WorkerEvent::SnapshotRestored { set } => {
             let message = "restored the stale replicas of lost key sets; `tandem admin recover` \
                 can reopen them";

@@ -3,7 +3,7 @@
 //! ```text
 //!   complete --marked as incomplete--> snapshot --the key set is lost--> restore --> complete
 //!                                         |
-//!                                         +--resync done, replica dropped, space short--> released
+//!                                         +--resync done, not needed, space short--> released
 //! ```
 //!
 //! The store keeps the rows, and this module the tables that belong to them. A restore is a full
@@ -32,6 +32,8 @@ use crate::replica::ReplicaContext;
 pub struct ResyncSnapshot {
     replica: RecoveredReplica,
     restore: Option<RestorePosition>,
+    /// The restore waits for space, and has said so.
+    lacks_space: bool,
 }
 
 /// The progress of a restore.
@@ -54,22 +56,39 @@ impl ReplicaState {
 
     /// Takes a snapshot of a copy that is about to be marked as incomplete.
     pub(super) fn take_resync_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if self.is_consistent() && ctx.can_keep_snapshots() && !planted(Mutant::OldDataNotKept) {
-            let replica = self.snapshot();
-            self.resync_snapshot = Some(Box::new(ResyncSnapshot { replica, restore: None }));
-            ctx.effect(StoreEffect::TakeSnapshot { set: self.set });
+        if !self.is_consistent() || planted(Mutant::OldDataNotKept) {
+            return;
         }
+        if !ctx.can_keep_snapshots() {
+            return ctx.note(WorkerEvent::SnapshotGivenUp { set: self.set });
+        }
+        let snapshot =
+            ResyncSnapshot { replica: self.snapshot(), restore: None, lacks_space: false };
+        self.resync_snapshot = Some(Box::new(snapshot));
+        ctx.effect(StoreEffect::TakeSnapshot { set: self.set });
     }
 
-    pub(super) fn release_resync_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
+    /// Deletes what an abandoned resync has stored. The snapshot stays, because the key set may
+    /// still lack a replica.
+    pub fn drop_partial_copy(&mut self, ctx: &mut ReplicaContext<'_>) {
+        let snapshot = self.resync_snapshot.take();
+        self.drop_data(ctx);
+        self.resync_snapshot = snapshot;
+        self.cancel_restore();
+    }
+
+    pub fn release_resync_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
         if self.resync_snapshot.take().is_some() {
             ctx.effect(StoreEffect::ReleaseSnapshot { set: self.set });
         }
     }
 
-    /// Space or memory is short. The snapshot of a lost key set stays: it may be the last copy.
+    /// Space or memory is short. The snapshot stays if no member serves: it may be the last copy.
     pub fn release_spare_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if !self.is_lost(ctx.view) {
+        let is_unavailable =
+            ctx.view.set(self.set).is_some_and(|it| it.state == SetState::Unavailable);
+        if self.resync_snapshot.is_some() && !is_unavailable && !self.is_lost(ctx.view) {
+            ctx.note(WorkerEvent::SnapshotGivenUp { set: self.set });
             self.release_resync_snapshot(ctx);
         }
     }
@@ -88,7 +107,11 @@ impl ReplicaState {
     /// Reads the next page of the snapshot, if the store can absorb it (rule 60).
     pub fn continue_restore(&mut self, ctx: &mut ReplicaContext<'_>) {
         let Some(snapshot) = &mut self.resync_snapshot else { return };
-        if !ctx.pending.resyncs.accepts_chunks() || ctx.level >= Some(SpaceLevel::High) {
+        let lacks_space = ctx.level >= Some(SpaceLevel::Hard);
+        if !std::mem::replace(&mut snapshot.lacks_space, lacks_space) && lacks_space {
+            ctx.note(WorkerEvent::SnapshotRestorePaused { set: self.set });
+        }
+        if lacks_space || !ctx.pending.resyncs.accepts_chunks() {
             return;
         }
         let restore = snapshot.restore.get_or_insert_with(|| {

@@ -37,8 +37,12 @@ fn learner() -> WorkerHarness {
 }
 
 fn lose(harness: &mut WorkerHarness) {
-    let entry = SetEntry { set: SET, configuration: Some(newest()), state: SetState::Lost };
-    let update = ViewUpdate { sets: vec![entry], dead: vec![member(2)], ..ViewUpdate::default() };
+    set_state(harness, SetState::Lost, vec![member(2)]);
+}
+
+fn set_state(harness: &mut WorkerHarness, state: SetState, dead: Vec<Member>) {
+    let entry = SetEntry { set: SET, configuration: Some(newest()), state };
+    let update = ViewUpdate { sets: vec![entry], dead, ..ViewUpdate::default() };
     harness.order(ToServer::Update(update));
     harness.pass(100);
 }
@@ -101,6 +105,32 @@ fn a_restore_waits_for_an_overdue_checkpoint() {
 }
 
 #[test]
+fn a_restore_waits_only_on_a_full_server() {
+    let level = |level| WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } };
+    let mut harness = learner();
+    set_state(&mut harness, SetState::Unavailable, Vec::new());
+    harness.input(level(SpaceLevel::Hard));
+    lose(&mut harness);
+    assert_eq!(last_read(&harness), None);
+    harness.input(level(SpaceLevel::High));
+    harness.pass(100);
+    finish_read(&mut harness, None, None);
+    assert!(stale_end(&harness).is_some());
+}
+
+#[test]
+fn a_snapshot_outlasts_an_abandoned_copy_and_a_shortage_while_no_member_serves() {
+    let mut harness = learner();
+    harness.order(ToServer::DropCopy { last_run: RUN, sets: vec![(SET, Epoch(2))] });
+    set_state(&mut harness, SetState::Unavailable, Vec::new());
+    harness.input(space(77));
+    assert!(!has(&harness, RELEASE));
+    lose(&mut harness);
+    finish_read(&mut harness, None, None);
+    assert_eq!(stale_end(&harness), Some(LogEnd { set: SET, epoch: Epoch(1), op: Op(3) }));
+}
+
+#[test]
 fn an_unreadable_snapshot_is_not_reported() {
     let mut harness = learner();
     lose(&mut harness);
@@ -115,7 +145,7 @@ fn an_unreadable_snapshot_is_not_reported() {
 fn a_snapshot_is_released_when_it_is_useless_or_space_is_short() {
     let events: [fn(&mut WorkerHarness); 5] = [
         |harness| harness.input(WorkerInput::ChunkStored { set: SET, run: RUN, through: None }),
-        |harness| harness.order(ToServer::DropCopy { last_run: RUN, sets: vec![(SET, Epoch(2))] }),
+        |harness| harness.order(ToServer::NotInTarget { sets: vec![(SET, Epoch(2))] }),
         |harness| {
             let raised = Configuration { loss_epoch: LossEpoch(1), ..configuration(3, 2, &[]) };
             harness.learn(raised, &[]);
