@@ -2,7 +2,7 @@
 //!
 //! It has its own thread, because the archive also grows during a base backup and without
 //! checkpoints. A segment is deleted only if its cluster has a later one that is intact. So the
-//! base backup of a re-created, empty cluster never displaces the data that a restore needs.
+//! base backup of a re-created, empty cluster displaces no data within `--keep`.
 //! Likewise, a base backup that omits damaged keys never replaces a complete one.
 
 use std::collections::BTreeMap;
@@ -86,6 +86,7 @@ impl<'a> SizeLimiter<'a> {
     ) -> SizeLimiter<'a> {
         let stored = LimitStatus::load(&directory.path);
         lock(status).limit.shortened_to_ms = stored.and_then(|it| it.shortened_to_ms);
+        lock(status).limit.cluster_change = stored.and_then(|it| it.cluster_change);
         SizeLimiter {
             directory,
             policy,
@@ -166,11 +167,16 @@ impl<'a> SizeLimiter<'a> {
         let (mut segments, mut sizes) = self.measure()?;
         let measuring = clock::now().since(began).into();
         let mut budget = SpaceBudget::new(sizes, disk, self.policy.bytes_max);
-        let mut shortened_to_ms = lock(self.status).limit.shortened_to_ms;
+        let LimitStatus { mut shortened_to_ms, cluster_change, .. } = lock(self.status).limit;
+        let cluster_change = last_cluster_change(&segments)
+            .map(|found| cluster_change.filter(|known| known.0 == found.0).unwrap_or(found));
+        let since_ms = self.policy.since_ms(self.started, now);
         let may_retry = retry_at.is_none_or(|at| at <= now.monotonic);
         if must_free_space || budget.excess > 0 && may_retry {
             let wanted = budget.excess.max(1);
-            let (freed, until_ms) = self.delete_oldest(&mut segments, wanted, must_free_space);
+            let expired = cluster_change.filter(|it| it.1 <= since_ms).map(|it| it.0);
+            let (freed, until_ms) =
+                self.delete_oldest(&mut segments, wanted, expired, must_free_space);
             shortened_to_ms = until_ms.or(shortened_to_ms);
             sizes.finished -= freed;
             disk.available = disk.available.saturating_add(freed);
@@ -182,13 +188,13 @@ impl<'a> SizeLimiter<'a> {
         (state.budget, state.newest) = (budget, newest.map(|it| it.number));
         // The archiver is about to close its previous segment, which can then be deleted.
         let is_switching = state.current.is_some() && state.current != state.newest;
-        let since_ms = self.policy.since_ms(self.started, now);
         let limit = LimitStatus {
             bytes: budget.limit,
             is_set_by_disk: budget.is_limited_by_disk,
             shortened_to_ms: shortened_to_ms.filter(|&at| at > since_ms),
             is_exceeded: budget.excess > 0 && !is_switching,
             is_disk_full: state.is_disk_full,
+            cluster_change,
         };
         state.must_free_space &= !must_free_space;
         drop(state);
@@ -226,11 +232,13 @@ impl<'a> SizeLimiter<'a> {
     }
 
     /// Deletes segments until `wanted` bytes are free, and removes them from `segments`. Returns
-    /// their size, and the first recovery point after them.
+    /// their size, and the first recovery point after them. The segments up to `expired` are of
+    /// previous clusters, and older than `--keep`.
     fn delete_oldest(
         &self,
         segments: &mut Vec<MeasuredSegment>,
         wanted: u64,
+        expired: Option<u32>,
         is_urgent: bool,
     ) -> (u64, Option<u64>) {
         let current = self.state().current;
@@ -248,8 +256,9 @@ impl<'a> SizeLimiter<'a> {
                 break;
             }
             // A segment that names no cluster is too damaged to restore.
+            let is_expired = Some(segments[index].segment.number) <= expired;
             let may_replace = |&it: &usize| {
-                (clusters[index].is_none() || clusters[it] == clusters[index])
+                (is_expired || clusters[index].is_none() || clusters[it] == clusters[index])
                     && (is_complete[it] || !is_complete[index])
             };
             let is_superseded =
@@ -285,7 +294,10 @@ impl<'a> SizeLimiter<'a> {
         let (warnings, logged) = (limit.warnings(), warnings_of(previous));
         warnings.iter().filter(|it| !logged.contains(it)).for_each(|it| self.frontend.warn(it));
         // The first status is stored in any case, which allocates the space for all later ones.
-        if self.state().stored.is_some_and(|stored| warnings_of(stored) == warnings) {
+        let is_same = |stored: LimitStatus| {
+            warnings_of(stored) == warnings && stored.cluster_change == limit.cluster_change
+        };
+        if self.state().stored.is_some_and(is_same) {
             return;
         }
         match limit.store(&self.directory.path) {
@@ -301,6 +313,14 @@ impl<'a> SizeLimiter<'a> {
     fn state(&self) -> MutexGuard<'_, LimiterState> {
         lock(&self.state)
     }
+}
+
+/// As `LimitStatus::cluster_change`, by the segments that are left.
+fn last_cluster_change(segments: &[MeasuredSegment]) -> Option<(u32, u64)> {
+    let own = segments.last()?.segment.cluster()?;
+    let previous =
+        segments.iter().rposition(|it| it.segment.cluster().is_some_and(|it| it != own))?;
+    Some((segments[previous].segment.number, segments[previous + 1].segment.taken_ms?))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

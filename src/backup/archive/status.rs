@@ -30,6 +30,9 @@ pub struct LimitStatus {
     pub is_exceeded: bool,
     /// A write has failed for lack of space, and has not been repeated with success.
     pub is_disk_full: bool,
+    /// The last segment of the previous cluster, and the first recovery point after it. The limit
+    /// may delete the segment that has that point.
+    pub cluster_change: Option<(u32, u64)>,
 }
 
 impl LimitStatus {

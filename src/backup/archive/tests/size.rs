@@ -125,6 +125,12 @@ fn a_new_cluster_does_not_displace_the_last_segment_of_its_predecessor() {
     let (status, _) = limit(path, Some(1), ROOMY, 5_000, |it| it.on_disk_full());
     assert_eq!((numbers(path), status.limit.is_exceeded), (vec![2, 4], true));
     assert!(restore(path, Some(2_300)).is_ok());
+
+    // It expires as if the new cluster's first segment still existed.
+    for (ms, expected) in [(KEEP_MS + 2_999, &[2, 4][..]), (KEEP_MS + 3_000, &[4])] {
+        limit(path, Some(1), ROOMY, ms, |_| ());
+        assert_eq!(numbers(path), expected);
+    }
 }
 
 #[test]
