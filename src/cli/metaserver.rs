@@ -217,7 +217,7 @@ fn explain(refusal: ClusterRefusal) -> String {
                 ReceiverRefusal::NoSpace => "its usage would exceed `space_high`",
                 ReceiverRefusal::SameZone => "another replica is in its zone",
                 ReceiverRefusal::CopyStalled => {
-                    "the copy to it made no progress; check its network and its disk"
+                    "a copy or a connection to it has failed; check its network and its disk"
                 }
             };
             format!("server {} cannot receive the replica: {reason}", server.0)

@@ -143,6 +143,7 @@ impl Placement {
         let shares = self.shares(state);
         let primary = state.ledger.configuration(set).map_or(from, |it| it.primary.server);
         let others = without(target, from);
+        let is_cut_off = |&other| repair.links().is_cut(state, ServerPair::new(other, to));
         Some(if target.contains(&to) {
             ReceiverRefusal::HasReplica
         } else if state.available(to).is_none() || !self.is_active(state, to) {
@@ -151,7 +152,9 @@ impl Placement {
             ReceiverRefusal::NoSpace
         } else if self.zones.conflicts(to, &others) && !self.zones.conflicts(from, &others) {
             ReceiverRefusal::SameZone
-        } else if repair.links().has_just_stalled(state, ServerPair::new(primary, to)) {
+        } else if repair.links().has_just_stalled(state, ServerPair::new(primary, to))
+            || others.iter().any(is_cut_off)
+        {
             ReceiverRefusal::CopyStalled
         } else {
             return None;

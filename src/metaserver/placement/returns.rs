@@ -78,12 +78,11 @@ impl Placement {
         let target = state.ledger.target(set);
         // Undoing a finished replacement is balancing, not repair.
         let is_finished = configuration.members().any(|it| it.server == successor);
-        let may_balance = self.elastic.is_automatic && !state.ledger.is_placed(set);
         target.contains(&successor)
             && state.is_outsider(set, server)
             && pass.repair.is_former_member(set, server)
             && self.is_active(state, server)
-            && (may_balance || !is_finished)
+            && (self.elastic.is_automatic || !is_finished)
             && self.stalls.allows(state.ledger, set, server)
             && !self.zones.conflicts(server, &without(target, successor))
     }

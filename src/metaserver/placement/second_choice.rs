@@ -37,7 +37,7 @@ pub(super) struct RecentStalls {
 
 impl RecentStalls {
     pub(super) fn update(&mut self, pass: &PlacementPass) {
-        self.links = pass.repair.links().avoided(pass.cx.now).collect();
+        self.links = pass.repair.links().avoided(pass.state());
         self.handovers.retain(|_, until| pass.cx.now < *until);
     }
 

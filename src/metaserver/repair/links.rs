@@ -5,10 +5,10 @@
 //! that stalled longest ago. Optional moves avoid a pair for much longer, with exponential backoff,
 //! and for as long as one server reports that it cannot connect to the other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::ServerId;
+use tandem_protocol::types::{Member, ServerId};
 
 use crate::context::ClusterStateRef;
 
@@ -33,8 +33,8 @@ pub(crate) struct StalledLinks {
     stalls: BTreeMap<ServerPair, LinkStall>,
     /// When a learner last reported chunks from the other server.
     last_progress: BTreeMap<ServerPair, Time>,
-    /// When the latest report of a failed dial expires.
-    unreachable_until: BTreeMap<ServerPair, Time>,
+    /// The latest failed dial from one server to another: whom it was for, and when it was reported.
+    failed_dials: BTreeMap<(ServerId, ServerId), (Member, Time)>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -56,8 +56,8 @@ impl StalledLinks {
         self.stalls.insert(pair, stall);
     }
 
-    pub(super) fn on_unreachable(&mut self, state: ClusterStateRef, pair: ServerPair) {
-        self.unreachable_until.insert(pair, state.now + state.options.stall_timeout());
+    pub(super) fn on_unreachable(&mut self, now: Time, from: ServerId, peer: Member) {
+        self.failed_dials.insert((from, peer.server), (peer, now));
     }
 
     pub(super) fn on_progress(&mut self, now: Time, pair: ServerPair) {
@@ -90,9 +90,18 @@ impl StalledLinks {
     }
 
     /// The pairs that optional moves must not depend on.
-    pub(crate) fn avoided(&self, now: Time) -> impl Iterator<Item = ServerPair> {
-        let stalled = self.stalls.keys().filter(move |&&pair| self.is_avoided(now, pair));
-        let unreachable = self.unreachable_until.iter().filter(move |(_, until)| now < **until);
-        stalled.chain(unreachable.map(|(pair, _)| pair)).copied()
+    pub(crate) fn avoided(&self, state: ClusterStateRef) -> BTreeSet<ServerPair> {
+        let stalled = self.stalls.keys().copied().filter(|&pair| self.is_avoided(state.now, pair));
+        let dialled = self.failed_dials.keys().map(|&(from, to)| ServerPair::new(from, to));
+        stalled.chain(dialled.filter(|&pair| self.is_cut(state, pair))).collect()
+    }
+
+    /// Whether one of the pair cannot connect to the other, although that one is available.
+    pub(crate) fn is_cut(&self, state: ClusterStateRef, pair: ServerPair) -> bool {
+        let ServerPair(first, second) = pair;
+        let directions = [(first, second), (second, first)];
+        directions.iter().filter_map(|it| self.failed_dials.get(it)).any(|&(peer, at)| {
+            state.now.since(at) < state.options.stall_timeout() && state.is_available(peer)
+        })
     }
 }

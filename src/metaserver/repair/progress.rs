@@ -204,15 +204,15 @@ impl Repair {
         }
     }
 
-    /// `member` cannot connect to `peer`. That says nothing about the link if `peer` is down.
+    /// `member` cannot connect to `peer`.
     pub(crate) fn on_peer_unreachable(
         &mut self,
         state: ClusterStateRef,
         member: Member,
         peer: Member,
     ) {
-        if state.is_available(peer) {
-            self.links.on_unreachable(state, ServerPair::new(member.server, peer.server));
+        if state.ledger.server_ids().any(|id| id == peer.server) {
+            self.links.on_unreachable(state.now, member.server, peer);
         }
     }
 }

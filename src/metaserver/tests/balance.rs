@@ -147,7 +147,7 @@ fn a_repair_sends_large_key_sets_to_the_servers_with_the_least_data() {
     assert_eq!(distribution(&mut cluster, &large), [0, 2, 2]);
 }
 
-fn move_first(from: u16, to: u16) -> ClusterRequest {
+pub(super) fn move_first(from: u16, to: u16) -> ClusterRequest {
     let wanted = ReplicaMove { set: KeySet(0), from: ServerId(from), to: ServerId(to) };
     ClusterRequest::MoveReplica { wanted, dry_run: false }
 }
@@ -170,6 +170,16 @@ fn a_moved_key_set_stays_until_the_next_rebalance() {
     assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2], "after a restart");
     until_moved(&mut cluster, "the rebalance", REBALANCE);
     assert_eq!(distribution(&mut cluster, &[0, other]), [1; 4]);
+}
+
+#[test]
+fn a_move_across_a_cut_link_is_refused() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.send(2, ToMeta::PeerUnreachable(cluster.member(3)));
+    let (server, reason) = (ServerId(3), ReceiverRefusal::CopyStalled);
+    let refusal = ClusterAnswer::Refused(ClusterRefusal::CannotReceive { server, reason });
+    assert_eq!(cluster.ask(move_first(1, 3)), refusal);
+    assert_eq!(cluster.ask(move_first(2, 3)), ClusterAnswer::Moving { left: 1 });
 }
 
 #[test]

@@ -35,6 +35,19 @@ fn a_server_that_returns_with_its_data_displaces_its_replacement() {
 }
 
 #[test]
+fn a_server_gets_back_a_replica_that_an_administrator_has_placed_there() {
+    let mut cluster = durable_cluster(settings(3, 1, 2));
+    for (from, to) in [(2, 3), (3, 2)] {
+        cluster.ask(super::balance::move_first(from, to));
+        cluster.until("the move", |it| holders(it, 0) == [1, to]);
+    }
+    fail(&mut cluster);
+    assert_eq!(holders(&mut cluster, 0), [1, 3]);
+    restart(&mut cluster, 2);
+    cluster.until("the return", |it| holders(it, 0) == [1, 2]);
+}
+
+#[test]
 fn a_server_that_returns_without_its_data_does_not() {
     let mut cluster = replaced(true);
     enroll(&mut cluster, 2, None, (HERE, 5), 0);

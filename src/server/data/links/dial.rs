@@ -37,7 +37,7 @@ use super::super::transaction_stats;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 use super::process_report::ProcessReporter;
-use super::unreachable::report_while_unreachable;
+use super::unreachable;
 use crate::mutex::lock;
 
 /// The bounds of the exponential backoff between attempts.
@@ -149,6 +149,7 @@ pub async fn maintain_control_link(
                 driver.submit(WorkerInput::MetaUp);
                 transaction_stats::report_again(&driver);
                 scrub::report::report_again(&driver);
+                unreachable::report_again(&driver);
                 activity::report_history(&driver);
                 let has_standbys = addresses.len() > 1;
                 let heard = Rc::new(Cell::new(clock::now()));
@@ -326,7 +327,7 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
         }
     }
     if failures.is_lasting() {
-        report_while_unreachable(&driver, peer).await;
+        unreachable::report_while_unreachable(&driver, peer).await;
     }
 }
 

@@ -15,6 +15,15 @@ use super::dial::dial_peer;
 /// With the timeout of a dial, this is well below the shortest stall timeout.
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// Reports the unreachable peers to a new metaserver, before it starts to balance.
+pub(super) fn report_again(driver: &WorkerDriver) {
+    driver.with(|_, runtime| {
+        for peer in runtime.unreachable.clone() {
+            runtime.send_meta(&ToMeta::PeerUnreachable(peer), false);
+        }
+    });
+}
+
 /// Dials `peer` and reports each failure, until any dial succeeds or `peer` leaves the view.
 pub(super) async fn report_while_unreachable(driver: &WorkerDriver, peer: Member) {
     if !driver.with(|_, runtime| runtime.unreachable.insert(peer)) {
