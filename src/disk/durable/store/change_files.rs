@@ -45,9 +45,10 @@ const RECENT: Span = Span::from_millis(15 * 60_000);
 const FILES_MAX: usize = 2_048;
 const BLOCKS_MAX: usize = 512 << 10;
 
-/// The files may take this much space, or a sixteenth of the store if that is more: a longer list
-/// of changes would be no faster to copy than the store.
-const BUDGET_MIN: u64 = 32 << 20;
+/// The files may take as much space as the store, within these bounds, or a sixteenth of the store
+/// if that is more: a longer list of changes would be no faster to copy than the store.
+const BUDGET_MIN: u64 = 4 << 20;
+const BUDGET_MAX: u64 = 32 << 20;
 const STORE_DIVISOR: u64 = 16;
 
 /// The recent files may take this much, because a full resync would erase the replica. It is enough
@@ -71,7 +72,8 @@ impl ChangeBudget {
         let free = disk.capacity.saturating_sub(disk.used);
         let share = disk.capacity.min(free.saturating_mul(4)) / DISK_DIVISOR;
         let at_least = |bytes: u64| bytes.max(store_bytes / STORE_DIVISOR).min(share);
-        ChangeBudget { recent_bytes: at_least(RECENT_BUDGET_MIN), bytes: at_least(BUDGET_MIN) }
+        let bytes = at_least(store_bytes.clamp(BUDGET_MIN, BUDGET_MAX));
+        ChangeBudget { recent_bytes: at_least(RECENT_BUDGET_MIN), bytes }
     }
 
     /// The newest of `files` that exceeds this budget, together with the files after it.
@@ -411,7 +413,9 @@ mod tests {
             let budget = ChangeBudget::of(store_bytes, DiskSpaceUsage { used, ..DISK });
             (budget.recent_bytes, budget.bytes)
         };
-        assert_eq!(budget(0, 0), (1 << 30, 32 << 20));
+        assert_eq!(budget(0, 0), (1 << 30, 4 << 20));
+        assert_eq!(budget(10 << 20, 0), (1 << 30, 10 << 20));
+        assert_eq!(budget(100 << 20, 0), (1 << 30, 32 << 20));
         assert_eq!(budget(32 << 30, 0), (2 << 30, 2 << 30));
         assert_eq!(budget(700 << 30, 700 << 30), (40 << 30, 40 << 30));
         assert_eq!(budget(700 << 30, 1_000 << 30), (0, 0));

@@ -30,8 +30,8 @@ pub const RUNS_MAX: usize = 32;
 const _: () = assert!(RUNS_MAX < u8::MAX as usize);
 
 /// Level 0 is compacted at `RUNS_DUE` runs of any size, or at `RUNS_DUE_LARGE` runs that total
-/// `LARGE_BYTES`. Small runs are cheap to read, and each compaction rewrites much of the next
-/// level.
+/// `LARGE_BYTES` or half of the store. Small runs are cheap to read, and each compaction rewrites
+/// much of the next level.
 const RUNS_DUE: usize = RUNS_MAX / 2;
 const RUNS_DUE_LARGE: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
@@ -84,9 +84,11 @@ impl FjallDatabase {
     /// Whether level 0 is due for compaction.
     pub fn wants_compaction(&self) -> bool {
         let version = self.rows.tree.current_version();
+        let store_bytes: u64 = version.iter_levels().map(|level| level.size()).sum();
         version.level(0).is_some_and(|first| {
-            let runs = first.run_count();
-            runs >= RUNS_DUE || runs >= RUNS_DUE_LARGE && first.size() >= LARGE_BYTES
+            let (runs, is_large) =
+                (first.run_count(), first.size() >= LARGE_BYTES.min(store_bytes / 2));
+            runs >= RUNS_DUE || runs >= RUNS_DUE_LARGE && is_large
         })
     }
 

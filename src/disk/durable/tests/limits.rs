@@ -134,6 +134,17 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
 }
 
 #[test]
+fn a_small_store_is_compacted_after_a_few_checkpoints() {
+    let (_directory, store) = new_store();
+    for number in 1..=20 {
+        store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
+        store.merge().expect("the disk has space");
+        assert!(store.runs() < 4, "{} runs after {number}", store.runs());
+    }
+    check_complete(&store, 20);
+}
+
+#[test]
 fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
     let (_directory, store) = new_store();
     let mut large = changes(1);
