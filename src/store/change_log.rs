@@ -56,8 +56,8 @@ pub struct ChangeLog {
     /// Bytes in all blocks.
     bytes: usize,
     bytes_max: usize,
-    /// Whether `bytes_max` includes `PAGES_FACTOR`.
-    has_pages: bool,
+    /// Whether `PAGES_FACTOR` no longer applies to `bytes_max`.
+    is_limit_final: bool,
     /// Replaces `bytes_max` if it is larger.
     raised_limit: usize,
     /// The changes after this op are kept even if they exceed `bytes_max`.
@@ -100,10 +100,17 @@ impl ChangeLog {
             blocks: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            has_pages: false,
+            is_limit_final: false,
             raised_limit: 0,
             pinned_after: None,
         }
+    }
+
+    /// An empty log that is saved with checkpoints. Its older changes are on disk, so its limit
+    /// does not grow for pages.
+    #[must_use]
+    pub fn saved() -> ChangeLog {
+        ChangeLog { is_limit_final: true, pinned_after: Some(Op(0)), ..ChangeLog::default() }
     }
 
     /// The op of the latest write.
@@ -163,8 +170,9 @@ impl ChangeLog {
         if op > self.newest.next() {
             self.restart(Op(op.0 - 1));
         }
-        if !self.has_pages && keys.clone().any(|(key, _)| key.starts_with(PAGE_PREFIX)) {
-            (self.has_pages, self.bytes_max) = (true, self.bytes_max.saturating_mul(PAGES_FACTOR));
+        if !self.is_limit_final && keys.clone().any(|(key, _)| key.starts_with(PAGE_PREFIX)) {
+            self.bytes_max = self.bytes_max.saturating_mul(PAGES_FACTOR);
+            self.is_limit_final = true;
         }
         // Ops are counted by their keys, so a write without keys is logged like a no-op entry.
         let placeholder = keys.clone().next().is_none().then_some((&[][..], true));
@@ -383,6 +391,15 @@ mod tests {
         change_log.pin(Op(1_000));
         assert!(change_log.bytes <= 200 && change_log.pinned().is_none());
         assert!(ask(&change_log, 990, 1_000, 9).is_some(), "the newest changes stay");
+    }
+
+    #[test]
+    fn pages_do_not_raise_the_limit_of_a_saved_log() {
+        let (mut change_log, page) = (ChangeLog::saved(), [PAGE_PREFIX, b"123456"].concat());
+        (1..=50_000).for_each(|op| change_log.push(Op(op), once(&page)));
+        assert_eq!(change_log.known_from(), Op(0), "nothing has been saved");
+        change_log.pin(Op(50_000));
+        assert!(change_log.bytes <= CHANGE_LOG_BYTES_MAX, "{} bytes", change_log.bytes);
     }
 
     #[test]

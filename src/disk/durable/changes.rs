@@ -22,9 +22,7 @@ pub struct ChangeLogs(Vec<ChangeLog>);
 
 impl ChangeLogs {
     pub fn new(count: usize) -> ChangeLogs {
-        let mut log = ChangeLog::default();
-        log.pin(Op(0));
-        ChangeLogs(vec![log; count])
+        ChangeLogs(vec![ChangeLog::saved(); count])
     }
 
     /// Adds the changes that are not saved yet to the `content` of a checkpoint.

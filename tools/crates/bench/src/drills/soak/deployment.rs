@@ -20,8 +20,9 @@ use crate::harness::BenchContext;
 const ADDRESSES: [&str; 3] = ["10.77.0.1", "10.77.0.2", "10.77.0.3"];
 const OWN_ADDRESS: &str = "10.77.0.254";
 
-/// The recommended minimum for two workers.
-pub const MEMORY_BUDGET_MIB: u64 = 512;
+/// The minimum for two workers. A block cache keeps the blocks of deleted tables until it is full,
+/// and this size fills within the first hour, even on the least busy server.
+pub const MEMORY_BUDGET_MIB: u64 = 256;
 
 /// A host, which runs the metaserver and the server with its number.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
