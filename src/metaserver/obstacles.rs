@@ -30,7 +30,8 @@ impl StatusReporter<'_> {
         let state = self.state;
         let row = state.ledger.set(set)?;
         if row.state == SetState::Lost {
-            return Some(Obstacle::Lost);
+            let restoring = self.repair.restoring_server(state, set);
+            return Some(restoring.map_or(Obstacle::Lost, |server| Obstacle::Restoring { server }));
         }
         let configuration = row.configuration.as_ref()?;
         let primary = configuration.primary.server;

@@ -194,7 +194,8 @@ fn warn_about_losses(context: &CommandContext) {
     let reason = match block_on(context.client.request(ClusterRequest::Losses, context.timeout)) {
         Ok(ClusterAnswer::Losses(losses)) if losses.is_empty() => return,
         Ok(ClusterAnswer::Losses(losses)) => {
-            return print_stderr(format_args!("tandem: {}", status::losses::table(&losses).trim()));
+            let table = status::losses::table(&losses, &[]);
+            return print_stderr(format_args!("tandem: {}", table.trim()));
         }
         Ok(ClusterAnswer::Refused(refused)) => metaserver::refusal(refused).message,
         Ok(_) => "unexpected response from the metaserver".to_owned(),

@@ -7,8 +7,8 @@ use tandem_metaserver::rebuild::format_key_sets;
 use tandem_protocol::message::SetLoss;
 use tandem_protocol::types::{KeySet, ServerId};
 
-/// Empty if nothing is lost.
-pub fn table(losses: &[SetLoss]) -> String {
+/// Empty if nothing is lost. The section of the obstacles has the key sets in `restoring`.
+pub fn table(losses: &[SetLoss], restoring: &[KeySet]) -> String {
     let mut text = String::new();
     let sets = |wanted: &dyn Fn(&SetLoss) -> bool| {
         losses.iter().filter(|it| wanted(it)).map(|it| it.set).collect::<Vec<KeySet>>()
@@ -37,7 +37,8 @@ pub fn table(losses: &[SetLoss]) -> String {
             server.0
         );
     }
-    let without_replica = sets(&|it| it.lost && it.copies.is_empty());
+    let without_replica =
+        sets(&|it| it.lost && it.copies.is_empty() && !restoring.contains(&it.set));
     if !without_replica.is_empty() {
         let _ = writeln!(
             text,

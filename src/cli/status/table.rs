@@ -12,7 +12,7 @@ use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
 use tandem_server::status::{
-    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, resource, set_state, step,
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, obstacles, resource, set_state, step,
 };
 
 use super::{
@@ -62,7 +62,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     }
     overview.process_exits.iter().for_each(|it| exit_line(&mut text, it));
     text.push_str(&shortages::section(overview));
-    text.push_str(&losses::table(&overview.losses));
+    text.push_str(&losses::table(&overview.losses, &obstacles::restoring(overview)));
     text.push_str(&integrity::damage_table(overview));
     text.extend(overview.causes.as_ref().map(planned::table));
     if all_sets {

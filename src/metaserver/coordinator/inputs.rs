@@ -232,6 +232,10 @@ impl MetaServer {
                 self.repair.on_stale_replicas(member.server, copies);
                 false
             }
+            ToMeta::Restoring { set, is_running } => {
+                self.repair.on_restoring(cx.ledger, member.server, set, is_running);
+                false
+            }
             ToMeta::StaleReplicaKept { set, loss_epoch } => {
                 self.repair.on_kept(cx, member, set, loss_epoch)
             }

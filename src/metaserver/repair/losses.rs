@@ -75,7 +75,32 @@ impl Repair {
     }
 
     pub(crate) fn on_stale_replicas(&mut self, server: ServerId, replicas: Vec<StaleReplica>) {
-        self.stale_replicas.extend(replicas.into_iter().map(|it| ((server, it.end.set), it)));
+        for replica in replicas {
+            self.restores.remove(&(server, replica.end.set));
+            self.stale_replicas.insert((server, replica.end.set), replica);
+        }
+    }
+
+    pub(crate) fn on_restoring(
+        &mut self,
+        ledger: &Ledger,
+        server: ServerId,
+        set: KeySet,
+        is_running: bool,
+    ) {
+        if is_running && ledger.is_lost(set) {
+            self.restores.insert((server, set));
+        } else {
+            self.restores.remove(&(server, set));
+        }
+    }
+
+    /// An available server that is restoring its stale replica of `set`.
+    pub(crate) fn restoring_server(&self, state: ClusterStateRef, set: KeySet) -> Option<ServerId> {
+        let is_restoring = |&server: &ServerId| {
+            self.restores.contains(&(server, set)) && state.available(server).is_some()
+        };
+        state.ledger.server_ids().find(is_restoring)
     }
 
     /// The stale replica of a lost key set on `server`, if the server is available.
@@ -208,6 +233,7 @@ impl Repair {
         self.set_mut(set).committed = Op(0);
         cx.ledger.put_loss(LossRow { committed: Op(0), lost_ops: None, ..cx.ledger.loss(set) });
         self.stale_replicas.retain(|&(_, of), _| of != set);
+        self.restores.retain(|&(_, of)| of != set);
         self.install(cx, set, members[0], members[1..].to_vec());
     }
 }

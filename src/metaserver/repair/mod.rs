@@ -95,6 +95,8 @@ pub(crate) struct Repair {
     dead_at_startup: BTreeSet<Member>,
     /// The stale replicas of lost key sets that servers have reported.
     stale_replicas: BTreeMap<(ServerId, KeySet), StaleReplica>,
+    /// The stale replicas of lost key sets that servers are restoring from snapshots.
+    restores: BTreeSet<(ServerId, KeySet)>,
     surplus_notices: SurplusReplicaNotices,
     lost_writes: LostWriteLog,
     crashes: CrashHistory,
@@ -112,6 +114,7 @@ impl Repair {
             recovery_started: BTreeMap::new(),
             dead_at_startup: dead.map(|row| row.entry.member()).collect(),
             stale_replicas: BTreeMap::new(),
+            restores: BTreeSet::new(),
             surplus_notices: SurplusReplicaNotices::default(),
             lost_writes: LostWriteLog::default(),
             crashes: CrashHistory::default(),
@@ -180,6 +183,7 @@ impl Repair {
     /// sent to it.
     pub(crate) fn on_registered(&mut self, server: ServerId) {
         self.stale_replicas.retain(|&(holder, _), _| holder != server);
+        self.restores.retain(|&(holder, _)| holder != server);
         self.surplus_notices.forget(server);
     }
 

@@ -70,6 +70,7 @@ impl InputSchedulingClass {
                 | ToMeta::CopyProgress(_)
                 | ToMeta::DiskStalled { .. }
                 | ToMeta::PeerUnreachable(_)
+                | ToMeta::Restoring { .. }
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }

@@ -3,7 +3,7 @@
 //! administrator acknowledges them.
 //! Method: two durable servers, one of which restarts with a disk that is too old.
 
-use tandem_protocol::message::{SetLoss, StaleReplica};
+use tandem_protocol::message::{Obstacle, SetLoss, StaleReplica};
 use tandem_protocol::records::LostOps;
 
 use super::disks::{ELSEWHERE, HERE, enroll, is_registered, pair};
@@ -163,4 +163,26 @@ fn a_fenced_member_does_not_reopen_a_lost_key_set_after_a_rebuild() {
     cluster.send(1, ToMeta::StaleReplicaKept { set: SET, loss_epoch });
     cluster.until("it is served", |it| it.status().sets[0].open);
     assert!(cluster.configuration(0).loss_epoch > lost.loss_epoch);
+}
+
+#[test]
+fn a_restore_is_the_obstacle_of_a_lost_key_set_until_it_ends() {
+    let obstacles = |cluster: &MetaHarness| {
+        Vec::from_iter(cluster.meta.overview(cluster.now).obstacles.iter().map(|it| it.obstacle))
+    };
+    let ends: [fn(&mut MetaHarness); 3] = [
+        |it| it.send(1, ToMeta::StaleReplicas { copies: vec![COPY] }),
+        |it| it.send(1, ToMeta::Restoring { set: SET, is_running: false }),
+        |it| {
+            it.kill(1);
+            it.run(Span::from_millis(5_000));
+        },
+    ];
+    for end in ends {
+        let mut cluster = lost();
+        cluster.send(1, ToMeta::Restoring { set: SET, is_running: true });
+        assert_eq!(obstacles(&cluster), [Obstacle::Restoring { server: ServerId(1) }]);
+        end(&mut cluster);
+        assert_eq!(obstacles(&cluster), [Obstacle::Lost]);
+    }
 }

@@ -282,6 +282,12 @@ pub enum ToMeta {
     /// Every few seconds while this worker cannot connect to a former follower (rule 80). Requires
     /// `FEATURE_OBSTACLES`.
     PeerUnreachable(Member),
+    /// Whether this worker is restoring its stale replica of a lost key set from a snapshot (rule
+    /// 12). Requires `FEATURE_OBSTACLES`.
+    Restoring {
+        set: KeySet,
+        is_running: bool,
+    },
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

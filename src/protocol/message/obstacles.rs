@@ -25,6 +25,8 @@ pub enum Obstacle {
     NoReceiver,
     /// The primary does not hand over its role.
     HandoverStalled { from: ServerId, to: ServerId },
+    /// No current replica is left, and a server is restoring a stale one from its snapshot.
+    Restoring { server: ServerId },
 }
 
 impl Obstacle {
@@ -41,6 +43,7 @@ impl Obstacle {
             Obstacle::CopyStalled { .. } => "copy-stalled",
             Obstacle::NoReceiver => "no-receiver",
             Obstacle::HandoverStalled { .. } => "handover-stalled",
+            Obstacle::Restoring { .. } => "restoring",
         }
     }
 
@@ -50,7 +53,9 @@ impl Obstacle {
         match self {
             Obstacle::Lost | Obstacle::MetaserverDiskFull | Obstacle::NoReceiver => Vec::new(),
             Obstacle::MembersDown { primary } | Obstacle::NotOpen { primary } => vec![primary],
-            Obstacle::ServerDown { server } | Obstacle::ServerFull { server } => vec![server],
+            Obstacle::ServerDown { server }
+            | Obstacle::ServerFull { server }
+            | Obstacle::Restoring { server } => vec![server],
             Obstacle::CopyStalled { from, to } | Obstacle::HandoverStalled { from, to } => {
                 vec![from, to]
             }

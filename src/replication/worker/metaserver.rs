@@ -166,6 +166,7 @@ impl Worker {
         self.report_clock(now, effects);
         self.storage.report_space(&self.meta, effects);
         self.report_stale_replicas(&view.sets, effects);
+        self.report_restores(&view.sets, effects);
     }
 
     fn on_view_update(&mut self, now: Time, update: &ViewUpdate, effects: &mut Vec<WorkerEffect>) {
@@ -180,6 +181,7 @@ impl Worker {
         }
         self.learn_configurations(now, &update.sets, effects);
         self.report_stale_replicas(&update.sets, effects);
+        self.report_restores(&update.sets, effects);
         if changes_servers(update) {
             // A proof of death ends the promises to that server.
             self.for_each_replica(now, effects, Replica::try_open);

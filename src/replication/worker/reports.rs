@@ -35,6 +35,13 @@ impl Worker {
         }
     }
 
+    /// Reports the key sets among `sets` whose stale replicas this worker has yet to restore.
+    pub(super) fn report_restores(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
+        let restores = sets.iter().filter(|entry| self.is_restoring(entry.set));
+        let messages = restores.map(|entry| ToMeta::Restoring { set: entry.set, is_running: true });
+        effects.extend(messages.map(|message| WorkerEffect::SendMeta { message }));
+    }
+
     /// Reports everything that this worker knows, so that the metaserver can rebuild its lost or
     /// outdated state (rule 17).
     pub(super) fn send_state_report(&self, now: Time, round: u64, effects: &mut Vec<WorkerEffect>) {

@@ -3,6 +3,7 @@
 //! A worker restores one key set at a time, and reads one page per batch of inputs, so its other
 //! key sets are served in between.
 
+use tandem_protocol::message::ToMeta;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{CopyRunId, KeySet};
 
@@ -11,6 +12,10 @@ use crate::effect::{ResyncSnapshotPage, WorkerEffect};
 use crate::replica::Replica;
 
 impl Worker {
+    pub(super) fn is_restoring(&self, set: KeySet) -> bool {
+        self.replica(set).is_some_and(|replica| replica.needs_restore(self.view()))
+    }
+
     pub(super) fn continue_restore(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
         let next = self.replicas.iter().find(|replica| replica.needs_restore(self.view()));
         if let Some(set) = next.map(Replica::set).filter(|_| !self.shutdown.has_started()) {
@@ -30,6 +35,10 @@ impl Worker {
         if !self.shutdown.has_started() {
             self.with_replica(set, now, effects, |it, ctx| it.on_snapshot_page(ctx, run, page));
             self.report_if_stale(set, effects);
+            if !self.is_restoring(set) {
+                let message = ToMeta::Restoring { set, is_running: false };
+                effects.push(WorkerEffect::SendMeta { message });
+            }
             self.pending.is_restore_due = true;
         }
     }

@@ -12,6 +12,14 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
             "no current replica is left".to_owned(),
             "Start a server that has a replica, or run `tandem admin recover`.".to_owned(),
         ),
+        Obstacle::Restoring { server } => (
+            format!("server {} is restoring a stale replica", server.0),
+            format!(
+                "Do not restart server {}, and free space there if it is full. Wait until `tandem \
+                 status` lists the replica.",
+                server.0
+            ),
+        ),
         Obstacle::MetaserverDiskFull => (
             "the metaserver cannot write its state".to_owned(),
             "Free space for the metaserver.".to_owned(),
@@ -71,8 +79,17 @@ pub fn unexplained(overview: &Overview) -> impl Iterator<Item = &BlockedKeySets>
         | Obstacle::ServerFull { .. }
         | Obstacle::CopyStalled { .. }
         | Obstacle::NoReceiver
-        | Obstacle::HandoverStalled { .. } => true,
+        | Obstacle::HandoverStalled { .. }
+        | Obstacle::Restoring { .. } => true,
     })
+}
+
+/// The lost key sets of which a server is restoring a stale replica.
+#[must_use]
+pub fn restoring(overview: &Overview) -> Vec<KeySet> {
+    let blocked = overview.obstacles.iter();
+    let restoring = blocked.filter(|it| matches!(it.obstacle, Obstacle::Restoring { .. }));
+    restoring.flat_map(|it| it.sets.iter().copied()).collect()
 }
 
 /// Whether the repair of `set` has an obstacle, and so must not be shown as in progress.

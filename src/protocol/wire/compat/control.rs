@@ -22,7 +22,10 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
-        ToMeta::CopyProgress(_) | ToMeta::DiskStalled { .. } | ToMeta::PeerUnreachable(_)
+        ToMeta::CopyProgress(_)
+        | ToMeta::DiskStalled { .. }
+        | ToMeta::PeerUnreachable(_)
+        | ToMeta::Restoring { .. }
             if features & FEATURE_OBSTACLES == 0 =>
         {
             None

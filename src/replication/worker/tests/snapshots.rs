@@ -75,6 +75,7 @@ fn a_learner_of_a_lost_key_set_becomes_a_stale_replica_again() {
     harness.peer(20, harness.run_start(RUN.0 + 1, newest(), 9));
     assert!(!has(&harness, TAKE) && !has(&harness, RELEASE), "the first snapshot stays");
     lose(&mut harness);
+    assert!(harness.has_sent_to_meta(&ToMeta::Restoring { set: SET, is_running: true }));
     finish_read(&mut harness, None, Some("k"));
     assert_eq!(stale_end(&harness), None);
     harness.input(space(80));
@@ -136,7 +137,10 @@ fn an_unreadable_snapshot_is_not_reported() {
     lose(&mut harness);
     finish_read(&mut harness, None, Some("k"));
     let (run, _) = last_read(&harness).expect("the second page is being read");
+    let ended = ToMeta::Restoring { set: SET, is_running: false };
+    assert!(!harness.has_sent_to_meta(&ended));
     harness.input(WorkerInput::SnapshotRead { set: SET, run, page: None });
+    assert!(harness.has_sent_to_meta(&ended));
     assert!(has(&harness, RELEASE));
     assert_eq!(stale_end(&harness), None);
 }

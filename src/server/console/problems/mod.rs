@@ -26,8 +26,8 @@ use crate::safety::ETCD_REMEDY;
 use crate::status::hosts::{DownHost, start_metaserver};
 use crate::status::{
     CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST,
-    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, of_server,
-    read_only_sets, unavailable_sets,
+    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, obstacles,
+    of_server, read_only_sets, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -90,7 +90,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     let mut found = Vec::new();
     found.extend(unavailable(overview));
     found.extend(read_only(overview));
-    found.extend(lost_key_sets(&overview.losses));
+    found.extend(lost_key_sets(overview));
     found.extend(lost_writes(&overview.losses));
     found.extend(integrity::find(overview, now));
     found.extend(metaserver_space(overview));
@@ -182,8 +182,8 @@ fn read_only(overview: &Overview) -> Option<Problem> {
     (!sets.is_empty()).then(|| Problem::critical("read-only", summary, remedy))
 }
 
-fn lost_key_sets(losses: &[SetLoss]) -> Option<Problem> {
-    let lost = || losses.iter().filter(|it| it.lost);
+fn lost_key_sets(overview: &Overview) -> Option<Problem> {
+    let lost = || overview.losses.iter().filter(|it| it.lost);
     let sets: Vec<KeySet> = lost().map(|it| it.set).collect();
     let holders: BTreeSet<u16> = lost().flat_map(|it| &it.copies).map(|it| it.0.0).collect();
     let remedy = match holders.first() {
@@ -191,6 +191,9 @@ fn lost_key_sets(losses: &[SetLoss]) -> Option<Problem> {
             "Server {server} has a stale replica. To see its age, run `tandem admin recover --all \
              --from {server}`. `tandem status` lists all stale replicas."
         ),
+        None if !obstacles::restoring(overview).is_empty() => {
+            "Wait until a stale replica has been restored.".to_owned()
+        }
         None => "Start a server that has a replica on disk, or discard the data with `tandem \
                  admin revive`."
             .to_owned(),

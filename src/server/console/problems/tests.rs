@@ -91,7 +91,7 @@ fn a_healthy_cluster_and_planned_moves_are_no_problem() {
 #[test]
 fn each_fault_has_its_remedy() {
     type Fault = fn(&mut Overview);
-    let cases: [(Fault, ProblemSeverity, &str); 20] = [
+    let cases: [(Fault, ProblemSeverity, &str); 21] = [
         (|it| scrubbed(it).damage = damage(false), Critical, "--discard-damaged"),
         (|it| scrubbed(it).damage = damage(true), Warning, "`tandem admin drain 2`"),
         (|it| scrubbed(it).last_repair = Some(NOW - 60), Warning, "Check the disk"),
@@ -122,6 +122,15 @@ fn each_fault_has_its_remedy() {
             "No action",
         ),
         (|it| it.losses = loss(true, None), Critical, "`tandem admin revive`"),
+        (
+            |it| {
+                it.losses = loss(true, None);
+                let obstacle = Obstacle::Restoring { server: ServerId(2) };
+                it.obstacles = vec![BlockedKeySets { obstacle, sets: vec![KeySet(0)] }];
+            },
+            Critical,
+            "Wait until a stale replica",
+        ),
         (
             |it| it.losses = loss(false, Some(LostOps { after: Op(1), through: Op(2) })),
             Critical,

@@ -175,6 +175,7 @@ impl RebuildReportCollector {
             | ToMeta::CopyProgress(_)
             | ToMeta::DiskStalled { .. }
             | ToMeta::PeerUnreachable(_)
+            | ToMeta::Restoring { .. }
             | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }

@@ -18,6 +18,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         Obstacle::CopyStalled { from, to },
         Obstacle::NoReceiver,
         Obstacle::HandoverStalled { from, to },
+        Obstacle::Restoring { server: to },
     ];
     let obstacles = obstacles.map(|obstacle| BlockedKeySets { obstacle, sets: vec![SET] }).to_vec();
     let server_addresses = vec![(to, "node-2:4710".to_owned())];
@@ -37,6 +38,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_meta.peer_unreachable",
             Message::ToMeta(ToMeta::PeerUnreachable(crate::types::Member::unregistered(to))),
         ),
+        ("to_meta.restoring", Message::ToMeta(ToMeta::Restoring { set: SET, is_running: true })),
         ("cluster_request.move_replica", Message::ClusterRequest(request)),
         ("cluster_answer.cannot_receive", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
         ("overview.obstacles", overview(Overview { obstacles, ..Overview::default() })),

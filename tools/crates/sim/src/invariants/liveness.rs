@@ -160,7 +160,7 @@ pub fn check_obstacle(
         }
         // It names no server, and the caller has found no placement either.
         Obstacle::NoReceiver => true,
-        Obstacle::Lost | Obstacle::MetaserverDiskFull => false,
+        Obstacle::Lost | Obstacle::Restoring { .. } | Obstacle::MetaserverDiskFull => false,
     };
     is_true.then_some(()).ok_or_else(|| format!("the status wrongly names {:?}", blocked.obstacle))
 }
