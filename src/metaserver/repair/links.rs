@@ -33,7 +33,8 @@ pub(crate) struct StalledLinks {
     stalls: BTreeMap<ServerPair, LinkStall>,
     /// When a learner last reported chunks from the other server.
     last_progress: BTreeMap<ServerPair, Time>,
-    /// The latest failed dial from one server to another: whom it was for, and when it was reported.
+    /// The latest failed dial from one server to another: whom it was for, and when it was
+    /// reported.
     failed_dials: BTreeMap<(ServerId, ServerId), (Member, Time)>,
 }
 
