@@ -36,6 +36,11 @@ impl PeerLinks {
         self.outbound.get(&peer).copied()
     }
 
+    /// Whether `peer` has dialled this worker, and the link is still open.
+    pub fn has_inbound(&self, peer: Member) -> bool {
+        self.inbound.contains_key(&peer)
+    }
+
     /// All open links, in both directions.
     pub fn all(&self) -> impl Iterator<Item = LinkId> + '_ {
         self.open.keys().copied()

@@ -83,11 +83,11 @@ impl ReplicaState {
         }
     }
 
-    /// Space or memory is short. The snapshot stays if no member serves: it may be the last copy.
+    /// Space or memory is short. The snapshot stays while the primary has no link to this worker,
+    /// because it may then be the last copy.
     pub fn release_spare_snapshot(&mut self, ctx: &mut ReplicaContext<'_>) {
-        let is_unavailable =
-            ctx.view.set(self.set).is_some_and(|it| it.state == SetState::Unavailable);
-        if self.resync_snapshot.is_some() && !is_unavailable && !self.is_lost(ctx.view) {
+        let has_primary = self.primary().is_some_and(|primary| ctx.peers.has_inbound(primary));
+        if self.resync_snapshot.is_some() && has_primary && !self.is_lost(ctx.view) {
             ctx.note(WorkerEvent::SnapshotGivenUp { set: self.set });
             self.release_resync_snapshot(ctx);
         }

@@ -37,12 +37,8 @@ fn learner() -> WorkerHarness {
 }
 
 fn lose(harness: &mut WorkerHarness) {
-    set_state(harness, SetState::Lost, vec![member(2)]);
-}
-
-fn set_state(harness: &mut WorkerHarness, state: SetState, dead: Vec<Member>) {
-    let entry = SetEntry { set: SET, configuration: Some(newest()), state };
-    let update = ViewUpdate { sets: vec![entry], dead, ..ViewUpdate::default() };
+    let entry = SetEntry { set: SET, configuration: Some(newest()), state: SetState::Lost };
+    let update = ViewUpdate { sets: vec![entry], dead: vec![member(2)], ..ViewUpdate::default() };
     harness.order(ToServer::Update(update));
     harness.pass(100);
 }
@@ -109,7 +105,7 @@ fn a_restore_waits_for_an_overdue_checkpoint() {
 fn a_restore_waits_only_on_a_full_server() {
     let level = |level| WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } };
     let mut harness = learner();
-    set_state(&mut harness, SetState::Unavailable, Vec::new());
+    harness.input(WorkerInput::PeerDown { link: LinkId(20) });
     harness.input(level(SpaceLevel::Hard));
     lose(&mut harness);
     assert_eq!(last_read(&harness), None);
@@ -120,15 +116,26 @@ fn a_restore_waits_only_on_a_full_server() {
 }
 
 #[test]
-fn a_snapshot_outlasts_an_abandoned_copy_and_a_shortage_while_no_member_serves() {
+fn a_snapshot_outlasts_an_abandoned_copy_and_a_shortage_while_the_primary_is_unreachable() {
     let mut harness = learner();
     harness.order(ToServer::DropCopy { last_run: RUN, sets: vec![(SET, Epoch(2))] });
-    set_state(&mut harness, SetState::Unavailable, Vec::new());
+    harness.input(WorkerInput::PeerDown { link: LinkId(20) });
     harness.input(space(77));
     assert!(!has(&harness, RELEASE));
     lose(&mut harness);
     finish_read(&mut harness, None, None);
     assert_eq!(stale_end(&harness), Some(LogEnd { set: SET, epoch: Epoch(1), op: Op(3) }));
+}
+
+#[test]
+fn a_shortage_releases_the_snapshot_once_the_primary_is_back() {
+    let mut harness = learner();
+    harness.input(WorkerInput::PeerDown { link: LinkId(20) });
+    harness.input(space(77));
+    assert!(!has(&harness, RELEASE));
+    harness.accept(2, 21);
+    harness.input(space(78));
+    assert!(has(&harness, RELEASE));
 }
 
 #[test]
