@@ -58,8 +58,9 @@ pub struct Options {
     /// In a run of a few minutes, buffers are still filling, which fails the checks.
     #[arg(long, default_value = "2h", value_parser = duration)]
     duration: Duration,
-    /// Jobs, sessions, cache lookups and messages per second, each.
-    #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
+    /// Jobs, sessions, cache lookups and messages per second, each. The default leaves two cores
+    /// enough time for the recoveries.
+    #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(1..))]
     rate: u32,
 }
 
