@@ -5,6 +5,7 @@
 mod collections;
 mod counts;
 mod damage;
+mod eviction;
 mod key_polls;
 mod leases;
 mod limits;

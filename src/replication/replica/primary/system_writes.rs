@@ -323,8 +323,13 @@ impl Primary {
             let is_behind = leases.max(keys) == rows_max;
             self.expiry.read_index(state, ctx, is_behind, &mut self.requests.reads);
         }
-        let keys = (&mut self.requests.tasks, self.tables.transactions.locks());
-        self.eviction.take_turn(ctx, state.set, &mut self.requests.reads, keys);
+        let (requests, locks) = (&mut self.requests, self.tables.transactions.locks());
+        let is_free = |key: &Key| {
+            requests.tasks.is_free(key, locks) && !requests.reservations.is_reserved(key)
+        };
+        if let Some(job) = self.eviction.take_turn(ctx, state.set, &mut requests.reads, is_free) {
+            requests.tasks.enqueue(job);
+        }
         self.run_tasks(state, ctx);
         self.schedule_expiry(state, ctx);
     }

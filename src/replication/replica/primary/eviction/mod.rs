@@ -22,7 +22,7 @@ use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry};
 pub use self::candidates::Victim;
 use self::candidates::{CandidateRead, Candidates};
 use super::requests::{PendingStoreRead, PendingStoreReads};
-use super::task::{Job, KeyLocks, TaskRows, Tasks};
+use super::task::{Job, TaskRows};
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
 
@@ -141,17 +141,18 @@ impl Eviction {
         caches.map(|(prefix, cache)| (prefix, &mut cache.candidates))
     }
 
-    /// Reads candidates until each cache has one, and then starts the task for a page.
+    /// Reads candidates until each cache has one, and then returns the job for a page. `is_free`
+    /// must reject every key that `evaluate` would skip, or that key would be read again and again.
     pub fn take_turn(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         set: KeySet,
         reads: &mut PendingStoreReads,
-        (tasks, locks): (&mut Tasks, &KeyLocks),
-    ) {
+        is_free: impl Fn(&Key) -> bool,
+    ) -> Option<Job> {
         self.follow_rules(ctx, set);
         if !self.needs_turn() || self.start_read(ctx, set, reads) {
-            return;
+            return None;
         }
         let bytes = self.caches.values().map(|cache| cache.excess).fold(self.wanted, u64::max);
         let count =
@@ -165,7 +166,7 @@ impl Eviction {
                 |victim: &Victim| victim.expiration.deadline().unwrap_or(Expiry(u64::MAX));
             let firsts = self.shrinking().filter_map(|(_, it)| Some((deadline(it.first()?), it)));
             let Some((_, candidates)) = firsts.min_by_key(|(deadline, _)| *deadline) else { break };
-            match candidates.pop().filter(|victim| tasks.is_free(&victim.key, locks)) {
+            match candidates.pop().filter(|victim| is_free(&victim.key)) {
                 Some(victim) => victims.push(victim),
                 None => candidates.on_skipped(),
             }
@@ -174,10 +175,10 @@ impl Eviction {
             // Nothing can be evicted before the next request.
             self.wanted = 0;
             self.caches.values_mut().for_each(|cache| cache.excess = 0);
-        } else {
-            self.step = EvictionStep::Evaluating;
-            tasks.enqueue(Job::Evict(victims));
+            return None;
         }
+        self.step = EvictionStep::Evaluating;
+        Some(Job::Evict(victims))
     }
 
     /// Returns false if no cache needs a read.
