@@ -5,6 +5,9 @@
 //! are in transit to it. Otherwise the key set would have to move again. A released replica counts
 //! as freed before the server reports the space, so that the server gives up no more than
 //! necessary.
+//!
+//! The primary is the source of the copy. A full primary that cannot reach the receiver therefore
+//! hands over first.
 
 use std::cmp::Reverse;
 
@@ -12,6 +15,7 @@ use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
+use super::second_choice::prefer_primary;
 use super::shares::ServerAllocation;
 use super::targets::without;
 use super::usage::saturating_sum;
@@ -24,6 +28,12 @@ impl Placement {
         for server in full {
             for _ in 0..MOVES_MAX {
                 let Some((set, to)) = self.next_offload(pass, server) else { break };
+                let primary = pass.cx.ledger.configuration(set).map(|it| it.primary.server);
+                if primary == Some(server) && self.stalls.separates(server, to) {
+                    let successor = without(pass.cx.ledger.target(set), server)[0];
+                    prefer_primary(pass.cx.ledger, set, successor);
+                    break;
+                }
                 pass.move_replica(set, server, to);
             }
         }
@@ -64,8 +74,11 @@ impl Placement {
             staying.iter().find_map(|&set| {
                 let others = without(ledger.target(set), from);
                 let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
+                let is_source = is_primary(set)
+                    && (others.is_empty() || self.has_failed_handover(state.now, set));
                 let mut new = fitting.map(|it| it.server).filter(|&to| {
-                    state.is_outsider(set, to) && self.stalls.allows(ledger, set, to)
+                    let mut senders = others.iter().copied().chain(is_source.then_some(from));
+                    state.is_outsider(set, to) && senders.all(|it| !self.stalls.separates(it, to))
                 });
                 let first = new.clone().next();
                 let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);

@@ -48,7 +48,11 @@ impl RecentStalls {
     /// Whether no copy has stalled between `server` and a server in the target of `set`. Only then
     /// may an optional move make `server` a replica or the primary.
     pub(super) fn allows(&self, ledger: &Ledger, set: KeySet, server: ServerId) -> bool {
-        ledger.target(set).iter().all(|&it| !self.links.contains(&ServerPair::new(it, server)))
+        ledger.target(set).iter().all(|&it| !self.separates(it, server))
+    }
+
+    pub(super) fn separates(&self, one: ServerId, other: ServerId) -> bool {
+        self.links.contains(&ServerPair::new(one, other))
     }
 }
 

@@ -25,7 +25,7 @@ fn stalled(from: u16, to: u16) -> Obstacle {
 }
 
 /// Cuts the link between two servers, whose primaries complain about their secondaries.
-fn cut(cluster: &mut MetaHarness, first: u16, second: u16) {
+pub(super) fn cut(cluster: &mut MetaHarness, first: u16, second: u16) {
     for (server, other) in [(first, second), (second, first)] {
         cluster.fake(server).misses.insert(ServerId(other));
         cluster.fake(server).stalled_learners.insert(ServerId(other));

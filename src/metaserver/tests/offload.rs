@@ -3,6 +3,8 @@
 //! moves back.
 //! Method: fake servers whose used space follows from the key sets that they hold.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 /// The size of each key set.
@@ -124,6 +126,24 @@ fn only_the_necessary_key_sets_move_and_none_returns() {
     let before = measured.cluster.status().sets;
     measured.run(400);
     assert_eq!(measured.cluster.status().sets, before, "nothing moves any more");
+}
+
+#[test]
+fn a_server_that_cannot_reach_the_receiver_is_relieved_through_the_other_replica() {
+    let mut measured = Measured::born(6, 2, &[10_000, 100_000, 100_000]);
+    super::deadlines::cut(&mut measured.cluster, 1, 3);
+    measured.until("all is whole", Measured::is_settled);
+    let is_led = |it: &mut Measured, set| it.cluster.configuration(set).primary.server.0 == 1;
+    let led = measured.held(1).into_iter().map(|set| is_led(&mut measured, set));
+    assert_eq!(BTreeSet::from_iter(led).len(), 2, "it is a primary and a secondary");
+    (measured.stuck_at, measured.copies_min) = (Some(9_900), 2);
+    // Its usage does not fall, so it waits for `RELEASE_DELAY` after each move.
+    for _ in 0..60 {
+        measured.cluster.send(1, ToMeta::PeerUnreachable(measured.cluster.member(3)));
+        measured.run(40);
+    }
+    assert_eq!(measured.held(1), [], "{:?}", measured.cluster.notes);
+    assert_eq!(measured.copies_min, 2);
 }
 
 #[test]
